@@ -119,7 +119,7 @@ impl Session {
     pub(super) fn denial_of_grant(&self, lock: &LockName, answer: &Answer) -> Option<String> {
         let Answer::Granted { mode, already: false, slots, .. } = answer else { return None };
         let take = u16::try_from(slots.len()).unwrap_or(u16::MAX);
-        self.denial_of_lock(lock, Want { extent: Extent::new(*mode, take), fence: false })
+        self.denial_of_lock(lock, Want { extent: Extent::new(*mode, take), fence: false, priority: 0 })
     }
 
     /// Gives back a lock that the session was just granted, and refuses the request.
@@ -184,7 +184,7 @@ impl Session {
     fn how_it_holds(&self, lock: &LockName) -> Option<Want> {
         let holders = self.shared.locks.shards.view(lock)?.holders;
         let own = holders.iter().find(|holder| holder.session == self.id);
-        let want = own.map(|holder| Want { extent: holder.extent, fence: false });
+        let want = own.map(|holder| Want { extent: holder.extent, fence: false, priority: 0 });
         want.or_else(|| Some(holders.first()?.mode().into()))
     }
 }

@@ -19,13 +19,16 @@ pub struct Claim {
     pub slots: Box<[u16]>,
     /// The fence of its grant.
     pub fence: Option<u64>,
+    /// The priority of its request.
+    pub priority: i8,
 }
 
 impl Claim {
     /// The claim of a session that wants a lock, or holds it without slots and fence.
     #[must_use]
     pub fn new(session: SessionId, want: Want, since_ms: u64) -> Self {
-        Self { session, extent: want.extent, since_ms, waited_ms: 0, slots: Box::default(), fence: None }
+        let Want { extent, priority, .. } = want;
+        Self { session, extent, since_ms, waited_ms: 0, slots: Box::default(), fence: None, priority }
     }
 
     /// The mode in which it holds the lock or wants it.
@@ -69,7 +72,7 @@ pub struct View {
     pub holders: Vec<Claim>,
     /// How many hold it.
     pub holders_total: usize,
-    /// The sessions of this daemon that wait for it, first come first, at most as many as a reply
+    /// The sessions of this daemon that wait for it, in their order, at most as many as a reply
     /// shows.
     pub waiters: Vec<Claim>,
     /// How many wait for it.

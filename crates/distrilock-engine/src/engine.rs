@@ -150,12 +150,13 @@ impl<F> Engine<F> {
             }
             Some(_) => cx.answer(asker, Answer::Mismatch),
             None if record.waiters.len() >= QUEUE_MAX => cx.answer(asker, Answer::QueueFull),
-            None => record.waiters.push_back(Waiter {
+            None => record.enqueue(Waiter {
                 session: asker.session,
                 request: asker.request,
                 since_ms: cx.now_ms,
                 extent: want.extent,
                 fence: want.fence,
+                priority: want.priority,
                 waits,
             }),
         }
@@ -521,8 +522,7 @@ impl<F> Engine<F> {
     pub fn count(&self, after: Option<&LockName>, most: usize) -> (Totals, Option<LockName>) {
         let (mut totals, mut counted) = (Totals::default(), 0);
         for (name, Record { holders, waiters, .. }) in self.after(after) {
-            // They queue in the order in which they came.
-            let oldest_ms = waiters.front().map(|first| first.since_ms);
+            let oldest_ms = waiters.oldest().map(|first| first.since_ms);
             let held_since_ms = holders.front().map(|first| first.since_ms);
             totals = totals.with(Totals { held: holders.len(), waiting: waiters.len(), oldest_ms, held_since_ms });
             counted += 1;

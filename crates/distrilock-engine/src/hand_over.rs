@@ -27,7 +27,7 @@ pub struct Handed<F> {
     pub locked: Option<Mode>,
     /// Who holds the name.
     pub holders: Vec<Claim>,
-    /// Who waits for it, first come first.
+    /// Who waits for it, in their order.
     pub waiters: Vec<HandedWaiter>,
 }
 
@@ -109,7 +109,9 @@ impl<F> Engine<F> {
     /// If it [is not sound](Handed::is_sound).
     pub fn take_over(&mut self, handed: Handed<F>, lives: impl Fn(SessionId) -> bool, effects: &mut Vec<Effect<F>>) {
         assert!(handed.is_sound(), "{} is held without a locked file (I2)", handed.name);
-        let Handed { name, file, locked, holders, waiters } = handed;
+        let Handed { name, file, locked, holders, mut waiters } = handed;
+        // They come again as they came before.
+        waiters.sort_by_key(|waiter| waiter.claim.since_ms);
         let mut leftover = Leftover::Nothing;
         if file.is_none() && holders.is_empty() && waiters.is_empty() {
             leftover.left();
@@ -137,7 +139,7 @@ impl Waiter {
 
     fn taken_over(handed: HandedWaiter) -> Self {
         let HandedWaiter { claim, request, waits, fence } = handed;
-        let Claim { session, extent, since_ms, .. } = claim;
-        Self { session, request, since_ms, extent, fence, waits }
+        let Claim { session, extent, since_ms, priority, .. } = claim;
+        Self { session, request, since_ms, extent, fence, waits, priority }
     }
 }

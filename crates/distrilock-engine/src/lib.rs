@@ -22,7 +22,7 @@
 //!   of an old answer.
 //! - **I4** At most one file operation of a name is in flight.
 //! - **I5** First come, first served: no waiter is granted while an earlier one is not, except that
-//!   neighbouring shared ones enter together.
+//!   neighbouring shared ones enter together. One with a priority counts as having come earlier.
 //! - **I6** Every request is answered exactly once, unless its session left.
 //! - **I7** Nobody waits for nothing: a name at rest with waiters has holders in their way, or is
 //!   contended and a timer for its next try is armed, or yields and its turn timer is armed.

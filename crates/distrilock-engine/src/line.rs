@@ -1,6 +1,6 @@
-//! [`Line`]: entries of sessions, in the order in which they came. A short line is a plain list; a
-//! long one has indexes, so that no step of the engine depends on how many sessions wait for a name
-//! or share it.
+//! [`Line`]: entries of sessions, by their ranks, and then in the order in which they came. A short
+//! line is a plain list; a long one has indexes, so that no step of the engine depends on how many
+//! sessions wait for a name or share it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -18,9 +18,14 @@ pub(crate) trait Entry {
     fn session(&self) -> SessionId;
 
     fn class(&self) -> Self::Class;
+
+    /// An entry goes before those of higher ranks.
+    fn rank(&self) -> i64 {
+        0
+    }
 }
 
-/// Entries of sessions, first come first. Each has a ticket: those of later entries are higher.
+/// Entries of sessions. Each has a ticket: those of later entries are higher.
 #[derive(Clone)]
 pub(crate) struct Line<T: Entry> {
     entries: Entries<T>,
@@ -37,6 +42,8 @@ enum Entries<T: Entry> {
 #[derive(Clone)]
 struct Long<T: Entry> {
     entries: BTreeMap<u64, T>,
+    /// Ranks and tickets.
+    order: BTreeSet<(i64, u64)>,
     sessions: BTreeSet<(SessionId, u64)>,
     /// The tickets of each class that has any.
     classes: BTreeMap<T::Class, BTreeSet<u64>>,
@@ -73,19 +80,29 @@ impl<T: Entry> Line<T> {
         self.placed().map(|(_, entry)| entry)
     }
 
-    /// The entries with their tickets, first come first.
+    /// The entries with their tickets, in their order.
     pub(crate) fn placed(&self) -> impl Iterator<Item = (u64, &T)> {
         let (short, long) = match &self.entries {
             Entries::Short(entries) => (Some(entries), None),
-            Entries::Long(long) => (None, Some(&long.entries)),
+            Entries::Long(long) => (None, Some(long)),
         };
         let short = short.into_iter().flatten().map(|(ticket, entry)| (*ticket, entry));
-        short.chain(long.into_iter().flatten().map(|(ticket, entry)| (*ticket, entry)))
+        short.chain(
+            long.into_iter().flat_map(|long| long.order.iter().map(|(_, ticket)| (*ticket, &long.entries[ticket]))),
+        )
+    }
+
+    /// The entry that came first, with its ticket.
+    pub(crate) fn oldest(&self) -> Option<(u64, &T)> {
+        match &self.entries {
+            Entries::Short(_) => self.placed().min_by_key(|(ticket, _)| *ticket),
+            Entries::Long(long) => long.entries.first_key_value().map(|(ticket, entry)| (*ticket, entry)),
+        }
     }
 
     pub(crate) fn last_ticket(&self) -> Option<u64> {
         match &self.entries {
-            Entries::Short(entries) => entries.back().map(|(ticket, _)| *ticket),
+            Entries::Short(entries) => entries.iter().map(|(ticket, _)| *ticket).max(),
             Entries::Long(long) => long.entries.keys().next_back().copied(),
         }
     }
@@ -98,7 +115,7 @@ impl<T: Entry> Line<T> {
         }
     }
 
-    /// The same. Its session and its class must stay.
+    /// The same. Its session, its class and its rank must stay.
     pub(crate) fn of_mut(&mut self, session: SessionId) -> Option<&mut T> {
         match &mut self.entries {
             Entries::Short(entries) => {
@@ -123,7 +140,7 @@ impl<T: Entry> Line<T> {
     pub(crate) fn last_ticket_of(&self, classes: impl Fn(T::Class) -> bool) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => {
-                entries.iter().rev().find(|(_, entry)| classes(entry.class())).map(|(ticket, _)| *ticket)
+                entries.iter().filter(|(_, entry)| classes(entry.class())).map(|(ticket, _)| *ticket).max()
             }
             Entries::Long(long) => {
                 let of_them = long.classes.iter().filter(|(class, _)| classes(**class));
@@ -132,21 +149,22 @@ impl<T: Entry> Line<T> {
         }
     }
 
-    /// The tickets of entries of these classes, in order.
+    /// The tickets of entries of these classes, the lowest first.
     fn tickets(&self, classes: impl Fn(T::Class) -> bool) -> Vec<u64> {
-        match &self.entries {
+        let mut tickets: Vec<u64> = match &self.entries {
             Entries::Short(entries) => {
                 entries.iter().filter(|(_, entry)| classes(entry.class())).map(|(ticket, _)| *ticket).collect()
             }
             Entries::Long(long) => {
                 let of_them = long.classes.iter().filter(|(class, _)| classes(**class));
-                let mut tickets: Vec<u64> = of_them.flat_map(|(_, tickets)| tickets).copied().collect();
-                tickets.sort_unstable();
-                tickets
+                of_them.flat_map(|(_, tickets)| tickets).copied().collect()
             }
-        }
+        };
+        tickets.sort_unstable();
+        tickets
     }
 
+    /// Adds an entry behind those of its rank.
     pub(crate) fn push_back(&mut self, entry: T) {
         let ticket = self.next;
         self.next += 1;
@@ -159,7 +177,8 @@ impl<T: Entry> Line<T> {
                 if entries.capacity() == 0 {
                     entries.reserve_exact(1);
                 }
-                entries.push_back((ticket, entry));
+                let place = entries.partition_point(|(_, other)| other.rank() <= entry.rank());
+                entries.insert(place, (ticket, entry));
             }
             Entries::Long(long) => long.add(ticket, entry),
         }
@@ -169,7 +188,7 @@ impl<T: Entry> Line<T> {
         match &mut self.entries {
             Entries::Short(entries) => entries.pop_front().map(|(_, entry)| entry),
             Entries::Long(long) => {
-                let ticket = *long.entries.keys().next()?;
+                let (_, ticket) = *long.order.first()?;
                 self.remove_at(ticket)
             }
         }
@@ -187,8 +206,8 @@ impl<T: Entry> Line<T> {
         self.remove_at(ticket?)
     }
 
-    /// Removes the first entries of these classes that `which` picks by their tickets and values,
-    /// at most `count`, and passes them on in their order.
+    /// Removes the oldest entries of these classes that `which` picks by their tickets and values,
+    /// at most `count`, and passes them on in the order in which they came.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -210,7 +229,7 @@ impl<T: Entry> Line<T> {
     fn at(&self, ticket: u64) -> Option<&T> {
         match &self.entries {
             Entries::Short(entries) => {
-                let place = entries.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()?;
+                let place = entries.iter().position(|(other, _)| *other == ticket)?;
                 Some(&entries[place].1)
             }
             Entries::Long(long) => long.entries.get(&ticket),
@@ -220,13 +239,13 @@ impl<T: Entry> Line<T> {
     fn remove_at(&mut self, ticket: u64) -> Option<T> {
         match &mut self.entries {
             Entries::Short(entries) => {
-                let place = entries.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()?;
+                let place = entries.iter().position(|(other, _)| *other == ticket)?;
                 entries.remove(place).map(|(_, entry)| entry)
             }
             Entries::Long(long) => {
                 let entry = long.remove(ticket);
                 if long.entries.len() * 2 <= SHORT_LINE_MAX {
-                    self.entries = Entries::Short(std::mem::take(&mut long.entries).into_iter().collect());
+                    self.entries = Entries::Short(long.drain().collect());
                 }
                 entry
             }
@@ -253,13 +272,15 @@ impl<T: Entry> Line<T> {
         for (ticket, entry) in &long.entries {
             classes.entry(entry.class()).or_default().insert(*ticket);
         }
+        let order = long.entries.iter().map(|(ticket, entry)| (entry.rank(), *ticket)).collect::<BTreeSet<_>>();
+        assert!(order == long.order, "the order of a line differs from the ranks of its entries");
         assert!(sessions == long.sessions && classes == long.classes, "the indexes of a line differ from its entries");
     }
 }
 
 impl<T: Entry> Default for Long<T> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), sessions: BTreeSet::new(), classes: BTreeMap::new() }
+        Self { entries: BTreeMap::new(), order: BTreeSet::new(), sessions: BTreeSet::new(), classes: BTreeMap::new() }
     }
 }
 
@@ -268,7 +289,13 @@ impl<T: Entry> Long<T> {
         self.sessions.range((session, 0)..=(session, u64::MAX)).map(|(_, ticket)| *ticket)
     }
 
+    /// Takes the entries out in their order, and leaves the indexes useless.
+    fn drain(&mut self) -> impl Iterator<Item = (u64, T)> {
+        self.order.iter().filter_map(|(_, ticket)| self.entries.remove_entry(ticket))
+    }
+
     fn add(&mut self, ticket: u64, entry: T) {
+        self.order.insert((entry.rank(), ticket));
         self.sessions.insert((entry.session(), ticket));
         self.classes.entry(entry.class()).or_default().insert(ticket);
         self.entries.insert(ticket, entry);
@@ -276,6 +303,7 @@ impl<T: Entry> Long<T> {
 
     fn remove(&mut self, ticket: u64) -> Option<T> {
         let entry = self.entries.remove(&ticket)?;
+        self.order.remove(&(entry.rank(), ticket));
         self.sessions.remove(&(entry.session(), ticket));
         let class = self.classes.get_mut(&entry.class()).expect("each entry is in its class");
         class.remove(&ticket);
@@ -295,12 +323,12 @@ impl<T: Entry> FromIterator<T> for Line<T> {
 }
 
 impl<T: Entry> Line<T> {
-    /// Takes all entries out, first come first.
+    /// Takes all entries out, in their order.
     pub(crate) fn take(&mut self) -> Vec<T> {
         let entries = std::mem::replace(&mut self.entries, Entries::Short(VecDeque::new()));
         match entries {
             Entries::Short(entries) => entries.into_iter().map(|(_, entry)| entry).collect(),
-            Entries::Long(long) => long.entries.into_values().collect(),
+            Entries::Long(mut long) => long.drain().map(|(_, entry)| entry).collect(),
         }
     }
 }

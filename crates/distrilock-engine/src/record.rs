@@ -215,6 +215,14 @@ impl<F> Record<F> {
 
 /// What inputs, decisions and completions change alike.
 impl<F> Record<F> {
+    /// Adds a request. If it goes before all others, what they were refused says nothing about it.
+    pub(crate) fn enqueue(&mut self, waiter: Waiter) {
+        if self.waiters.front().is_some_and(|head| waiter.rank() < head.rank()) {
+            self.contention.due();
+        }
+        self.waiters.add(waiter);
+    }
+
     /// Adds a question, unless there are too many.
     pub(crate) fn ask(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         if self.queries.len() >= QUERIES_MAX {

@@ -1,9 +1,10 @@
-//! [`Waiters`]: the requests for one name that have not been granted yet, first come first.
+//! [`Waiters`]: the requests for one name that have not been granted yet, by their ranks.
 
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 
 use distrilock_protocol::ids::{RequestId, SessionId};
-use distrilock_protocol::want::{Extent, Mode, Want};
+use distrilock_protocol::want::{Extent, Mode, Want, rank};
 
 use crate::claim::Claim;
 use crate::deadlock::Waiting;
@@ -22,6 +23,7 @@ pub(crate) struct Waiter {
     pub(crate) fence: bool,
     /// Whether it queues; otherwise it is refused as soon as it cannot enter.
     pub(crate) waits: bool,
+    pub(crate) priority: i8,
 }
 
 impl Waiter {
@@ -35,7 +37,11 @@ impl Waiter {
 
     /// What it wants, as others see it.
     pub(crate) fn claim(&self) -> Claim {
-        Claim::new(self.session, Want { extent: self.extent, fence: self.fence }, self.since_ms)
+        Claim::new(
+            self.session,
+            Want { extent: self.extent, fence: self.fence, priority: self.priority },
+            self.since_ms,
+        )
     }
 
     /// The request, if it queues.
@@ -59,19 +65,24 @@ impl Entry for Waiter {
         self.session
     }
 
+    fn rank(&self) -> i64 {
+        rank(self.since_ms, self.priority)
+    }
+
     fn class(&self) -> Class {
         Class { mode: self.mode(), waits: self.waits, fence: self.fence }
     }
 }
 
-/// The requests for a name, first come first.
+/// The requests for a name: first come first, unless they have priorities.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waiters {
     line: Line<Waiter>,
-    /// Those before this ticket have been *tried*: they were there when the try in flight, or the
+    /// Those with these tickets have been *tried*: they were there when the try in flight, or the
     /// last one, began. A refusal is about their time only then.
-    tried_before: u64,
-    /// The same for the last look at how others have the name, if there was one since the last try.
+    tried: Range<u64>,
+    /// Those before this ticket were there at the last look at how others have the name, if there
+    /// was one since the last try.
     looked_before: u64,
 }
 
@@ -88,6 +99,11 @@ impl Waiters {
         self.line.front()
     }
 
+    /// The one that came first.
+    pub(crate) fn oldest(&self) -> Option<&Waiter> {
+        self.line.oldest().map(|(_, waiter)| waiter)
+    }
+
     /// Since when the first one waits, if it wants the name exclusively.
     pub(crate) fn first_exclusive_ms(&self) -> Option<u64> {
         self.front().filter(|head| head.waits && head.mode() == Mode::Exclusive).map(|head| head.since_ms)
@@ -97,7 +113,7 @@ impl Waiters {
         self.line.iter()
     }
 
-    pub(crate) fn push_back(&mut self, waiter: Waiter) {
+    pub(crate) fn add(&mut self, waiter: Waiter) {
         self.line.push_back(waiter);
     }
 
@@ -142,21 +158,22 @@ impl Waiters {
 
     /// A try begins that is for all of them.
     pub(crate) fn all_are_tried(&mut self) {
-        self.tried_before = self.line.next_ticket();
+        self.tried = 0..self.line.next_ticket();
     }
 
     /// A try begins that is for the first one alone.
     pub(crate) fn first_is_tried(&mut self) {
-        self.tried_before = self.line.placed().next().map_or(0, |(ticket, _)| ticket + 1);
+        self.tried = self.line.placed().next().map_or(0..0, |(ticket, _)| ticket..ticket + 1);
     }
 
     pub(crate) fn is_first_tried(&self) -> bool {
-        self.line.placed().next().is_some_and(|(ticket, _)| ticket < self.tried_before)
+        self.line.placed().next().is_some_and(|(ticket, _)| self.tried.contains(&ticket))
     }
 
     /// Whether all of them have been tried.
     pub(crate) fn are_all_tried(&self) -> bool {
-        self.line.last_ticket().is_none_or(|last| last < self.tried_before)
+        let ends = [self.line.oldest().map(|(ticket, _)| ticket), self.line.last_ticket()];
+        ends.iter().flatten().all(|ticket| self.tried.contains(ticket))
     }
 
     /// Whether there are some of these classes.
@@ -166,7 +183,7 @@ impl Waiters {
 
     /// Whether a request that does not wait has not been tried.
     pub(crate) fn has_new_try(&self) -> bool {
-        self.line.last_ticket_of(|class| !class.waits).is_some_and(|last| last >= self.tried_before)
+        self.line.last_ticket_of(|class| !class.waits).is_some_and(|last| !self.tried.contains(&last))
     }
 
     /// Takes the first of these classes out that `which` picks by its value and by whether it has
@@ -178,8 +195,8 @@ impl Waiters {
         which: impl Fn(&Waiter, bool) -> bool,
         each: impl FnMut(Waiter),
     ) {
-        let tried_before = self.tried_before;
-        self.line.extract(count, classes, |ticket, waiter| which(waiter, ticket < tried_before), each);
+        let tried = &self.tried;
+        self.line.extract(count, classes, |ticket, waiter| which(waiter, tried.contains(&ticket)), each);
     }
 
     /// Checks the indexes.
@@ -187,26 +204,21 @@ impl Waiters {
         self.line.check();
     }
 
-    /// How many of them came before a ticket: the first ones.
-    fn before(&self, end: u64) -> usize {
-        self.line.placed().take_while(|(ticket, _)| *ticket < end).count()
-    }
-
-    /// How many of them have been tried, and how many were there at the last look.
-    fn seen(&self) -> [usize; 2] {
-        [self.tried_before, self.looked_before].map(|end| self.before(end))
+    /// For each of them, whether it has been tried, and whether it was there at the last look.
+    fn seen(&self) -> impl Iterator<Item = [bool; 2]> {
+        self.line.placed().map(|(ticket, _)| [self.tried.contains(&ticket), ticket < self.looked_before])
     }
 }
 
 impl FromIterator<Waiter> for Waiters {
     fn from_iter<I: IntoIterator<Item = Waiter>>(waiters: I) -> Self {
-        Self { line: waiters.into_iter().collect(), tried_before: 0, looked_before: 0 }
+        Self { line: waiters.into_iter().collect(), tried: 0..0, looked_before: 0 }
     }
 }
 
 impl PartialEq for Waiters {
     fn eq(&self, other: &Self) -> bool {
-        self.seen() == other.seen() && self.line == other.line
+        self.seen().eq(other.seen()) && self.line == other.line
     }
 }
 
@@ -214,7 +226,7 @@ impl Eq for Waiters {}
 
 impl Hash for Waiters {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.seen().hash(state);
+        self.seen().for_each(|seen| seen.hash(state));
         self.line.hash(state);
     }
 }

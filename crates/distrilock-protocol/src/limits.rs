@@ -53,3 +53,11 @@ pub const SLOTS_MAX: u16 = 1024;
 /// Locks that one request may ask for: as many as people list by hand. Even the longest names fit
 /// into a message.
 pub const LOCKS_PER_REQUEST_MAX: usize = 64;
+
+/// The highest priority of a request, and with a minus the lowest. The highest goes before ordinary
+/// requests that have waited for up to 16 hours.
+pub const PRIORITY_MAX: i8 = 100;
+
+/// A waiting request rises by one priority in this time, in milliseconds, so that nobody waits for
+/// ever behind a stream of others.
+pub const PRIORITY_STEP_MS: i64 = 10 * 60 * 1000;

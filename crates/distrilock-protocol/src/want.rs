@@ -1,6 +1,10 @@
 //! How a lock is held, what an acquire asks for, and what is remembered of a run.
 
+use std::num::NonZeroI8;
+
 use serde::{Deserialize, Serialize};
+
+use crate::limits::PRIORITY_STEP_MS;
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -125,6 +129,15 @@ pub struct Want {
     pub extent: Extent,
     /// Whether the grant should carry a fence.
     pub fence: bool,
+    /// How far it goes before other requests that wait: see [`rank`].
+    pub priority: i8,
+}
+
+/// The order of waiting requests, the lowest first: a request with a priority counts as one that
+/// came earlier. All of them rise at the same rate, so their order never changes while they wait.
+#[must_use]
+pub fn rank(since_ms: u64, priority: i8) -> i64 {
+    (-i64::from(priority) * PRIORITY_STEP_MS).saturating_add_unsigned(since_ms)
 }
 
 impl Want {
@@ -137,7 +150,7 @@ impl Want {
 
 impl From<Mode> for Want {
     fn from(mode: Mode) -> Self {
-        Self { extent: mode.into(), fence: false }
+        Self { extent: mode.into(), fence: false, priority: 0 }
     }
 }
 
@@ -148,17 +161,19 @@ struct Written {
     /// 0 unless the mode has slots.
     take: u16,
     fence: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    priority: Option<NonZeroI8>,
 }
 
 impl From<Want> for Written {
-    fn from(Want { extent, fence }: Want) -> Self {
-        Self { mode: extent.mode(), take: extent.slots(), fence }
+    fn from(Want { extent, fence, priority }: Want) -> Self {
+        Self { mode: extent.mode(), take: extent.slots(), fence, priority: NonZeroI8::new(priority) }
     }
 }
 
 impl From<Written> for Want {
-    fn from(Written { mode, take, fence }: Written) -> Self {
-        Self { extent: Extent::new(mode, take), fence }
+    fn from(Written { mode, take, fence, priority }: Written) -> Self {
+        Self { extent: Extent::new(mode, take), fence, priority: priority.map_or(0, NonZeroI8::get) }
     }
 }
 
@@ -174,7 +189,7 @@ mod tests {
             (Extent::Shared, r#"{"mode":"Shared","take":0,"fence":true}"#),
             (Extent::Slots { of: 4, take: 2 }, r#"{"mode":{"Slots":4},"take":2,"fence":true}"#),
         ] {
-            let want = Want { extent, fence: true };
+            let want = Want { extent, fence: true, priority: 0 };
             assert_eq!(serde_json::to_string(&want).unwrap(), text);
             assert_eq!(serde_json::from_str::<Want>(text).unwrap(), want);
         }

@@ -51,7 +51,7 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
         None if *shared => (Some(Extent::Shared), " in shared mode"),
         None => (Some(Extent::Exclusive), " in exclusive mode"),
     };
-    let want = extent.map(|extent| Want { extent, fence: false });
+    let want = extent.map(|extent| Want { extent, fence: false, priority: 0 });
     let (file, who) = (escaped(&path.display().to_string()), escaped(who));
     match rules.allows(&rules.picked(&identity), Demand { right, lock: Some(&lock), want }) {
         Some(line) => {

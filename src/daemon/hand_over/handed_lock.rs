@@ -28,10 +28,12 @@ struct WrittenClaim {
     take: u16,
     slots: Box<[u16]>,
     fence: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    priority: i8,
 }
 
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+fn is_zero<N: Default + PartialEq>(number: &N) -> bool {
+    *number == N::default()
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,15 +64,15 @@ impl<F> From<HandedLock<F>> for Handed<F> {
 
 impl From<Claim> for WrittenClaim {
     fn from(claim: Claim) -> Self {
-        let Claim { session, extent, since_ms, waited_ms, slots, fence } = claim;
-        Self { session, mode: extent.mode(), since_ms, waited_ms, take: extent.slots(), slots, fence }
+        let Claim { session, extent, since_ms, waited_ms, slots, fence, priority } = claim;
+        Self { session, mode: extent.mode(), since_ms, waited_ms, take: extent.slots(), slots, fence, priority }
     }
 }
 
 impl From<WrittenClaim> for Claim {
     fn from(written: WrittenClaim) -> Self {
-        let WrittenClaim { session, mode, since_ms, waited_ms, take, slots, fence } = written;
-        Self { session, extent: Extent::new(mode, take), since_ms, waited_ms, slots, fence }
+        let WrittenClaim { session, mode, since_ms, waited_ms, take, slots, fence, priority } = written;
+        Self { session, extent: Extent::new(mode, take), since_ms, waited_ms, slots, fence, priority }
     }
 }
 
@@ -99,7 +101,15 @@ mod tests {
     fn the_text_between_processes() {
         let extent = Extent::Slots { of: 4, take: 2 };
         let slots = Box::from([0, 3]);
-        let holder = Claim { session: SessionId(0x7f4a), extent, since_ms: 50, waited_ms: 8, slots, fence: Some(91) };
+        let holder = Claim {
+            session: SessionId(0x7f4a),
+            extent,
+            since_ms: 50,
+            waited_ms: 8,
+            slots,
+            fence: Some(91),
+            priority: 0,
+        };
         let waiter = |mode: Mode, waits, fence| {
             let claim = Claim::new(SessionId(2), Want::from(mode), 60);
             HandedWaiter { claim, request: RequestId(7), waits, fence }

@@ -111,7 +111,7 @@ fn want(how: u8) -> Want {
         _ if how & 1 == 0 => Extent::Shared,
         _ => Extent::Exclusive,
     };
-    Want { extent, fence: how & 32 != 0 }
+    Want { extent, fence: how & 32 != 0, priority: [0, 0, 50, -50][usize::from(how >> 6)] }
 }
 
 impl Run {
@@ -186,7 +186,9 @@ impl Run {
             None => Question::Enter(want, wait),
         };
         if let Question::Enter(..) = question {
-            outside.queue.push((session, request));
+            // No run takes so long that a request rises that far.
+            let is_before = |asker: &_| matches!(outside.questions[asker], Question::Enter(other, _) if other.priority >= want.priority);
+            outside.queue.insert(outside.queue.partition_point(is_before), (session, request));
         }
         self.ask(name, session, question, |asked| Input::Acquire { asked, want, wait });
     }
@@ -356,6 +358,7 @@ impl Run {
         self.timers.clear();
         let handed = self.engine.hand_over();
         self.engine = Engine::new(self.config.clone());
+        self.input(Input::Now(self.now_ms));
         for handed in handed {
             let mut effects = Vec::new();
             self.engine.take_over(handed, |session| session != dead, &mut effects);

@@ -270,12 +270,12 @@ mod tests {
     /// Slots, fences, and several locks with what is for all of them and what is for one.
     #[test]
     fn wants_are_understood() {
-        let slots = |of, take| Want { extent: Extent::Slots { of, take }, fence: true };
+        let slots = |of, take| Want { extent: Extent::Slots { of, take }, fence: true, priority: 0 };
         let text = br#"{"op":"acquire","lock":"g","slots":4,"take":2,"fence":true}"#;
         let op = Op::Acquire { lock: lock("g"), want: slots(4, 2), wait: Wait::No };
         assert_eq!(decode(text), Ok(Request { id: None, op }));
         let text = br#"{"op":"acquire","locks":["b",{"lock":"a","mode":"exclusive"},{"lock":"g","slots":1}],"mode":"shared","fence":true}"#;
-        let plain = |mode: Mode| Want { extent: mode.into(), fence: true };
+        let plain = |mode: Mode| Want { extent: mode.into(), fence: true, priority: 0 };
         let wants =
             vec![(lock("b"), plain(Mode::Shared)), (lock("a"), plain(Mode::Exclusive)), (lock("g"), slots(1, 1))];
         assert_eq!(decode(text), Ok(Request { id: None, op: Op::AcquireAll { wants, wait: Wait::No } }));

@@ -243,7 +243,7 @@ fn want(mode: Option<Mode>, slots: Option<u64>, take: Option<u64>, fence: bool) 
     };
     let take = take.unwrap_or(1);
     match u16::try_from(take) {
-        Ok(take) if (1..=of).contains(&take) => Ok(Want { extent: Extent::Slots { of, take }, fence }),
+        Ok(take) if (1..=of).contains(&take) => Ok(Want { extent: Extent::Slots { of, take }, fence, priority: 0 }),
         _ => refused(format!("\"take\" is {take}; it can be 1 to {of}, the number of \"slots\"")),
     }
 }
