@@ -461,3 +461,24 @@ pub const DESCRIPTORS_READY: u64 = 262_144;
 /// With fewer descriptors than this, the daemon explains at start how to raise the limit: a session
 /// with one lock takes two.
 pub const DESCRIPTORS_LOW: u64 = 4096;
+
+/// The page of a daemon in the file of the queues: some ninety names. Twenty pages are one read.
+pub const QUEUE_PAGE_BYTES: usize = 4096;
+
+/// Daemons that have a page there at a time. Each locks a byte, and some file servers allow only
+/// 250 locks on a file.
+pub const QUEUE_PAGES_MAX: usize = 240;
+
+/// Names of which a daemon keeps the place in the queue of all daemons: they are copied under a
+/// mutex that sessions need.
+pub const QUEUE_NAMES_MAX: usize = 4096;
+
+/// On a network file system, what was read of the queues is read again before a grant to a waiter
+/// if it is older than this, in milliseconds: nobody is overtaken who has waited for 2 s.
+pub const QUEUE_FRESH_MS: u64 = 1200;
+
+/// How long such a grant waits for that, in milliseconds.
+pub const QUEUE_WAIT_MS_MAX: u64 = 500;
+
+/// When the next reading of the queues is this late, in milliseconds, waiters compete without them.
+pub const QUEUE_LATE_MS_MAX: u64 = 2000;

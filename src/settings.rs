@@ -179,6 +179,11 @@ pub struct Settings {
     #[arg(long)]
     pub no_board: bool,
 
+    /// Wake daemons of other hosts by UDP when a lock is released, and be woken at this address of
+    /// this host, as in 192.0.2.7:40800. Default: waiting daemons poll
+    #[arg(long, value_name = "IP:PORT")]
+    pub wake_ups: Option<SocketAddr>,
+
     /// Number of threads that serve sessions. Default: one for every two processors
     #[arg(long, value_name = "N", value_parser = |text: &str| human_values::number::<u16>(text, &(1..=256)))]
     pub threads: Option<u16>,

@@ -28,8 +28,7 @@ fn two() -> (Daemon, Daemon) {
 fn sockets(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory.join(".distrilock")).expect("the daemons have their folder");
     let paths = entries.map(|entry| entry.expect("an entry").path());
-    // A daemon that holds a lock for long has a board there, too.
-    paths.filter(|path| !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("board-"))).collect()
+    paths.filter(|path| path.extension().is_some_and(|end| end == "sock")).collect()
 }
 
 /// How many lines of a daemon's log contain this.
@@ -68,42 +67,6 @@ fn word_comes_with_the_release() {
         granted(&mut clients[waiter], "word");
         eventually("word came", || said(daemons[waiter], "word that word is free") > heard);
     }
-}
-
-/// Sessions at three daemons queue for a lock, and get it in the order in which they came.
-#[test]
-fn first_come_first_served_at_any_daemon() {
-    let one = Daemon::start();
-    let others = [(); 2].map(|()| Daemon::setup().directory(one.directory()).start());
-    let daemons = [&one, &others[0], &others[1]];
-    let serves_in_order = || {
-        let mut holder = V1::connect(&one.tcp());
-        holder.acquire("queue");
-        let mut waiters: Vec<V1> = (0..15).map(|n| V1::connect(&daemons[n * 7 % 3].tcp())).collect();
-        for waiter in &mut waiters {
-            wait_for(waiter, "queue", "exclusive");
-            // Less than 10 ms make no difference.
-            std::thread::sleep(std::time::Duration::from_millis(15));
-        }
-        holder.release("queue");
-        let (sender, served) = std::sync::mpsc::channel();
-        std::thread::scope(|scope| {
-            for (n, mut waiter) in waiters.into_iter().enumerate() {
-                let sender = sender.clone();
-                scope.spawn(move || {
-                    granted(&mut waiter, "queue");
-                    sender.send(n).expect("it is read below");
-                    // Meanwhile the daemons tell each other who waits now.
-                    std::thread::sleep(std::time::Duration::from_millis(10));
-                    waiter.release("queue");
-                });
-            }
-        });
-        drop(sender);
-        served.iter().is_sorted()
-    };
-    // On a busy machine, a daemon that is next may be too slow to take the lock.
-    assert!((0..5).any(|_| serves_in_order()));
 }
 
 /// A writer's lock passes to a reader of its own daemon: a reader of the other daemon is woken and

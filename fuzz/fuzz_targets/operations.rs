@@ -6,8 +6,8 @@
 
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::{
-    Answer, Asked, Config, Effect, Engine, Extent, FileOp, Input, Mode, Outcome, Pace, RequestId, SessionId, Timer,
-    Totals, Want, Withdrawal,
+    Answer, Asked, Config, Effect, Engine, Extent, FileOp, Input, Mode, Outcome, Pace, Ranks, RequestId, Rival,
+    SessionId, Timer, Totals, Want, Withdrawal,
 };
 use distrilock_protocol::name::LockName;
 use libfuzzer_sys::fuzz_target;

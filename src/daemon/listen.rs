@@ -2,7 +2,7 @@
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
@@ -35,6 +35,8 @@ pub(super) struct Listeners {
     pub(super) ws: Vec<Listener>,
     pub(super) tls: Vec<Listener>,
     pub(super) wss: Vec<Listener>,
+    /// The socket for wake-ups between hosts.
+    pub(super) wake: Option<UdpSocket>,
     /// The Unix sockets that this process has made.
     pub(super) made: Vec<MadeSocket>,
 }
@@ -72,6 +74,23 @@ impl Drop for MadeSocket {
     }
 }
 
+/// The socket for wake-ups that was passed, or that of the command line.
+fn wake_socket(settings: &Settings, passed: Option<UdpSocket>) -> Result<Option<UdpSocket>, StartError> {
+    let socket = match (passed, settings.wake_ups) {
+        (Some(socket), _) => socket,
+        (None, Some(address)) => {
+            UdpSocket::bind(address).map_err(|error| StartError::Listen { address: Address::Tcp(address), error })?
+        }
+        (None, None) => return Ok(None),
+    };
+    let address = socket.local_addr()?;
+    if address.ip().is_unspecified() {
+        return Err(StartError::WakeUps { address });
+    }
+    tracing::info!("wake-ups from other hosts come to {address} (UDP)");
+    Ok(Some(socket))
+}
+
 fn id_of(path: &Path) -> io::Result<(u64, u64)> {
     let socket = std::fs::symlink_metadata(path)?;
     Ok((socket.dev(), socket.ino()))
@@ -83,8 +102,8 @@ impl Listeners {
     pub(super) fn open(settings: &Settings, passed: Passed) -> Result<Self, StartError> {
         let Settings { tcp, ws, tls, wss, .. } = settings;
         let standalone = passed.has_no_listener() && [tcp, ws, tls, wss].into_iter().all(Vec::is_empty);
-        let Passed { tcp, ws, tls, wss, .. } = passed;
-        let mut listeners = Self { tcp, ws, tls, wss, made: Vec::new() };
+        let Passed { tcp, ws, tls, wss, wake, .. } = passed;
+        let mut listeners = Self { tcp, ws, tls, wss, wake: wake_socket(settings, wake)?, made: Vec::new() };
         let default = |port: u16| standalone.then(|| Address::Tcp(([127, 0, 0, 1], port).into()));
         for address in settings.tcp.iter().cloned().chain(default(40_800)) {
             let listener = bind(&address, "tcp")?;

@@ -49,7 +49,7 @@ use crate::tls::{Tls, TlsError};
 use crate::told::Told;
 use crate::upkeep::clash_watch;
 use crate::upkeep::hints::Hints;
-use crate::upkeep::hold_limits;
+use crate::upkeep::{hold_limits, queue};
 use listen::{Listeners, MadeSocket, Registered};
 
 /// Why the daemon does not start. Each message names what is wrong and what to do.
@@ -76,6 +76,11 @@ pub enum StartError {
          --open if that is meant"
     )]
     Open { address: SocketAddr },
+    #[error(
+        "other hosts cannot send wake-ups to {address}; name the address at which they reach this host, as in \
+         192.0.2.7:40800 (--wake-ups, or ListenDatagram=)"
+    )]
+    WakeUps { address: SocketAddr },
     #[error("cannot announce this daemon in the lock directory {}: {error}; its user must be able to write there", path.display())]
     Node { path: PathBuf, error: io::Error },
     #[error("another file system lies under the lock directory {}: {what}; stopped, since the locks were on the other one", path.display())]
@@ -226,7 +231,7 @@ impl Daemon {
         shared: Arc<Shared>,
         threads: Arc<SessionThreads>,
         directory: Directory,
-        (listeners, tls): (Listeners, Option<Arc<Tls>>),
+        (mut listeners, tls): (Listeners, Option<Arc<Tls>>),
         kept: Kept,
     ) -> Result<Self, StartError> {
         let notifier = Arc::new(Notifier::from_env()?);
@@ -238,6 +243,7 @@ impl Daemon {
         // Everything that may fail for lack of resources comes before the sessions of the previous
         // process are taken from the store: if this process ends, the next one still finds them
         // there.
+        queue::start(Arc::clone(&shared.locks), listeners.wake.take())?;
         let registered = listeners.register(tls.as_ref())?;
         shared.locks.start_storage()?;
         shared.deadlocks.start()?;

@@ -129,11 +129,11 @@ pub fn leave(board: &Path) {
 }
 
 impl Files {
-    fn epoch(&self) -> u64 {
+    pub(super) fn epoch(&self) -> u64 {
         self.network().map_or(0, super::network::Network::epoch)
     }
 
-    fn board_flags(&self) -> OFlags {
+    pub(super) fn folder_flags(&self) -> OFlags {
         self.network().map_or(OFlags::empty(), |network| daemon_folder::with(network.open_flags()))
     }
 
@@ -148,7 +148,7 @@ impl Files {
         let folder = daemon_folder::create(directory)?;
         let name = daemon_folder::unique_name(BOARD_PREFIX)?;
         let mode = daemon_folder::file_mode(fs::metadata(directory)?.mode());
-        let flags = self.board_flags() | OFlags::CREATE | OFlags::EXCL;
+        let flags = self.folder_flags() | OFlags::CREATE | OFlags::EXCL;
         let file = daemon_folder::open_file(directory, &name, flags, mode)?;
         let path = folder.join(&name);
         if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL)? {
@@ -219,7 +219,7 @@ impl Files {
     }
 
     fn open_board<C>(&self, name: String) -> io::Result<Found<C>> {
-        let file = daemon_folder::open_file(self.directory(), &name, self.board_flags(), 0)?;
+        let file = daemon_folder::open_file(self.directory(), &name, self.folder_flags(), 0)?;
         let metadata = file.metadata()?;
         let bytes = usize::try_from(metadata.size()).ok().filter(|bytes| *bytes <= BOARD_BYTES_MAX + head_bytes(HEAD));
         let bytes = bytes.ok_or(io::ErrorKind::FileTooLarge)?;

@@ -9,6 +9,8 @@
 //!   daemon on NFSv4 has one.
 //! - [`BOARD_PREFIX`]`UUID`: what a daemon shows the others of its locks, locked while the daemon
 //!   runs (`board`). A daemon creates it when a lock has been held for a while.
+//! - [`QUEUE`]: a page for each daemon whose sessions wait (`queue_file`). The first daemon that
+//!   looks for them creates it.
 //! - [`STAMPS`]`/NAME.run`: when a run began that asked to be remembered (`stamp`). The first
 //!   daemon that writes a stamp creates the folder.
 //! - [`ENDS`]`/NAME.end`: how the latest run went, in the same way (`run_end`).
@@ -44,6 +46,9 @@ pub(super) const FENCE_NOTE: &str = "fence-note";
 
 /// The file of the open gate.
 pub(super) const GATE: &str = "gate";
+
+/// The file of the queues.
+pub(super) const QUEUE: &str = "queue";
 
 /// The folder of the stamps.
 pub(super) const STAMPS: &str = "stamps";

@@ -37,6 +37,7 @@ mod ofd_lock;
 mod open_gate;
 pub mod peer_sockets;
 pub mod presence;
+pub mod queue_file;
 mod ranges;
 pub mod restarts;
 mod run_end;

@@ -19,6 +19,7 @@
 pub mod connection_facts;
 mod hand_over;
 pub mod mailbox;
+pub(crate) mod queue;
 pub(crate) mod remount;
 mod revocation;
 mod session_list;
@@ -46,17 +47,17 @@ use crate::files::{OpenFile, Performed};
 use crate::limits::{self, EFFECTS_AT_ONCE, SHEDS_PER_CALL_MAX};
 use crate::settings::Settings;
 use crate::told::Told;
-use distrilock_engine::limits::{PASS_MS, SHARDS};
+use distrilock_engine::limits::SHARDS;
 use distrilock_engine::{Config, Effect, FileOp, Input, Mode, Outcome, Pace, Run, SessionId, Timer};
 use distrilock_protocol::name::LockName;
 use mailbox::{Mailbox, Mailboxes, Notice};
+use queue::Queue;
 use shards::Shard;
 pub use shards::Shards;
 pub(crate) use shards::{CountFrom, ShardIndex};
 use storage::Storage;
 use storage_threads::{StorageThreads, Task};
 use wake_ups::WakeUps;
-use wake_ups::promises::Woken;
 
 /// An input to the engine.
 pub type LockInput = Input<OpenFile>;
@@ -97,6 +98,8 @@ pub struct Locks {
     pub mailboxes: Mailboxes,
     /// What other daemons, and this one, want to know when a name is released.
     pub(crate) wake_ups: WakeUps,
+    /// Who is first for each name, here and at other daemons.
+    pub(crate) queue: Queue,
     told: Arc<Told>,
     /// Nothing new is granted.
     draining: AtomicBool,
@@ -124,6 +127,7 @@ impl Locks {
             linger_ms: clock::millis(linger),
             linger_evicts: network,
             tells_past: true,
+            tells_heads: true,
             linger_files_max: usize::try_from(files_max).unwrap_or(usize::MAX).div_ceil(SHARDS),
         };
         Self {
@@ -131,6 +135,7 @@ impl Locks {
             storage,
             mailboxes: Mailboxes::new(settings.sessions),
             wake_ups: WakeUps::default(),
+            queue: Queue::default(),
             told,
             draining: AtomicBool::new(false),
             timers,
@@ -164,8 +169,18 @@ impl Locks {
                 return;
             }
             engine.input(Input::Now(clock::now_ms()), effects);
-            engine.input(input, effects);
+            self.feed(engine, input, effects);
         })
+    }
+
+    /// Gives the engine an input. Before one that may grant a name, it learns who else waits.
+    fn feed(&self, engine: &mut Shard, input: LockInput, effects: &mut Vec<LockEffect>) {
+        if let Input::Done { name, .. } = &input
+            && let Some(rival) = self.queue.rival(name, || engine.is_wanted(name))
+        {
+            engine.input(Input::Rival(name.clone(), Some(rival)), effects);
+        }
+        engine.input(input, effects);
     }
 
     /// Lets the engine decide on what `feed` gives it, and carries out the effects until none is
@@ -203,12 +218,19 @@ impl Locks {
                         if matches!(source, Source::Daemon) {
                             engine.input(Input::Now(clock::now_ms()), effects);
                         }
-                        engine.input(done, effects);
+                        self.feed(engine, done, effects);
                     });
                 }
                 Effect::Arm(timer, after_ms) => self.arm(shard, timer, after_ms),
-                Effect::Contended(name) => self.wake_ups.contended(name),
-                Effect::Answer { .. } | Effect::Lost { .. } | Effect::Doubt { .. } | Effect::Past { .. } => {
+                Effect::Contended(name) => {
+                    self.queue.meet();
+                    self.wake_ups.contended(name);
+                }
+                Effect::Answer { .. }
+                | Effect::Lost { .. }
+                | Effect::Doubt { .. }
+                | Effect::Past { .. }
+                | Effect::Head(..) => {
                     unreachable!("notices are posted at once, and what is past is logged")
                 }
             }
@@ -298,6 +320,11 @@ impl Locks {
     fn complete(self: &Arc<Self>, task: Task) -> LockInput {
         let Task { name, op, file, .. } = task;
         let before = file.as_ref().and_then(OpenFile::locked);
+        let may_grant = op.tries() || matches!(op, FileOp::Probe(Mode::Shared) | FileOp::ProbeFence(Mode::Shared));
+        if may_grant && self.storage.files.network().is_some() && self.shards.is_wanted(&name) {
+            // Before the calls: nothing may come between the proof of a lock and its grant.
+            self.queue.await_reading();
+        }
         // Other calls take microseconds, and looking at the clock would add to that.
         let begun = self.storage.may_wait(op).then(Instant::now);
         let Performed { file, outcome, leaves_file, .. } = self.call_files(&name, op, file);
@@ -316,43 +343,10 @@ impl Locks {
         Input::Done { name, file, outcome, leaves_file }
     }
 
-    /// Wakes the daemon that is next, and the others if it does not take the name.
-    fn freed(self: &Arc<Self>, name: &LockName) {
-        let woken = self.wake_ups.freed(name, || self.shards.waits_since(name));
-        if woken != Woken::default() {
-            self.go_on_after(name, woken);
-        }
-    }
-
-    /// The daemon that was told that a name is free does not want it: whoever comes after it is
-    /// next.
-    pub(crate) fn next_is_not_there(self: &Arc<Self>, name: &LockName) {
-        if !self.shards.holds(name) {
-            let woken = self.wake_ups.freed(name, || self.shards.waits_since(name));
-            self.go_on_after(name, woken);
-        }
-    }
-
-    fn go_on_after(self: &Arc<Self>, name: &LockName, woken: Woken) {
-        let (locks, name) = (Arc::clone(self), name.clone());
-        self.timers.spawn(async move {
-            locks.learn_of_rival(&name);
-            if !woken.next {
-                // The name may have been left to a daemon that does not want it any more.
-                locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);
-            }
-            let mut after_ms = Some(PASS_MS).filter(|_| woken.leaves_others);
-            while let Some(ms) = after_ms {
-                tokio::time::sleep(Duration::from_millis(ms)).await;
-                after_ms = locks.wake_ups.promises.keep_rest(&name, clock::now_ms());
-            }
-        });
-    }
-
-    /// The engine learns since when the first session of another daemon waits for a name.
-    pub(crate) fn learn_of_rival(self: &Arc<Self>, name: &LockName) {
-        let rival_ms = self.wake_ups.promises.rival_ms(name);
-        self.submit(name, Input::Rival(name.clone(), rival_ms), Source::Daemon);
+    /// Wakes the daemons that wait for a name.
+    fn freed(&self, name: &LockName) {
+        self.wake_ups.freed(name);
+        self.queue.freed(name);
     }
 
     /// Keeps how a run goes, for those who look. Nobody depends on it, so that a failure is only
@@ -398,6 +392,7 @@ impl Locks {
                         self.told.history.event(&name, session, (mode, what), || self.mailboxes.known(session)),
                     );
                 }
+                Effect::Head(name, head) => self.queue.note(name, head),
                 effect => scratch.due.push_back(effect),
             }
         }

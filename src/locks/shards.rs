@@ -98,11 +98,6 @@ impl Shards {
         self.of(name).is_wanted(name)
     }
 
-    /// Since when the first session of this daemon waits for a name, if it wants it exclusively.
-    pub(crate) fn waits_since(&self, name: &LockName) -> Option<u64> {
-        self.of(name).waits_since(name)
-    }
-
     /// Locks one shard after the other.
     pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Engine<OpenFile>>> {
         self.shards.iter().map(locked)
@@ -254,6 +249,7 @@ mod tests {
             linger_evicts: false,
             pace: Pace::LOCAL,
             tells_past: false,
+            tells_heads: false,
         });
         let mut all = BTreeSet::new();
         for number in 0..1500 {

@@ -1,8 +1,6 @@
 //! The short way of a request that nobody is in the way of (decision 30): the session's own thread
 //! locks or unlocks the file while it has the shard, and there is nothing to post or to carry out.
 
-use std::sync::Arc;
-
 use super::Locks;
 use super::mailbox::Mailbox;
 use super::shards::Shard;
@@ -15,6 +13,9 @@ impl Locks {
     /// Grants a name to a session exclusively, if it can be had at once. Returns false if nothing
     /// has happened.
     pub(crate) fn grant_at_once(&self, name: &LockName, session: SessionId, mailbox: &Mailbox) -> bool {
+        if self.queue.has_rival(name) {
+            return false;
+        }
         self.decide_at_once(name, session, |engine, now_ms| {
             // A notice may say that the session has lost the lock, and comes first. Notices about a
             // name are posted only while its shard is locked, as it is here.
@@ -26,7 +27,7 @@ impl Locks {
     /// Releases a name that a session holds exclusively, if nobody waits for it. `looks`: the
     /// client wants to know whether somebody has deleted the file. Returns false if nothing has
     /// happened.
-    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, looks: bool) -> bool {
+    pub(crate) fn release_at_once(&self, name: &LockName, session: SessionId, looks: bool) -> bool {
         let is_released = self.decide_at_once(name, session, |engine, now_ms| {
             let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, looks);
             engine.release_at_once(name, session, now_ms, unlock)

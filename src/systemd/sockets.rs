@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
@@ -36,6 +36,8 @@ pub struct Passed {
     pub tls: Vec<Listener>,
     /// Listeners for WebSocket over TLS.
     pub wss: Vec<Listener>,
+    /// The socket for wake-ups between hosts.
+    pub wake: Option<UdpSocket>,
     /// What an earlier process of the daemon left in the file descriptor store, with its names.
     pub stored: Vec<(String, OwnedFd)>,
     /// The names of unknown descriptors in the store. They have been closed; the store still has to
@@ -99,6 +101,17 @@ pub enum SocketError {
         position: usize,
         /// Its name.
         name: String,
+    },
+    /// Wake-ups need one UDP socket.
+    #[error(
+        "passed descriptor {position}, \"wake\", is {found}, and the daemon takes one UDP socket of that name: \
+         its .socket unit needs one ListenDatagram= with an address and a port"
+    )]
+    Wake {
+        /// Its place in `LISTEN_FDS`, from 1.
+        position: usize,
+        /// What it is.
+        found: Found,
     },
     /// A system call on a passed descriptor failed.
     #[error("{operation} of passed descriptor {position}: {source}")]
@@ -200,6 +213,7 @@ enum Use {
     Ws,
     Tls,
     Wss,
+    Wake,
     Stored,
     /// From the store, and unknown.
     Unknown,
@@ -254,6 +268,7 @@ pub fn take() -> Result<Passed, SocketError> {
             Use::Ws => passed.ws.push(listener(descriptor, found, index)?),
             Use::Tls => passed.tls.push(listener(descriptor, found, index)?),
             Use::Wss => passed.wss.push(listener(descriptor, found, index)?),
+            Use::Wake => passed.wake = Some(descriptor.into()),
             Use::Stored => passed.stored.push((name, descriptor)),
             Use::Unknown => unreachable!("unknown descriptors have been closed"),
         }
@@ -285,6 +300,13 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
             "ws" => Use::Ws,
             "tls" => Use::Tls,
             "wss" => Use::Wss,
+            "wake"
+                if matches!(found, Found::Socket { family: Family::Inet, kind: Kind::Datagram, .. })
+                    && !uses.contains(&Use::Wake) =>
+            {
+                Use::Wake
+            }
+            "wake" => return Err(SocketError::Wake { position, found }),
             stored if is_stored(stored) && is_pair(found) => Use::Stored,
             stored if is_stored(stored) => Use::Unknown,
             nameless if single && is_nameless(nameless) && !only_stored(found) => Use::Tcp,
@@ -295,7 +317,7 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
             _ if only_stored(found) => Use::Unknown,
             _ => return Err(SocketError::Name { position, name }),
         };
-        if !matches!(purpose, Use::Stored | Use::Unknown) && !accepts(found) {
+        if !matches!(purpose, Use::Wake | Use::Stored | Use::Unknown) && !accepts(found) {
             return Err(SocketError::Unfit { position, name, found });
         }
         if matches!(purpose, Use::Tls | Use::Wss) && matches!(found, Found::Socket { family: Family::Unix, .. }) {

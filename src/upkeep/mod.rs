@@ -7,3 +7,4 @@ pub(crate) mod clash_watch;
 pub(crate) mod deadlocks;
 pub(crate) mod hints;
 pub(crate) mod hold_limits;
+pub(crate) mod queue;

@@ -24,6 +24,8 @@ mod heads;
 #[allow(dead_code, reason = "the NFS lab uses all of it")]
 mod host;
 mod hosts;
+#[path = "../nfs/order.rs"]
+mod order;
 #[path = "../nfs/partition.rs"]
 #[allow(dead_code, reason = "the NFS lab uses all of it")]
 mod partition;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::fighters::{fighters, waits};
-use crate::hosts::{Host, LEASE_SECONDS, Node, Server, Version, eventually_clean, lock_files, timing};
+use crate::hosts::{Host, LEASE_SECONDS, Node, Server, Version, eventually_clean, lock_files, sh, timing};
 use crate::machine::Suite;
 use crate::report::Report;
 use crate::support::{Dice, V1, eventually};
@@ -99,17 +99,30 @@ pub(crate) fn quantiles(times: &mut [Duration]) -> String {
 
 /// Two hosts pass a name back and forth; each time, the other one is already waiting.
 pub(crate) fn waiting(server: &Server, report: &Report) {
-    let hand_overs = 100;
     let hosts = server.hosts("waiting", ["ta", "tb"]);
-    let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
+    pass_on(&hosts.each_ref().map(|host| host.daemon(report, &[])), "polling", report);
+    sh("echo 1 > /proc/sys/net/ipv4/ip_forward");
+    let woken = hosts.each_ref().map(|host| {
+        let [own, router] = host.addresses();
+        host.output(&format!("ip route add default via {router}"));
+        host.daemon(report, &["--wake-ups", &format!("{own}:40800")])
+    });
+    pass_on(&woken, "with wake-ups", report);
+}
+
+fn pass_on(nodes: &[Node; 2], how: &str, report: &Report) {
+    let hand_overs = 50;
     let mut sessions = nodes.each_ref().map(Node::session);
     // The cost on this machine while nobody else wants the lock.
     let mut alone = cycles(&mut sessions[0], "baton", 50);
     report.figure("time of a cycle", quantiles(&mut alone));
     sessions[0].acquire("baton");
-    let mut times = Vec::new();
+    let (mut times, mut rested) = (Vec::new(), Vec::new());
     for n in 0..hand_overs {
         let (holder, waiter) = (n % 2, 1 - n % 2);
+        // A machine that has rested is slower than one in a loop, as it is at the release below.
+        thread::sleep(Duration::from_millis(40));
+        rested.extend(cycles(&mut sessions[holder], ["own-a", "own-b"][holder], 1));
         let id = format!("w{n}");
         sessions[waiter].send(&json!({"id": id, "op": "acquire", "lock": "baton", "wait_ms": null}));
         waits(&nodes[waiter].address, "baton", || false);
@@ -124,12 +137,18 @@ pub(crate) fn waiting(server: &Server, report: &Report) {
         let reply = sessions[holder].receive();
         assert_eq!(reply["ok"], true, "{reply}");
     }
+    report.figure("time of a cycle after a rest", quantiles(&mut rested));
     let figures = quantiles(&mut times);
     let median = times[times.len() / 2];
     // A daemon polls about every 40 ms. On a slow machine, the calls themselves take long, too.
     let limit = Duration::from_millis(100) + 10 * alone[alone.len() / 2];
-    report.check("from release to grant on another host", median < limit, format!("{figures}, limit {limit:.0?}"));
-    cancel_while_blocked(&mut sessions, &nodes, report);
+    report.check(
+        &format!("from release to grant on another host, {how}"),
+        median < limit,
+        format!("{figures}, limit {limit:.0?}"),
+    );
+    cancel_while_blocked(&mut sessions, nodes, report);
+    sessions[0].release("baton");
 }
 
 fn cancel_while_blocked(sessions: &mut [V1; 2], nodes: &[Node; 2], report: &Report) {

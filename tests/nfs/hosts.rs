@@ -117,7 +117,22 @@ impl Server {
     }
 
     pub(crate) fn up(&self) {
-        on_server(&format!("rpc.nfsd -L {LEASE_SECONDS} -G {LEASE_SECONDS} 8"));
+        self.up_with(LEASE_SECONDS);
+    }
+
+    fn up_with(&self, lease_seconds: u64) {
+        on_server(&format!("rpc.nfsd -L {lease_seconds} -G {LEASE_SECONDS} 8"));
+    }
+
+    /// Restarts the server with another lease time for a while.
+    pub(crate) fn with_lease(&self, seconds: u64, play: impl FnOnce()) {
+        let restart = |seconds| {
+            self.down();
+            self.up_with(seconds);
+        };
+        restart(seconds);
+        play();
+        restart(LEASE_SECONDS);
     }
 
     pub(crate) fn down(&self) {

@@ -26,6 +26,7 @@ mod machine;
 #[path = "../support/manager.rs"]
 mod manager;
 mod mounts;
+mod order;
 mod partition;
 mod readme;
 mod reclaim;
@@ -38,6 +39,7 @@ mod shipped;
 mod singleton;
 #[path = "../support/mod.rs"]
 mod support;
+mod thousand;
 mod unlink;
 mod witness;
 
@@ -96,6 +98,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "contention", together: false, machines: BOTH, run: contention::many_sessions },
     Scenario { name: "cost", together: false, machines: ALL_VERSIONS, run: contention::cost },
     Scenario { name: "waiting", together: false, machines: OLD, run: contention::waiting },
+    Scenario { name: "order", together: false, machines: &[NEW_V41], run: order::of_all_hosts },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
     Scenario { name: "command", together: false, machines: BOTH_WITH_SESSIONS, run: command::short_lease },
     Scenario { name: "unlink", together: true, machines: WITH_SESSIONS, run: unlink::in_flight },
@@ -112,6 +115,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "blink", together: true, machines: OLD, run: partition::shorter_than_the_lease },
     Scenario { name: "collector", together: false, machines: WITH_SESSIONS, run: contention::collector },
     Scenario { name: "limited", together: false, machines: WITH_SESSIONS, run: limited::few_files },
+    Scenario { name: "thousand", together: false, machines: WITH_SESSIONS, run: thousand::waiters },
     Scenario { name: "tls", together: false, machines: &[V42, NEW_V42], run: secure::sessions },
     Scenario { name: "systemd", together: false, machines: &[V42], run: shipped::three_hosts },
     Scenario { name: "reclaim", together: false, machines: NEW, run: reclaim::beside_delegations },
@@ -121,8 +125,8 @@ const SCENARIOS: &[Scenario] = &[
 /// What every kernel has to show with every version.
 const BASICS: [&str; 8] = ["contention", "relock", "unlink", "partition", "delegations", "blink", "reclaim", "restart"];
 
-/// This one takes some minutes, and is only played if it is asked for.
-const BY_NAME: &str = "limited";
+/// These take some minutes, and are only played if they are asked for.
+const BY_NAME: [&str; 2] = ["limited", "thousand"];
 
 /// The scenarios of a machine that words select. Without words for suites, for versions or for
 /// scenarios, all of these are selected.
@@ -140,7 +144,7 @@ fn chosen(machine: Machine, words: &[String]) -> Vec<&'static Scenario> {
         return Vec::new();
     }
     let matches = |name: &str| match &names[..] {
-        [] => name != BY_NAME,
+        [] => !BY_NAME.contains(&name),
         words => words.iter().any(|word| name.contains(word.as_str())),
     };
     let applies = |scenario: &&Scenario| {

@@ -9,6 +9,7 @@ mod command;
 pub(crate) mod container;
 mod daemon;
 mod keyboard;
+pub(crate) mod queue;
 mod signals;
 pub(crate) mod singleton;
 

@@ -110,7 +110,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 10] = [
 ];
 
 /// What `upkeep` may submit: each makes the engine try a lock, poll less often or refuse a request.
-const UPKEEP_INPUTS: [&str; 4] = ["Hint", "Promised", "PromisesBroken", "Withdraw"];
+const UPKEEP_INPUTS: [&str; 5] = ["Hint", "Promised", "PromisesBroken", "Rival", "Withdraw"];
 
 /// Words of those who carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];

@@ -10,6 +10,7 @@ use distrilock_protocol::want::{Extent, Mode};
 use crate::claim::Claim;
 use crate::message::FileOp;
 use crate::record::{File, Record};
+use crate::state::Turn;
 
 /// Up to this length, everything is checked; beyond it, only every so often.
 const SMALL: usize = 16;
@@ -30,7 +31,9 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool) {
     assert!(in_flight || record.releases.is_empty(), "I9: {name} at rest with an unanswered release");
     assert!(in_flight || record.queries.is_empty(), "I6: {name} at rest with an unanswered query");
     if !in_flight && !record.waiters.is_empty() {
-        let yields = record.gives_way();
+        let defers =
+            record.place.as_ref().zip(record.waiters.front()).is_some_and(|(place, head)| place.will_end(head));
+        let yields = record.turn == Turn::Yielding || defers;
         let contended = record.contention.is_contended() && will_try;
         let kept = !record.holders.is_empty() || record.stopping.is_some();
         assert!(kept || contended || yields, "I7: {name} waits for nothing");
@@ -39,7 +42,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool) {
         let shares = |holder: &Claim| holder.extent == Extent::Shared;
         let head = record.waiters.front().map(|head| head.extent);
         let joins = head == Some(Extent::Shared) && record.holders.front().is_none_or(shares);
-        assert!(!joins || record.holders.is_empty(), "I7: {name} has a shared waiter that could enter");
+        assert!(!joins || defers || record.holders.is_empty(), "I7: {name} has a shared waiter that could enter");
         assert!(!slots_are_free(record) || contended || yields, "I7: {name} has slots for a waiter");
     }
     assert!(!record.is_void(), "I10: {name} has a record that says nothing");

@@ -8,8 +8,8 @@ use distrilock_protocol::name::LockName;
 
 use crate::context::Context;
 use crate::limits::{
-    NETWORK_RETRY_MS_MAX, NETWORK_RETRY_MS_MIN, NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN,
-    RETRY_US_PER_NAME,
+    NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX, NETWORK_RETRY_MS_MIN, NETWORK_RETRY_US_PER_NAME,
+    RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
 };
 use crate::message::Timer;
 
@@ -23,15 +23,22 @@ pub struct Pace {
     pub us_per_name: u64,
     /// The longest, in milliseconds.
     pub max_ms: u64,
+    /// After how many milliseconds without a change a name is tried rarely, if ever.
+    pub calm_ms: Option<u64>,
 }
 
 impl Pace {
     /// On a local file system, where a try takes microseconds.
-    pub const LOCAL: Self = Self { min_ms: RETRY_MS_MIN, us_per_name: RETRY_US_PER_NAME, max_ms: RETRY_MS_MAX };
+    pub const LOCAL: Self =
+        Self { min_ms: RETRY_MS_MIN, us_per_name: RETRY_US_PER_NAME, max_ms: RETRY_MS_MAX, calm_ms: None };
 
     /// On a network file system, where a try is a request to the server.
-    pub const NETWORK: Self =
-        Self { min_ms: NETWORK_RETRY_MS_MIN, us_per_name: NETWORK_RETRY_US_PER_NAME, max_ms: NETWORK_RETRY_MS_MAX };
+    pub const NETWORK: Self = Self {
+        min_ms: NETWORK_RETRY_MS_MIN,
+        us_per_name: NETWORK_RETRY_US_PER_NAME,
+        max_ms: NETWORK_RETRY_MS_MAX,
+        calm_ms: Some(NETWORK_CALM_MS),
+    };
 
     /// When to try this many names again.
     fn after_ms(self, names: usize) -> u64 {
@@ -47,9 +54,12 @@ pub(crate) struct ContendedNames {
     retry_armed: bool,
     /// How many names the last sweep was for.
     swept: usize,
-    /// Names whose holder, a daemon, has promised a wake-up on release.
+    /// Names whose holder, a daemon, has promised a wake-up on release; on a network file system,
+    /// those that are calm.
     promised: BTreeSet<LockName>,
     recheck_armed: bool,
+    /// How many calm names were added since the timer was armed: most of them come again.
+    calm: usize,
 }
 
 impl ContendedNames {
@@ -72,6 +82,18 @@ impl ContendedNames {
         }
         if !disturbed {
             cx.contended();
+        }
+    }
+
+    /// A name has been contended for long.
+    pub(crate) fn add_calm<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
+        if self.polled.contains(cx.name) || !self.promised.insert(cx.name.clone()) {
+            return;
+        }
+        self.calm += 1;
+        if !self.recheck_armed {
+            self.recheck_armed = true;
+            cx.arm(Timer::Recheck, pace.after_ms(std::mem::take(&mut self.calm)).max(NETWORK_RECHECK_MS));
         }
     }
 

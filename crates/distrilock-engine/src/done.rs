@@ -94,6 +94,7 @@ impl<F> Record<F> {
         let mut left = GRANTS_MAX;
         while let Some(head) = self.waiters.front()
             && left > 0
+            && !self.defers(cx.now_ms)
             && head.mode() == mode
             && (mode == Mode::Shared || self.holders.is_empty())
             && (!head.fence || fence.is_some())
@@ -117,6 +118,9 @@ impl<F> Record<F> {
     fn grant(&mut self, cx: &mut Context<'_, F>, slots: Box<[u16]>, fence: Option<u64>) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         let asker = head.asker();
+        if let Some(place) = &mut self.place {
+            place.enters(&head, cx.now_ms);
+        }
         let waited_ms = cx.now_ms.saturating_sub(head.since_ms);
         let holder = Claim { since_ms: cx.now_ms, waited_ms, slots, fence, ..head.claim() };
         cx.answer(asker, Answer::granted(&holder, false));
@@ -177,6 +181,7 @@ impl<F> Record<F> {
         match (self.waiters.front().filter(fits).map(|head| head.fence), fence) {
             // Those whom it was to join have lost their slots, and may be about to stop.
             _ if self.stopping.is_some() => self.freed.extend(slots),
+            _ if self.defers(cx.now_ms) => self.freed.extend(slots),
             (Some(false), _) => self.grant(cx, slots.into(), None),
             (Some(true), Some(Ok(fence))) => self.grant(cx, slots.into(), Some(*fence)),
             (Some(true), Some(Err(fault))) => {

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::deadlock::{Holder, Queue};
 use crate::fault::Fault;
 use crate::limits::{LINGER_TICKS, QUEUE_MAX, RETIRED_PER_TICK_MAX};
-use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, Input, Outcome, Timer, WaitEnd, Withdrawal};
+use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, Input, Outcome, Rival, Timer, WaitEnd, Withdrawal};
 use crate::record::{File, Question, Record, Release};
 use crate::state::{Contention, Leftover};
 use crate::waiters::Waiter;
@@ -33,6 +33,8 @@ pub struct Config {
     pub pace: Pace,
     /// Whether the engine tells how long each lock was held and waited for ([`Effect::Past`]).
     pub tells_past: bool,
+    /// Whether it tells who is first in each queue ([`Effect::Head`]).
+    pub tells_heads: bool,
 }
 
 /// One shard of the lock engine. `F` is an open lock file.
@@ -108,11 +110,7 @@ impl<F> Engine<F> {
             Input::Silence { reason, stop_ms } => self.silence(reason, stop_ms, effects),
             Input::Elapsed(timer) => self.elapsed(&timer, effects),
             Input::Hint(name) => self.hint(&mut self.about(&name, effects)),
-            Input::Rival(name, since_ms) => {
-                if let Some(record) = self.records.get_mut(&name) {
-                    record.rival_ms = since_ms;
-                }
-            }
+            Input::Rival(name, rival) => self.rival(&mut self.about(&name, effects), rival),
             Input::Promised(name) => self.promised(&mut self.about(&name, effects)),
             Input::PromisesBroken => {
                 let names = self.lists.contended.break_promises();
@@ -293,12 +291,11 @@ impl<F> Engine<F> {
             }
             Timer::Linger => self.linger(effects),
             Timer::Stopped => self.stopped(effects),
-            Timer::Left(name) => {
-                let Some(record) = self.records.get_mut(name) else { return };
-                // An earlier timer may run out while the name is left to somebody again.
-                if record.left_until_ms.take_if(|until_ms| *until_ms <= self.now_ms).is_some() {
-                    self.settle(&mut self.about(name, effects));
-                }
+            Timer::Rival(name) => {
+                let cx = &mut self.about(name, effects);
+                let Some(place) = self.records.get_mut(name).and_then(|record| record.place.as_mut()) else { return };
+                place.elapsed(cx);
+                self.settle(cx);
             }
             Timer::Turn(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
@@ -326,13 +323,18 @@ impl<F> Engine<F> {
     /// Word came that the name is free: if somebody waits for that, a try finds out.
     fn hint(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        let refused = record.contention == Contention::Refused;
-        if refused {
+        if record.contention == Contention::Refused {
             record.contention.due();
-        }
-        if record.left_until_ms.take().is_some() || refused {
             self.settle(cx);
         }
+    }
+
+    /// Word came of who waits at other daemons.
+    fn rival(&mut self, cx: &mut Context<'_, F>, rival: Option<Rival>) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let Some(head) = record.waiters.front() else { return };
+        record.place.get_or_insert_default().learn(cx, head, rival);
+        self.settle(cx);
     }
 
     /// A daemon holds the name and promises a wake-up on release.
@@ -479,12 +481,18 @@ impl Lists {
 
     /// Keeps the lists of contended and of idle names, and their timers.
     fn rest<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> Rest {
+        if config.tells_heads {
+            record.tell_head(cx);
+        }
         if record.waiters.is_empty() {
             record.turn.nobody_waits();
-            record.left_until_ms = None;
+            record.place = None;
             record.contention.due();
         }
-        if record.contention.is_contended() {
+        let is_calm = |calm_ms| record.place.as_ref().is_some_and(|place| place.first_for_ms(cx.now_ms) >= calm_ms);
+        if record.contention == Contention::Refused && config.pace.calm_ms.is_some_and(is_calm) {
+            self.contended.add_calm(cx, config.pace);
+        } else if record.contention.is_contended() {
             self.contended.add(cx, record.contention.is_disturbed(), config.pace);
         } else {
             self.contended.remove(cx.name);
@@ -533,16 +541,10 @@ impl<F> Engine<F> {
         (totals, None)
     }
 
-    /// Since when the first session of this daemon waits for the name, if it wants it exclusively.
-    #[must_use]
-    pub fn waits_since(&self, name: &LockName) -> Option<u64> {
-        self.records.get(name)?.waiters.first_exclusive_ms()
-    }
-
     /// Whether sessions of this daemon wait for the name.
     #[must_use]
     pub fn is_wanted(&self, name: &LockName) -> bool {
-        self.records.get(name).is_some_and(|record| !record.waiters.is_empty())
+        self.records.get(name).is_some_and(|record| record.waiters.has(|class| class.waits))
     }
 
     /// Whether sessions of this daemon hold the name.

@@ -25,7 +25,8 @@
 //!   neighbouring shared ones enter together. One with a priority counts as having come earlier.
 //! - **I6** Every request is answered exactly once, unless its session left.
 //! - **I7** Nobody waits for nothing: a name at rest with waiters has holders in their way, or is
-//!   contended and a timer for its next try is armed, or yields and its turn timer is armed.
+//!   contended and a timer for its next try is armed, or yields and its turn timer is armed, or
+//!   defers to a waiter of another daemon (`place`) and a timer is armed that ends this.
 //! - **I8** A session has at most one waiting request per name (the session layer refuses a second
 //!   one).
 //! - **I9** A release is answered when the lock is free or has passed to the next holder, never
@@ -49,6 +50,7 @@ mod message;
 #[cfg(test)]
 mod model;
 mod next;
+mod place;
 mod record;
 mod short_way;
 mod state;
@@ -63,4 +65,6 @@ pub use distrilock_protocol::ids::{RequestId, SessionId};
 pub use distrilock_protocol::want::{Extent, Mode, Run, RunState, Want};
 pub use engine::{Config, Engine};
 pub use hand_over::{Handed, HandedWaiter};
-pub use message::{Answer, Asked, Effect, FileOp, HoldEnd, Input, Outcome, Past, Timer, WaitEnd, Withdrawal};
+pub use message::{
+    Answer, Asked, Effect, FileOp, Head, HoldEnd, Input, Outcome, Past, Ranks, Rival, Timer, WaitEnd, Withdrawal,
+};

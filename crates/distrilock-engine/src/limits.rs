@@ -12,20 +12,9 @@ pub const TURN_MS: u64 = 100;
 /// [`RETRY_MS_MIN`] when few names are contended.
 pub const YIELD_MS: u64 = 10;
 
-/// How long a daemon leaves a name to a session of another daemon that has waited longer, in
-/// milliseconds. Usually that one has it after a fraction of a millisecond; this is for busy hosts.
-pub const PASS_MS: u64 = if cfg!(test) { 0 } else { 50 };
-
-/// How much longer a session of another daemon has to have waited to be next, in milliseconds.
-/// Without that, sessions that hold a name for microseconds would pass it on to another daemon each
-/// time, which costs more than to pass it on in the same one.
-const AHEAD_MS: u64 = if cfg!(test) { 0 } else { 10 };
-
-/// Whether a session of another daemon that waits since `rival_ms` goes before one here.
-#[must_use]
-pub fn goes_first(rival_ms: u64, own_ms: u64) -> bool {
-    rival_ms + AHEAD_MS < own_ms
-}
+/// Behind how many shared requests the engine looks for one that is not shared, to tell other
+/// daemons of it: this is done for each input about the name.
+pub(crate) const READERS_LOOKED_AT_MAX: usize = 32;
 
 /// The shortest and the longest time between two tries for a name that another process holds, in
 /// milliseconds, and how much each such name of a shard adds, in microseconds. All shards together
@@ -50,6 +39,13 @@ pub const NETWORK_RETRY_MS_MIN: u64 = 20;
 pub const NETWORK_RETRY_MS_MAX: u64 = 2000;
 /// See [`NETWORK_RETRY_MS_MIN`].
 pub const NETWORK_RETRY_US_PER_NAME: u64 = 32_000;
+
+/// A request that has been next for this long on a network file system is tried only every
+/// [`NETWORK_RECHECK_MS`]: that adds a 25th to its wait at most, and spares the server five of six
+/// calls for as long as a job runs.
+pub const NETWORK_CALM_MS: u64 = 5000;
+/// See [`NETWORK_CALM_MS`].
+pub const NETWORK_RECHECK_MS: u64 = 200;
 
 /// How far the mark of the fences is raised beyond the fence that needs it: this many further
 /// fences need one write instead of two.

@@ -115,10 +115,9 @@ pub enum Input<F> {
     /// Another daemon says that it has released a name. That is not believed: if somebody waits for
     /// the name, it is tried.
     Hint(LockName),
-    /// Sessions of other daemons want a name exclusively, and the first of them waits since this
-    /// time; `None`: nobody does. When the name is released here, it goes before those that came
-    /// later.
-    Rival(LockName, Option<u64>),
+    /// Who waits for a name at other daemons, if anybody does: those here that came later defer.
+    /// No effect unless requests here want the name.
+    Rival(LockName, Option<Rival>),
     /// Another daemon says that it holds a name, and that it will send word when it releases it:
     /// until then the name is tried rarely, at [`Timer::Recheck`].
     Promised(LockName),
@@ -131,6 +130,52 @@ pub enum Input<F> {
     /// The daemon stops: waiting requests are refused, nothing is granted any more, idle files go,
     /// and the others go as soon as they are released.
     Drain,
+}
+
+/// How far ahead the requests of a queue are, by their [`rank`](distrilock_protocol::want::rank).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Ranks {
+    /// The first one.
+    pub first: i64,
+    /// The first one that does not want the name shared.
+    pub unshared: Option<i64>,
+}
+
+impl Ranks {
+    /// The first one that a later request has to wait for: shared ones enter together.
+    #[must_use]
+    pub fn in_the_way(self, shares: bool) -> Option<i64> {
+        if shares { self.unshared } else { Some(self.first) }
+    }
+
+    /// Those of both queues together.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self { first: self.first.min(other.first), unshared: self.unshared.into_iter().chain(other.unshared).min() }
+    }
+}
+
+/// The first request that waits for a name at this daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Head {
+    /// How far ahead it is, and those behind it.
+    pub ranks: Ranks,
+    /// Whether it wants the name shared.
+    pub shares: bool,
+    /// When it came.
+    pub since_ms: u64,
+}
+
+/// The first request that waits for a name at other daemons, as far as they have said so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Rival {
+    /// How far ahead it is, and those behind it, on this daemon's clock.
+    pub ranks: Ranks,
+    /// By how much waiters here may overtake it right after one whose turn it was: passing a name
+    /// to another daemon costs more than a short hold.
+    pub slack_ms: u16,
+    /// When this counts no longer.
+    pub until_ms: u64,
 }
 
 /// Why a waiting request ends without a grant.
@@ -277,14 +322,15 @@ pub enum Outcome {
 pub enum Timer {
     /// Contended names are due for another try.
     Retry,
-    /// Contended names of which another daemon promised word are due for another try.
+    /// Contended names of which another daemon promised word, or that have not moved for long, are
+    /// due for another try.
     Recheck,
     /// Idle files grow older.
     Linger,
     /// Those who have lost their locks in a silence have stopped.
     Stopped,
-    /// A session of another daemon has had the time to take this name.
-    Left(LockName),
+    /// What was said of a [`Rival`] for this name may have run out.
+    Rival(LockName),
     /// The daemon's turn with this name ends, or it has left the name alone for long enough.
     Turn(LockName),
     /// A file of this name that was left behind is due to be deleted. Several daemons may have left
@@ -347,6 +393,9 @@ pub enum Effect<F> {
     /// A try has shown that another process holds a name that sessions wait for: other daemons may
     /// be asked for word.
     Contended(LockName),
+    /// Another request is the first that waits for a name, or none does: other daemons may be told
+    /// ([`Config::tells_heads`](crate::Config)).
+    Head(LockName, Option<Head>),
     /// Send [`Input::Elapsed`] after this many milliseconds.
     Arm(Timer, u64),
 }

@@ -16,6 +16,8 @@
 //!   still be about to stop.
 //! - **M6** A request whose mode, or number of slots, does not go with how the contender has the
 //!   name does not wait, not even behind others: it is refused at once.
+//! - **M7** No free lock keeps a waiter: whatever other daemons have said, once they say no more,
+//!   letting time pass answers a waiting request.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -352,6 +354,9 @@ struct Scope {
 /// What the clock shows all the time: rivals have come before.
 const NOW_MS: u64 = 1;
 
+/// It goes before all but those with a priority, until its timer runs out.
+const RIVAL: Rival = Rival { ranks: Ranks { first: 0, unshared: Some(0) }, slack_ms: 0, until_ms: NOW_MS };
+
 fn name() -> LockName {
     LockName::parse(b"n").unwrap()
 }
@@ -368,6 +373,7 @@ impl World {
             linger_evicts: false,
             pace: Pace::LOCAL,
             tells_past: false,
+            tells_heads: false,
         });
         engine.input(Input::Now(NOW_MS), &mut Vec::new());
         Self {
@@ -422,15 +428,8 @@ impl World {
         if self.engine.records.get(&name()).is_some_and(|record| record.contention.is_contended()) {
             actions.extend([Action::Hint, Action::Promised]);
         }
-        if let Some(record) = self.engine.records.get(&name())
-            && scope.rivals
-        {
-            if record.left_until_ms.is_some() {
-                actions.push(Action::Hint);
-            }
-            if !record.waiters.is_empty() {
-                actions.push(Action::Rival(record.rival_ms.is_none()));
-            }
+        if scope.rivals && self.engine.is_wanted(&name()) {
+            actions.extend([false, true].map(Action::Rival));
         }
         if self.silences > 0 && self.sessions.iter().any(|session| session.holds.is_some()) {
             actions.push(Action::Silence);
@@ -502,7 +501,7 @@ impl World {
                 self.input(Input::Elapsed(timer.clone()));
             }
             Action::Hint => self.input(Input::Hint(name())),
-            Action::Rival(waits) => self.input(Input::Rival(name(), waits.then_some(0))),
+            Action::Rival(waits) => self.input(Input::Rival(name(), waits.then_some(RIVAL))),
             Action::Promised => self.input(Input::Promised(name())),
             Action::Silence => {
                 self.silences -= 1;
@@ -623,7 +622,7 @@ impl World {
                 Effect::Arm(timer, _) => {
                     self.timers.insert(timer);
                 }
-                Effect::Contended(_) => {}
+                Effect::Contended(_) | Effect::Head(..) => {}
             }
         }
     }
@@ -698,9 +697,32 @@ impl World {
         }
     }
 
+    /// Where the lock is free and requests wait, the daemon's own steps and timers grant it (M7).
+    fn check_progress(&self) {
+        let is_held = |world: &Self| world.sessions.iter().any(|session| session.holds.is_some());
+        let is_free = !is_held(self) && self.contender.is_none() && self.contender_holds.is_none();
+        if !is_free || self.daemon.is_some() || !self.engine.is_wanted(&name()) {
+            return;
+        }
+        let mut world = self.clone();
+        for _ in 0..4 {
+            world.timers.clone().into_iter().for_each(|timer| world.act(&Action::Elapse(timer)));
+            while world.daemon.is_some() {
+                world.daemon_step();
+            }
+            if is_held(&world) {
+                return;
+            }
+        }
+        panic!("M7: a request waits for a free lock");
+    }
+
     fn check(&self, scope: &Scope) {
         self.engine.check_all();
         self.check_short_ways();
+        if scope.rivals {
+            self.check_progress();
+        }
         let held = || self.sessions.iter().filter_map(|session| session.holds.as_ref().or(session.stops.as_ref()));
         let stops = self.sessions.iter().any(|session| session.stops.is_some());
         let holds = self.sessions.iter().any(|session| session.holds.is_some());
@@ -723,7 +745,7 @@ impl World {
             && self.daemon.is_none()
             && !scope.by_hand
             // For some milliseconds, sessions may leave the name to others.
-            && self.engine.records.get(&name()).is_some_and(|record| !record.gives_way())
+            && self.engine.records.get(&name()).is_some_and(|record| !record.gives_way(NOW_MS))
         {
             let in_vain = |session: &Session| session.asks.is_some_and(|(want, _)| held.disagrees_with(want.mode()));
             assert!(!self.sessions.iter().any(in_vain), "M6: a request waits in vain");
@@ -803,6 +825,7 @@ const fn slots(of: u16, take: u16) -> Extent {
 
 const SHARED: Want = want(Extent::Shared, false);
 const EXCLUSIVE: Want = want(Extent::Exclusive, false);
+const URGENT: Want = Want { priority: 1, ..EXCLUSIVE };
 const ONE_OF_TWO: Want = want(slots(2, 1), false);
 const TWO_OF_TWO: Want = want(slots(2, 2), false);
 const THE_ONE: Want = want(slots(1, 1), false);
@@ -896,7 +919,9 @@ fn slots_of_two_sessions() {
 /// nobody here waits for a free lock in vain.
 #[test]
 fn rivals_go_first() {
-    explored(&Scope { wants: &[EXCLUSIVE], contender: &[EXCLUSIVE], rivals: true, ..PLAIN });
+    explored(&Scope { wants: &[EXCLUSIVE], contender: &[EXCLUSIVE], rivals: true, hands_over: false, ..PLAIN });
+    explored(&Scope { sessions: 2, wants: &[SHARED, EXCLUSIVE, URGENT], rivals: true, ..PLAIN });
+    explored(&Scope { sessions: 2, wants: &[ONE_OF_TWO, URGENT], rivals: true, ends: true, ..PLAIN });
     explored(&Scope { wants: &[ONE_OF_TWO], contender: &[ONE_OF_TWO], rivals: true, hands_over: false, ..PLAIN });
 }
 

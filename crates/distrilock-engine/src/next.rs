@@ -24,6 +24,10 @@ impl<F> Record<F> {
     /// Answers what the facts answer, and returns the file operation that has to come next, if any.
     pub(crate) fn next(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
         self.answer_queries(cx);
+        if self.defers(cx.now_ms) {
+            // Nothing is polled meanwhile, and the try comes at once when it is over.
+            self.contention.due();
+        }
         match self.file {
             File::InFlight { .. } => None,
             File::Locked(..) if self.stopping.is_some() => {
@@ -77,10 +81,10 @@ impl<F> Record<F> {
         if let Mode::Slots(of) = mode {
             return self.next_with_slots(cx, of);
         }
-        if !self.head_joins(mode) {
+        if !self.head_joins(mode, cx.now_ms) {
             self.refuse_tries_here(cx);
         }
-        let joins = self.waiters.front().filter(|_| self.head_joins(mode)).map(|head| head.fence);
+        let joins = self.waiters.front().filter(|_| self.head_joins(mode, cx.now_ms)).map(|head| head.fence);
         self.next_probe(mode, joins)
     }
 
@@ -97,8 +101,10 @@ impl<F> Record<F> {
         }
     }
 
-    fn head_joins(&self, mode: Mode) -> bool {
-        mode == Mode::Shared && self.waiters.front().is_some_and(|head| head.extent == Extent::Shared)
+    fn head_joins(&self, mode: Mode, now_ms: u64) -> bool {
+        mode == Mode::Shared
+            && self.waiters.front().is_some_and(|head| head.extent == Extent::Shared)
+            && !self.defers(now_ms)
     }
 
     /// The probe that has to come next, if any: for queries, and for a waiter that `joins`, with a
@@ -127,7 +133,6 @@ impl<F> Record<F> {
     fn next_when_free(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> FileOp {
         // Any operation that can follow gives them back.
         self.freed.clear();
-        let passes = self.pass_to_rival(cx);
         let Some(head) = self.waiters.front() else {
             let looks = self.releases.iter().any(|release| release.looks);
             return match (lingers, looks) {
@@ -136,7 +141,7 @@ impl<F> Record<F> {
                 (false, _) => FileOp::Retire,
             };
         };
-        if self.turn == Turn::Over || passes {
+        if self.turn == Turn::Over || self.defers(cx.now_ms) {
             return FileOp::Unlock;
         }
         let op = head.first_try(false);
@@ -148,28 +153,29 @@ impl<F> Record<F> {
     /// of slots, than other processes have the name with: it would wait in vain. What is known
     /// already is not looked at again before the next try. How others share the name, or with how
     /// many slots, a try for the first request shows only if that one shares it, or wants slots as
-    /// well.
-    fn should_look(&self) -> bool {
+    /// well, and does not defer.
+    fn should_look(&self, now_ms: u64) -> bool {
+        let defers = self.defers(now_ms);
         let Some(head) = self.waiters.front().map(Waiter::mode) else { return false };
         let may_disagree = |mode: Mode| match self.elsewhere {
             Some(held) => held.disagrees_with(mode),
-            None => mode != Mode::Exclusive && mode != head,
+            None => mode != Mode::Exclusive && (mode != head || defers),
         };
-        self.contention == Contention::Refused
+        (self.contention == Contention::Refused || defers)
             && matches!(self.file, File::Idle(_))
-            && !self.gives_way()
+            && self.turn != Turn::Yielding
             && self.waiters.has_since_look(|class| may_disagree(class.mode))
     }
 
     fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
-        if self.gives_way() {
+        if self.gives_way(cx.now_ms) {
             self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(None));
         }
-        if self.should_look() {
+        if self.should_look(cx.now_ms) {
             return Some(FileOp::Look);
         }
         if let Some(head) = self.waiters.front()
-            && !self.gives_way()
+            && !self.gives_way(cx.now_ms)
         {
             if let Extent::Slots { of, .. } = head.extent {
                 return self.next_for_slots(cx, of);
@@ -208,7 +214,9 @@ impl<F> Record<F> {
                 self.refuse_head(cx, Answer::BusyHere(self.holders.front().cloned()));
                 continue;
             }
-            if self.gives_way() && head.waits || self.contention.is_contended() && self.waiters.is_first_tried() {
+            if self.gives_way(cx.now_ms) && head.waits
+                || self.contention.is_contended() && self.waiters.is_first_tried()
+            {
                 break;
             }
             return Some(head.first_try(true));

@@ -17,9 +17,10 @@ use distrilock_protocol::want::{Mode, Run};
 use crate::claim::{Claim, View};
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::limits::{PASS_MS, QUERIES_MAX, REFUSALS_MAX, TURN_MS, YIELD_MS, goes_first};
+use crate::limits::{QUERIES_MAX, REFUSALS_MAX, TURN_MS, YIELD_MS};
 use crate::line::{Entry, Line};
-use crate::message::{Answer, Asker, FileOp, HoldEnd, Timer, WaitEnd};
+use crate::message::{Answer, Asker, FileOp, HoldEnd, WaitEnd};
+use crate::place::Place;
 use crate::state::{Contention, Leftover, Linger, Turn};
 use crate::waiters::{Waiter, Waiters};
 
@@ -42,10 +43,8 @@ pub(crate) struct Record<F> {
     /// How other processes have the name, if a look has shown that since the last try.
     pub(crate) elsewhere: Option<Mode>,
     pub(crate) turn: Turn,
-    /// Since when the first session waits at other daemons, as far as they have said so.
-    pub(crate) rival_ms: Option<u64>,
-    /// Until when the name is left to it.
-    pub(crate) left_until_ms: Option<u64>,
+    /// Boxed: nobody waits for most names.
+    pub(crate) place: Option<Box<Place>>,
     pub(crate) linger: Linger,
     pub(crate) leftover: Leftover,
 }
@@ -163,8 +162,7 @@ impl<F> Default for Record<F> {
             contention: Contention::default(),
             elsewhere: None,
             turn: Turn::default(),
-            rival_ms: None,
-            left_until_ms: None,
+            place: None,
             linger: Linger::default(),
             leftover: Leftover::default(),
         }
@@ -288,24 +286,22 @@ impl<F> Record<F> {
         }
     }
 
-    /// Nobody holds the name any more: if a session of another daemon has waited longer than the
-    /// first one here, and both want the name exclusively, leaves the name to it for a while.
-    /// Returns whether it does.
-    pub(crate) fn pass_to_rival(&mut self, cx: &mut Context<'_, F>) -> bool {
-        let own_ms = self.waiters.first_exclusive_ms();
-        let passes = own_ms.zip(self.rival_ms).is_some_and(|(own_ms, rival_ms)| goes_first(rival_ms, own_ms));
-        if passes {
-            // It has its chance now.
-            self.rival_ms = None;
-            self.left_until_ms = Some(cx.now_ms + PASS_MS);
-            cx.arm(Timer::Left(cx.name.clone()), PASS_MS);
-        }
-        passes
+    /// Whether the first waiter leaves the name to one that came earlier, at another daemon.
+    pub(crate) fn defers(&self, now_ms: u64) -> bool {
+        self.place.as_ref().is_some_and(|place| self.waiters.front().is_some_and(|head| place.defers(head, now_ms)))
     }
 
     /// Whether waiting sessions leave the file alone, for the sake of other processes.
-    pub(crate) fn gives_way(&self) -> bool {
-        self.turn == Turn::Yielding || self.left_until_ms.is_some()
+    pub(crate) fn gives_way(&self, now_ms: u64) -> bool {
+        self.turn == Turn::Yielding || self.defers(now_ms)
+    }
+
+    /// Says who is first here. A request whose first try is under way does not wait yet.
+    pub(crate) fn tell_head(&mut self, cx: &mut Context<'_, F>) {
+        let waits = !self.waiters.is_empty() && (!self.file.is_in_flight() || !self.holders.is_empty());
+        if waits || self.place.is_some() {
+            self.place.get_or_insert_default().tell(cx, &self.waiters);
+        }
     }
 
     /// Others can have the file, or slots: if the turn is over, waiting sessions leave it alone for

@@ -104,11 +104,6 @@ impl Waiters {
         self.line.oldest().map(|(_, waiter)| waiter)
     }
 
-    /// Since when the first one waits, if it wants the name exclusively.
-    pub(crate) fn first_exclusive_ms(&self) -> Option<u64> {
-        self.front().filter(|head| head.waits && head.mode() == Mode::Exclusive).map(|head| head.since_ms)
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiter> {
         self.line.iter()
     }

@@ -51,13 +51,6 @@ impl Questions {
         }
     }
 
-    /// Asks again, although the last question may be without an answer: it is about another session
-    /// now.
-    pub(super) fn renew(&self, name: &LockName) {
-        self.answered(name);
-        self.want(name.clone());
-    }
-
     /// Another daemon has said something about a name: it may be asked again.
     pub(crate) fn answered(&self, name: &LockName) {
         self.open().names.remove(name);

@@ -19,28 +19,32 @@ use crate::locks::Source;
 use distrilock_engine::Input;
 
 impl Hints {
-    /// Sends the questions, until the daemon ends.
+    /// Sends the questions, and word of changes in the queues, until the daemon ends.
     pub(super) async fn ask(self: Arc<Self>) {
         let questions = &self.locks.wake_ups.questions;
+        let mut has_changed = false;
         loop {
             if self.look.swap(false, Ordering::Relaxed) {
                 self.connect_to_others().await;
             }
+            if has_changed {
+                let mut line = String::new();
+                PeerMessage::Look.append_to(&mut line);
+                let _ = self.lines.send(line.into());
+            }
             for names in questions.take_new().chunks(QUESTIONS_AT_ONCE) {
                 let mut lines = String::new();
-                for name in names {
-                    if let Some(since_ms) = self.locks.shards.waits_since(name) {
-                        PeerMessage::Wait(since_ms, name.clone()).append_to(&mut lines);
-                    }
-                    PeerMessage::Want(name.clone()).append_to(&mut lines);
-                }
+                names.iter().for_each(|name| PeerMessage::Want(name.clone()).append_to(&mut lines));
                 // An error means that no daemon is there; later ones are asked later.
                 let _ = self.lines.send(lines.into());
                 // This lets the batch be written before the next one is collected. Otherwise a
                 // burst would overflow the queues.
                 tokio::task::yield_now().await;
             }
-            questions.new_ones().await;
+            has_changed = tokio::select! {
+                () = questions.new_ones() => false,
+                () = self.locks.queue.changed.notified() => true,
+            };
         }
     }
 
@@ -93,12 +97,6 @@ impl Hints {
             PeerMessage::Free(name) => {
                 tracing::trace!(LOCK = %name, "word that {name} is free");
                 questions.answered(&name);
-                if !self.locks.shards.is_wanted(&name) {
-                    let mut lines = String::new();
-                    PeerMessage::Done(name.clone()).append_to(&mut lines);
-                    // An error means that the daemon that said it is gone.
-                    let _ = self.lines.send(lines.into());
-                }
                 self.locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);
             }
             PeerMessage::Held(name) => {
@@ -107,7 +105,7 @@ impl Hints {
                 self.locks.submit(&name, Input::Promised(name.clone()), Source::Daemon);
             }
             // Questions belong on the connections that other daemons open.
-            PeerMessage::Want(_) | PeerMessage::Wait(..) | PeerMessage::Done(_) => {}
+            PeerMessage::Want(_) | PeerMessage::Look => {}
         }
     }
 }

@@ -44,18 +44,11 @@ impl Hints {
         let (locks, promises) = (&self.locks, &self.locks.wake_ups.promises);
         let (peer, due) = promises.peer();
         let asked = peer_message::read(&stream, &self.rate, |message| match message {
-            PeerMessage::Wait(since_ms, name) => {
-                promises.note(&name, &peer, since_ms);
-                locks.learn_of_rival(&name);
+            PeerMessage::Want(name) => {
+                locks.queue.meet();
+                promises.give(name, &peer, |name| locks.shards.holds(name));
             }
-            PeerMessage::Want(name) => promises.give(name, &peer, |name| locks.shards.holds(name)),
-            PeerMessage::Done(name) => {
-                if promises.withdraw(&name, &peer) {
-                    locks.next_is_not_there(&name);
-                } else {
-                    locks.learn_of_rival(&name);
-                }
-            }
+            PeerMessage::Look => locks.queue.look(),
             // Answers belong on the connections that this daemon opens.
             PeerMessage::Held(_) | PeerMessage::Free(_) => {}
         });

@@ -130,9 +130,7 @@ impl Hints {
             ticks.tick().await;
             self.look.store(true, Ordering::Relaxed);
             self.locks.wake_ups.questions.ask_again();
-            for name in self.locks.wake_ups.promises.age() {
-                self.locks.learn_of_rival(&name);
-            }
+            self.locks.wake_ups.promises.age();
         }
     }
 }

@@ -9,7 +9,7 @@ use super::rate_limit::RateLimit;
 use crate::locks::wake_ups::promises::Reply;
 use distrilock_protocol::name::{LockName, NAME_BYTES_MAX};
 
-/// The longest line, with its end. Daemons of earlier releases have no room for more.
+/// The longest line, with its end.
 const LINE_BYTES_MAX: usize = VERB_BYTES + NAME_BYTES_MAX + 1;
 
 /// A verb and a space.
@@ -18,17 +18,14 @@ const VERB_BYTES: usize = 5;
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PeerMessage {
-    /// My first session that waits for this name has come at this time, in milliseconds since the
-    /// host started. The question follows.
-    Wait(u64, LockName),
     /// I wait for this name: tell me when you release it.
     Want(LockName),
-    /// I do not wait for this name any more.
-    Done(LockName),
     /// I hold this name, and will tell you when I release it.
     Held(LockName),
     /// I have released this name.
     Free(LockName),
+    /// My page in the file of the queues has changed.
+    Look,
 }
 
 impl From<Reply> for PeerMessage {
@@ -43,18 +40,10 @@ impl From<Reply> for PeerMessage {
 impl PeerMessage {
     pub(super) fn append_to(&self, lines: &mut String) {
         let (verb, name) = match self {
-            Self::Wait(since_ms, name) => {
-                let line = format!("wait {since_ms} {name}\n");
-                // Without it, the name is passed on as among earlier releases.
-                if line.len() <= LINE_BYTES_MAX {
-                    lines.push_str(&line);
-                }
-                return;
-            }
-            Self::Done(name) => ("done ", name),
             Self::Want(name) => ("want ", name),
             Self::Held(name) => ("held ", name),
             Self::Free(name) => ("free ", name),
+            Self::Look => return lines.push_str("look\n"),
         };
         lines.push_str(verb);
         lines.push_str(name.as_str());
@@ -63,14 +52,12 @@ impl PeerMessage {
 
     /// Returns `None` for a line of a later version, or nonsense.
     fn parse(line: &[u8]) -> Option<Self> {
-        let (verb, name) = line.split_at_checked(VERB_BYTES)?;
-        if verb == b"wait " {
-            let (since_ms, name) = std::str::from_utf8(name).ok()?.split_once(' ')?;
-            return Some(Self::Wait(since_ms.parse().ok()?, LockName::parse(name.as_bytes()).ok()?));
+        if line == b"look" {
+            return Some(Self::Look);
         }
+        let (verb, name) = line.split_at_checked(VERB_BYTES)?;
         let name = LockName::parse(name).ok()?;
         match verb {
-            b"done " => Some(Self::Done(name)),
             b"want " => Some(Self::Want(name)),
             b"held " => Some(Self::Held(name)),
             b"free " => Some(Self::Free(name)),
@@ -168,9 +155,8 @@ mod tests {
     #[test]
     fn messages_arrive() {
         let mut messages = vec![
-            PeerMessage::Wait(1234, name("a")),
             PeerMessage::Want(name("a")),
-            PeerMessage::Done(name("a")),
+            PeerMessage::Look,
             PeerMessage::Held(name(&"x".repeat(NAME_BYTES_MAX))),
             PeerMessage::Free(name("-")),
         ];

@@ -16,6 +16,7 @@ use Mode::{Exclusive, Shared};
 mod contention;
 mod crowd;
 mod leftovers;
+mod order;
 mod run;
 mod slots;
 
@@ -41,6 +42,7 @@ impl Scenario {
             linger_evicts: true,
             pace: Pace::LOCAL,
             tells_past: false,
+            tells_heads: false,
         })
     }
 
@@ -51,6 +53,7 @@ impl Scenario {
             linger_evicts: false,
             pace: Pace::LOCAL,
             tells_past: false,
+            tells_heads: false,
         })
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Answer, Asked, Cause, Config, Effect, Engine, Extent, Fault, FileOp, Input, LockName, Mode, Operation, Outcome,
-    Pace, RequestId, SessionId, Timer, Totals, Want, Withdrawal,
+    Pace, Ranks, RequestId, Rival, SessionId, Timer, Totals, Want, Withdrawal,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -51,6 +51,8 @@ struct Outside {
     /// Questions without an answer.
     questions: BTreeMap<(SessionId, RequestId), Question>,
     in_flight: Option<(FileOp, Option<u32>)>,
+    /// Whether other daemons would be told that somebody waits.
+    has_head: bool,
 }
 
 struct Run {
@@ -80,7 +82,14 @@ struct Run {
 /// If the engine, or what it answers, breaks a rule.
 pub(super) fn run([linger, evicts]: [bool; 2], steps: impl IntoIterator<Item = [u8; 3]>) {
     let linger_ms = if linger { 2000 } else { 0 };
-    let config = Config { linger_ms, linger_files_max: 2, linger_evicts: evicts, pace: Pace::LOCAL, tells_past: false };
+    let config = Config {
+        linger_ms,
+        linger_files_max: 2,
+        linger_evicts: evicts,
+        pace: Pace::LOCAL,
+        tells_past: false,
+        tells_heads: true,
+    };
     let name = |text: &str| LockName::parse(text.as_bytes()).expect("the names of a run are valid");
     let mut run = Run {
         engine: Engine::new(config.clone()),
@@ -132,7 +141,8 @@ impl Run {
                     self.draining = true;
                     self.input(Input::Drain);
                 }
-                2..50 => self.input(Input::Shed),
+                2..15 => self.input(Input::Shed),
+                15..50 => self.rival(name, how),
                 50..70 => self.input(Input::Hint(name)),
                 70..90 => self.input(Input::Promised(name)),
                 90..100 => self.input(Input::PromisesBroken),
@@ -148,6 +158,14 @@ impl Run {
                 _ => self.time_passes(how.into()),
             },
         }
+    }
+
+    /// Other daemons say that somebody has begun to wait there, or that nobody waits.
+    fn rival(&mut self, name: LockName, how: u8) {
+        let first = self.now_ms.cast_signed() - i64::from(how);
+        let ranks = Ranks { first, unshared: (how & 1 == 0).then_some(first) };
+        let rival = Rival { ranks, slack_ms: 30, until_ms: self.now_ms + STOP_MS };
+        self.input(Input::Rival(name, (how > 20).then_some(rival)));
     }
 
     fn time_passes(&mut self, ms: u64) {
@@ -334,6 +352,10 @@ impl Run {
                 None => return,
             },
         };
+        // This one is never early.
+        if matches!(timer, Timer::Rival(_)) {
+            self.time_passes(STOP_MS);
+        }
         self.timers.remove(&timer);
         self.input(Input::Elapsed(timer));
     }
@@ -352,6 +374,7 @@ impl Run {
         let dead = SessionId(u64::from(how % 8));
         for outside in self.names.values_mut() {
             outside.holders.remove(&dead);
+            outside.has_head = false;
             outside.queue.retain(|(waiting, _)| *waiting != dead);
             outside.questions.retain(|(asking, _), _| *asking != dead);
         }
@@ -397,6 +420,7 @@ impl Run {
                     assert!(after_ms > 0, "{timer:?} would run out at once, again and again");
                     self.timers.insert(timer);
                 }
+                Effect::Head(name, head) => self.outside(&name).has_head = head.is_some(),
                 Effect::Contended(name) => {
                     let outside = self.outside(&name);
                     // A request can wait for more slots beside sessions that have some.
@@ -514,6 +538,7 @@ impl Run {
         for (name, outside) in &self.names {
             let waits = |question: &Question| matches!(question, Question::Enter(_, true));
             assert!(outside.questions.values().all(waits), "I6: {name}: {:?}", outside.questions);
+            assert_eq!(outside.has_head, !outside.queue.is_empty(), "{name}: what other daemons are told");
             if let Some(head) = outside.queue.first() {
                 let wants = outside.questions[head];
                 let Question::Enter(wants, _) = wants else { panic!("{name}: {wants:?} in the queue") };

@@ -1,0 +1,106 @@
+//! [`Place`]: where the waiters of this daemon stand among those of all daemons (decision 33).
+//!
+//! The engine says who is first here ([`Head`]), and learns who is first elsewhere ([`Rival`]).
+//! While that one came earlier, the first waiter here *defers*: it neither tries nor enters. This
+//! can only delay a grant, and only for as long as the word about the rival is renewed.
+
+use distrilock_protocol::want::Extent;
+
+use crate::context::Context;
+use crate::limits::{READERS_LOOKED_AT_MAX, TURN_MS};
+use crate::line::Entry;
+use crate::message::{Effect, Head, Ranks, Rival, Timer};
+use crate::waiters::{Waiter, Waiters};
+
+/// What is kept of the whole queue while requests wait for a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Place {
+    rival: Option<Rival>,
+    /// When [`Timer::Rival`] runs out, if it is armed.
+    armed_ms: Option<u64>,
+    /// Until when waiters here may follow one whose turn it was, within the rival's slack.
+    follow_until_ms: u64,
+    /// What was last said to be first here.
+    told: Option<Head>,
+    /// Since when that one has been the first of all.
+    first_since_ms: u64,
+}
+
+impl Place {
+    /// Whether the rival came before this waiter by more than `slack_ms`. A request that does not
+    /// wait is never refused for what other daemons say: that may not be true any more.
+    fn is_behind(&self, waiter: &Waiter, slack_ms: u16) -> bool {
+        let Some(rival) = self.rival.filter(|_| waiter.waits) else { return false };
+        let rank = rival.ranks.in_the_way(waiter.extent == Extent::Shared);
+        rank.is_some_and(|rank| rank.saturating_add(slack_ms.into()) < waiter.rank())
+    }
+
+    /// Whether the first waiter leaves the name to the rival.
+    pub(crate) fn defers(&self, head: &Waiter, now_ms: u64) -> bool {
+        let follows = self.rival.filter(|_| now_ms < self.follow_until_ms);
+        self.is_behind(head, follows.map_or(0, |rival| rival.slack_ms))
+    }
+
+    /// Whether the first waiter may be deferring, and a timer is going to end that (I7).
+    pub(crate) fn will_end(&self, head: &Waiter) -> bool {
+        self.armed_ms.is_some() && self.is_behind(head, 0)
+    }
+
+    /// The first waiter enters.
+    pub(crate) fn enters(&mut self, head: &Waiter, now_ms: u64) {
+        if self.rival.is_some() && !self.is_behind(head, 0) {
+            self.follow_until_ms = now_ms + TURN_MS;
+        }
+    }
+
+    /// News of the other daemons. What has run out is no news.
+    pub(crate) fn learn<F>(&mut self, cx: &mut Context<'_, F>, head: &Waiter, rival: Option<Rival>) {
+        if self.is_behind(head, 0) {
+            self.first_since_ms = cx.now_ms;
+        }
+        self.rival = rival.filter(|rival| rival.until_ms >= cx.now_ms);
+        self.arm(cx);
+    }
+
+    /// The timer has run out; the word about the rival may have been renewed meanwhile.
+    pub(crate) fn elapsed<F>(&mut self, cx: &mut Context<'_, F>) {
+        // Timers of earlier queues for the name run out as well, and must not be armed again.
+        self.armed_ms.take_if(|armed_ms| *armed_ms <= cx.now_ms);
+        self.rival.take_if(|rival| rival.until_ms <= cx.now_ms);
+        self.arm(cx);
+    }
+
+    fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
+        if let Some(rival) = self.rival.filter(|_| self.armed_ms.is_none()) {
+            self.armed_ms = Some(rival.until_ms);
+            cx.arm(Timer::Rival(cx.name.clone()), rival.until_ms - cx.now_ms + 1);
+        }
+    }
+
+    /// Says who is first here, if that has changed.
+    pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
+        let head = head_of(waiters);
+        if head != self.told {
+            (self.told, self.first_since_ms) = (head, cx.now_ms);
+            cx.effects.push(Effect::Head(cx.name.clone(), head));
+        }
+    }
+
+    /// For how long the first waiter here has been the first of all.
+    pub(crate) fn first_for_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.first_since_ms)
+    }
+}
+
+fn head_of(waiters: &Waiters) -> Option<Head> {
+    let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits);
+    let first = waiting().next()?;
+    // Behind those that were looked at there may be anybody.
+    let unshared = waiting().find(|waiter| waiter.extent != Extent::Shared);
+    let unshared = unshared.or_else(|| waiters.iter().nth(READERS_LOOKED_AT_MAX));
+    Some(Head {
+        ranks: Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) },
+        shares: first.extent == Extent::Shared,
+        since_ms: first.since_ms,
+    })
+}

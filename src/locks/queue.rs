@@ -1,0 +1,268 @@
+//! [`Queue`]: who is first for each name here and at other daemons (decision 33). The thread of
+//! `upkeep::queue` carries both between the daemons, in rounds; this is where it meets the engine.
+//!
+//! The engine learns of a rival before each completion of a file operation, and so before each
+//! grant. Whatever it learns can only make a request wait longer.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use tokio::sync::Notify;
+
+use crate::basics::clock::now_ms;
+use crate::basics::sync::locked;
+use crate::limits::{QUEUE_FRESH_MS, QUEUE_LATE_MS_MAX, QUEUE_NAMES_MAX, QUEUE_WAIT_MS_MAX};
+use distrilock_engine::{Head, Ranks, Rival};
+use distrilock_protocol::name::LockName;
+
+/// What stands for a name between daemons. Nobody can choose a name that has the key of another.
+pub(crate) fn key_of(name: &LockName) -> u64 {
+    u64::from_be_bytes(*Sha256::digest(name.as_str()).first_chunk().expect("a digest has 32 bytes"))
+}
+
+/// How a daemon takes part.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Manner {
+    /// Other daemons learn of a waiter after this many milliseconds: most are served before.
+    pub(crate) shown_after_ms: u64,
+    /// See [`Rival::slack_ms`].
+    pub(crate) slack_ms: u16,
+}
+
+/// What a round of the thread begins with.
+#[derive(Debug)]
+pub(crate) struct Work {
+    /// The first waiters here that other daemons have to know of, by the keys of their names.
+    pub(crate) heads: Vec<(u64, Head)>,
+    /// Whether somebody needs to know now what other daemons say.
+    pub(crate) is_asked: bool,
+    /// The keys of names that were released.
+    pub(crate) freed: HashSet<u64>,
+}
+
+/// The queue of all daemons, as far as this one knows it.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    /// Usually nobody waits elsewhere, and then a grant has nothing more to do.
+    has_rivals: AtomicBool,
+    /// Whether daemons of other hosts are woken at a release.
+    wakes: AtomicBool,
+    /// Wakes the thread.
+    due: Condvar,
+    /// Wakes those who wait for a reading.
+    read: Condvar,
+    /// This daemon's page says something else: the others of its host should look.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    manner: Manner,
+    /// Whether there has been any sign of another process. Until then the thread rests.
+    has_company: bool,
+    heads: HashMap<LockName, (u64, Head)>,
+    /// The keys of those that the thread has been given.
+    shown: HashSet<u64>,
+    rivals: HashMap<u64, Ranks>,
+    /// The names for which the engine knows of a rival.
+    told: HashMap<LockName, u64>,
+    freed: HashSet<u64>,
+    is_asked: bool,
+    /// When the next round is due, and when the one that is under way was.
+    due_ms: Option<u64>,
+    round_ms: Option<u64>,
+    /// When the last reading began.
+    read_ms: u64,
+}
+
+impl State {
+    /// Since when a round is expected, or when it will be.
+    fn expected_ms(&self) -> u64 {
+        self.round_ms.or(self.due_ms).unwrap_or_default()
+    }
+
+    /// When other daemons have to know of a waiter: at once if there is a queue already.
+    fn shown_at_ms(&self, key: u64, head: &Head) -> u64 {
+        let has_queue = self.shown.contains(&key) || self.rivals.contains_key(&key);
+        if has_queue { 0 } else { head.since_ms + self.manner.shown_after_ms }
+    }
+
+    fn has_room_for(&self, name: &LockName) -> bool {
+        self.heads.len() < QUEUE_NAMES_MAX || self.heads.contains_key(name)
+    }
+
+    fn rival(&mut self, name: &LockName, key: u64) -> Option<Rival> {
+        let ranks = *self.rivals.get(&key)?;
+        self.told.insert(name.clone(), key);
+        Some(Rival { ranks, slack_ms: self.manner.slack_ms, until_ms: self.expected_ms() + QUEUE_LATE_MS_MAX })
+    }
+
+    /// Returns whether the next round is due earlier than before.
+    fn is_due_by(&mut self, due_ms: u64) -> bool {
+        let is_earlier = self.due_ms.is_none_or(|before_ms| due_ms < before_ms);
+        if is_earlier {
+            self.due_ms = Some(due_ms);
+        }
+        is_earlier
+    }
+}
+
+/// The side of the engine.
+impl Queue {
+    fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.state)
+    }
+
+    fn begin_round_by(&self, state: &mut State, due_ms: u64) {
+        if state.has_company && state.is_due_by(due_ms.max(now_ms())) {
+            self.due.notify_one();
+        }
+    }
+
+    fn ask(&self, state: &mut State) {
+        (state.has_company, state.is_asked) = (true, true);
+        self.begin_round_by(state, 0);
+    }
+
+    /// Another process uses the directory.
+    pub(crate) fn meet(&self) {
+        let mut state = self.state();
+        if !state.has_company {
+            self.ask(&mut state);
+        }
+    }
+
+    /// Something has changed that the thread has to see now.
+    pub(crate) fn look(&self) {
+        self.ask(&mut self.state());
+    }
+
+    /// Another request is first here, or none is.
+    pub(super) fn note(&self, name: LockName, head: Option<Head>) {
+        let mut state = self.state();
+        let before = state.heads.remove(&name).map(|(key, _)| key);
+        if let Some(head) = head.filter(|_| state.has_room_for(&name)) {
+            let key = before.unwrap_or_else(|| key_of(&name));
+            let due_ms = state.shown_at_ms(key, &head);
+            state.heads.insert(name, (key, head));
+            self.begin_round_by(&mut state, due_ms);
+        } else if before.is_some_and(|key| state.shown.contains(&key)) {
+            self.begin_round_by(&mut state, 0);
+        }
+    }
+
+    /// Whether somebody is known to wait for a name at another daemon.
+    pub(super) fn has_rival(&self, name: &LockName) -> bool {
+        self.has_rivals.load(Ordering::Relaxed) && {
+            let key = key_of(name);
+            self.state().rivals.contains_key(&key)
+        }
+    }
+
+    /// What the engine has to learn before it grants a name to a waiter.
+    pub(super) fn rival(&self, name: &LockName, is_wanted: impl FnOnce() -> bool) -> Option<Rival> {
+        if !self.has_rivals.load(Ordering::Relaxed) || !is_wanted() {
+            return None;
+        }
+        let key = key_of(name);
+        let mut state = self.state();
+        if !state.rivals.contains_key(&key) || !state.has_room_for(name) {
+            return None;
+        }
+        // The rival may have been served since it was read.
+        if !state.heads.contains_key(name) {
+            self.ask(&mut state);
+        }
+        state.rival(name, key)
+    }
+
+    /// Waits for a reading unless the last one is recent, or the thread is late already.
+    pub(super) fn await_reading(&self) {
+        let mut state = self.state();
+        let (now_ms, read_ms) = (now_ms(), state.read_ms);
+        if now_ms > read_ms + QUEUE_FRESH_MS {
+            self.ask(&mut state);
+            let left = Duration::from_millis((state.expected_ms() + QUEUE_WAIT_MS_MAX).saturating_sub(now_ms));
+            drop(self.read.wait_timeout_while(state, left, |state| state.read_ms == read_ms));
+        }
+    }
+
+    /// This daemon has released a name, wholly or in part.
+    pub(super) fn freed(&self, name: &LockName) {
+        if self.wakes.load(Ordering::Relaxed) {
+            let key = key_of(name);
+            let mut state = self.state();
+            if state.freed.len() < QUEUE_NAMES_MAX {
+                state.freed.insert(key);
+            }
+            self.begin_round_by(&mut state, 0);
+        }
+    }
+}
+
+/// The side of the thread.
+impl Queue {
+    /// Says how this daemon takes part. On a network file system, others give no sign.
+    pub(crate) fn begin(&self, manner: Manner, has_company: bool, wakes: bool) {
+        let mut state = self.state();
+        (state.manner, state.has_company) = (manner, has_company);
+        self.wakes.store(wakes, Ordering::Relaxed);
+    }
+
+    /// The name that has a key, if sessions wait for it.
+    pub(crate) fn name_of(&self, key: u64) -> Option<LockName> {
+        self.state().heads.iter().find(|(_, (own, _))| *own == key).map(|(name, _)| name.clone())
+    }
+
+    /// Waits until a round is due.
+    pub(crate) fn begin_round(&self) -> Work {
+        let mut state = self.state();
+        loop {
+            state = match state.due_ms.map(|due_ms| due_ms.saturating_sub(now_ms())) {
+                Some(0) => break,
+                Some(ms) => {
+                    self.due.wait_timeout(state, Duration::from_millis(ms)).unwrap_or_else(PoisonError::into_inner).0
+                }
+                None => self.due.wait(state).unwrap_or_else(PoisonError::into_inner),
+            };
+        }
+        let now_ms = now_ms();
+        let shown_at_ms = |(key, head): &(u64, Head)| state.shown_at_ms(*key, head);
+        let (heads, young): (Vec<_>, Vec<_>) = state.heads.values().partition(|head| shown_at_ms(head) <= now_ms);
+        (state.due_ms, state.round_ms) = (young.iter().map(shown_at_ms).min(), Some(now_ms));
+        state.shown = heads.iter().map(|(key, _)| *key).collect();
+        Work { heads, is_asked: std::mem::take(&mut state.is_asked), freed: std::mem::take(&mut state.freed) }
+    }
+
+    /// Keeps what is known of other daemons since a reading at `read_ms`. Returns what the engine
+    /// has to learn.
+    pub(crate) fn learn(
+        &self,
+        rivals: HashMap<u64, Ranks>,
+        read_ms: u64,
+        next_ms: u64,
+    ) -> Vec<(LockName, Option<Rival>)> {
+        let mut state = self.state();
+        self.has_rivals.store(!rivals.is_empty(), Ordering::Relaxed);
+        (state.rivals, state.read_ms) = (rivals, read_ms);
+        self.read.notify_all();
+        let mut names = std::mem::take(&mut state.told);
+        let rivalled = state.heads.iter().filter(|(_, (key, _))| state.rivals.contains_key(key));
+        names.extend(rivalled.map(|(name, (key, _))| (name.clone(), *key)));
+        let renewed = |rival| Rival { until_ms: next_ms + QUEUE_LATE_MS_MAX, ..rival };
+        names.into_iter().map(|(name, key)| (name.clone(), state.rival(&name, key).map(renewed))).collect()
+    }
+
+    /// The round is over, and the thread wants the next one at this time, if at all.
+    pub(crate) fn end_round(&self, next_ms: Option<u64>) {
+        let mut state = self.state();
+        state.round_ms = None;
+        if let Some(next_ms) = next_ms {
+            state.is_due_by(next_ms);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Sessions on several hosts queue for one lock. The CephFS lab plays this as well.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::hosts::{Node, Server, sh};
+use crate::report::Report;
+use crate::support::V1;
+use crate::support::queue::{enqueue, granted, serve};
+
+const WAITERS: usize = 15;
+const ARRIVE_EVERY: Duration = Duration::from_millis(250);
+
+/// Nobody is served before somebody who has waited this much longer.
+const OVERTAKEN_MAX: Duration = Duration::from_secs(2);
+
+/// The order of grants, with a lock and with slots; and what a daemon costs that is next and fails.
+pub(crate) fn of_all_hosts(server: &Server, report: &Report) {
+    let hosts = server.hosts("order", ["qa", "qb", "qc"]);
+    let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
+    for (lock, how) in [("exclusive", json!({})), ("slots", json!({"slots": 2}))] {
+        // A daemon that a busy machine holds up for most of a second loses its place, by design.
+        let is_kept = (0..3).any(|round| overtaken(&nodes, &format!("{lock}-{round}"), &how, report) < OVERTAKEN_MAX);
+        report.check("nobody is served before somebody who has waited 2 s longer", is_kept, lock);
+    }
+    for (signal, lock) in [("STOP", "hangs"), ("KILL", "dies")] {
+        let holder = holds(&nodes[0], lock, json!({}));
+        let [_next, mut behind] = [1, 2].map(|n| {
+            let waiter = enqueue(nodes[n].session(), lock, json!({}));
+            thread::sleep(OVERTAKEN_MAX);
+            waiter
+        });
+        sh(&format!("kill -{signal} {}", nodes[1].pid()));
+        let start = Instant::now();
+        // A try that is under way must not get the lock for a daemon that is stopped.
+        thread::sleep(ARRIVE_EVERY);
+        drop(holder);
+        granted(&mut behind);
+        report.figure(
+            &format!("the daemon that is next {lock}, and the others go on"),
+            format!("after {:.2?}", start.elapsed()),
+        );
+        sh(&format!("kill -CONT {}", nodes[1].pid()));
+    }
+}
+
+fn holds(node: &Node, lock: &str, mut request: Value) -> V1 {
+    let mut holder = node.session();
+    (request["op"], request["lock"], request["wait_ms"]) = (json!("acquire"), json!(lock), Value::Null);
+    holder.send(&request);
+    granted(&mut holder);
+    holder
+}
+
+/// How much longer somebody had waited, at most, than one who was served before.
+fn overtaken(nodes: &[Node; 3], lock: &str, how: &Value, report: &Report) -> Duration {
+    let _other_slot = how.get("slots").map(|_| holds(&nodes[1], lock, how.clone()));
+    let holder = holds(&nodes[0], lock, how.clone());
+    let come = |n: usize| {
+        thread::sleep(ARRIVE_EVERY);
+        // The holder's host has the last ones, and could pass the lock to them without a gap.
+        let node = if n < WAITERS - 3 { 1 + n % 2 } else { 0 };
+        (enqueue(nodes[node].session(), lock, how.clone()), Instant::now())
+    };
+    let (waiters, came): (Vec<_>, Vec<_>) = (0..WAITERS).map(come).unzip();
+    drop(holder);
+    let served = serve(waiters, Duration::from_millis(120));
+    let pairs =
+        served.iter().enumerate().flat_map(|(at, first)| served[at + 1..].iter().map(move |then| (*first, *then)));
+    let by: Vec<Duration> =
+        pairs.filter(|(first, then)| first > then).map(|(first, then)| came[first] - came[then]).collect();
+    let most = by.iter().max().copied().unwrap_or_default();
+    report.figure(
+        &format!("{lock}: pairs that overtook"),
+        format!("{} of {}, by {most:.2?} at most", by.len(), WAITERS * (WAITERS - 1) / 2),
+    );
+    most
+}

@@ -1,0 +1,167 @@
+//! One queue for all daemons of a directory. Whatever happens to it, a free lock is granted.
+
+mod support;
+
+use std::fs;
+use std::net::UdpSocket;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use support::queue::{enqueue, granted, serve};
+use support::{Daemon, Dice, V1, eventually};
+
+const LOCK: &str = "line";
+
+fn three() -> [Daemon; 3] {
+    let one = Daemon::setup().flag("--log", "trace").start();
+    let [two, three] = [(); 2].map(|()| Daemon::setup().directory(one.directory()).flag("--log", "trace").start());
+    [one, two, three]
+}
+
+fn file(daemon: &Daemon) -> PathBuf {
+    daemon.directory().join(".distrilock/queue")
+}
+
+fn holds(daemon: &Daemon, mut request: Value) -> V1 {
+    let mut holder = V1::connect(&daemon.tcp());
+    (request["op"], request["lock"]) = (json!("acquire"), json!(LOCK));
+    assert_eq!(holder.request(request)["ok"], true);
+    holder
+}
+
+fn waits(daemon: &Daemon, request: Value) -> V1 {
+    let waiter = enqueue(V1::connect(&daemon.tcp()), LOCK, request);
+    // Arrivals within 10 ms have no order.
+    std::thread::sleep(Duration::from_millis(15));
+    waiter
+}
+
+/// Waits until a daemon has seen that so many others are ahead of it.
+fn is_behind(daemon: &Daemon, ahead: usize) {
+    eventually("it knows its place", || daemon.said().contains(&format!("behind: {{({ahead},")));
+}
+
+/// A daemon that a busy machine holds up for most of a second loses its place, by design.
+fn is_served_in(order: &[usize], play: impl Fn(&[Daemon; 3]) -> Vec<usize>) {
+    assert!((0..4).any(|_| dbg!(play(&three())) == order));
+}
+
+/// Sessions at three daemons get a lock, or its last slot, in the order in which they came.
+#[test]
+fn first_come_first_served_at_any_daemon() {
+    for how in [json!({}), json!({"slots": 2}), json!({"fence": true})] {
+        is_served_in(&Vec::from_iter(0..15), |daemons| {
+            let _other_slot = how.get("slots").map(|_| holds(&daemons[1], how.clone()));
+            let holder = holds(&daemons[0], how.clone());
+            let waiters = (0..15).map(|n| waits(&daemons[n % 3], how.clone())).collect();
+            is_behind(&daemons[2], 2);
+            drop(holder);
+            serve(waiters, Duration::ZERO)
+        });
+    }
+}
+
+/// A writer waits at one daemon: a later reader does not join the readers at another one.
+#[test]
+fn readers_do_not_starve_a_writer() {
+    let shared = || json!({"mode": "shared"});
+    is_served_in(&[0, 1, 2], |[one, two, _]| {
+        let holder = holds(one, shared());
+        let writer = waits(two, json!({}));
+        let witness = waits(one, json!({}));
+        is_behind(one, 1);
+        let waiters = vec![writer, waits(one, shared()), waits(two, json!({}))];
+        drop(witness);
+        let mut looks = V1::connect(&one.tcp());
+        eventually("the reader is first there", || looks.request(json!({"op": "peek", "lock": LOCK}))["waiters"] != 2);
+        let joined = looks.request(json!({"op": "peek", "lock": LOCK}))["waiters"] == 0;
+        drop(holder);
+        if joined { Vec::new() } else { serve(waiters, Duration::ZERO) }
+    });
+}
+
+/// The daemon that is next hangs, or is killed: the one behind it goes on.
+#[test]
+fn the_next_daemon_fails() {
+    for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+        let [one, two, three] = three();
+        let holder = holds(&one, json!({}));
+        let (mut next, mut behind) = (waits(&two, json!({})), waits(&three, json!({})));
+        is_behind(&three, 1);
+        two.signal(signal);
+        eventually("it counts as gone", || {
+            three.log().iter().rfind(|line| line.contains("behind: ")).is_some_and(|line| line.contains("behind: {}"))
+        });
+        drop(holder);
+        granted(&mut behind);
+        if signal == Signal::SIGSTOP {
+            two.signal(Signal::SIGCONT);
+            drop(behind);
+            granted(&mut next);
+        }
+    }
+}
+
+/// A wrong number of slots is refused at once, although the daemon's waiters are not next.
+#[test]
+fn nobody_defers_in_vain() {
+    let [one, two, three] = three();
+    let _holder = holds(&one, json!({"slots": 1}));
+    let _waiters = [&two, &three].map(|daemon| waits(daemon, json!({"slots": 1})));
+    is_behind(&three, 1);
+    let wrong = json!({"op": "acquire", "lock": LOCK, "slots": 2, "wait_ms": null});
+    assert_eq!(V1::connect(&three.tcp()).request(wrong)["error"], "mismatch");
+}
+
+/// The file is overwritten, emptied, deleted, or replaced by a link: everybody is served, and the
+/// link is not followed.
+#[test]
+fn the_file_is_spoilt() {
+    let outside = tempfile::NamedTempFile::new().expect("a file");
+    for way in 0..4 {
+        let daemons = three();
+        let holder = holds(&daemons[0], json!({}));
+        let waiters = (0..6).map(|n| waits(&daemons[n % 3], json!({}))).collect();
+        is_behind(&daemons[2], 2);
+        let (file, link) = (file(&daemons[0]), daemons[0].directory().join("link"));
+        match way {
+            0 => fs::write(file, Dice::new(1).bytes(2 << 20)),
+            1 => fs::write(file, ""),
+            2 => fs::remove_file(file),
+            _ => std::os::unix::fs::symlink(outside.path(), &link).and_then(|()| fs::rename(link, file)),
+        }
+        .expect("it is ours");
+        drop(holder);
+        assert_eq!(serve(waiters, Duration::ZERO).len(), 6);
+        daemons[2].becomes_idle();
+    }
+    assert_eq!(fs::read(outside.path()).expect("it is ours"), b"");
+}
+
+/// A release wakes the next daemon by a datagram, at a socket that was passed to it. Those of
+/// strangers do nothing.
+#[test]
+fn wake_ups_by_udp() {
+    let one = Daemon::setup().flag("--wake-ups", "127.0.0.1:0").flag("--log", "trace").start();
+    let bind = || UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let socket = bind();
+    let address = socket.local_addr().expect("it is bound");
+    let two = Daemon::setup().directory(one.directory()).flag("--log", "trace");
+    let two = two.passed(Some("wake"), vec![socket.into()]).tcp("127.0.0.1:0").start();
+    // The waiter stays, since it wants both slots.
+    let (first, second) = (holds(&one, json!({"slots": 2})), holds(&one, json!({"slots": 2})));
+    let mut waiter = waits(&two, json!({"slots": 2, "take": 2}));
+    let behind = waits(&one, json!({"slots": 2}));
+    is_behind(&one, 1);
+    for length in [0, 7, 8, 16, 9000] {
+        bind().send_to(&Dice::new(1).bytes(length), address).expect("it is on this host");
+    }
+    drop(first);
+    eventually("it is woken", || two.said().contains("a datagram says that line is free"));
+    drop((second, behind));
+    granted(&mut waiter);
+    let said = Daemon::setup().flag("--wake-ups", "0.0.0.0:0").start_refused();
+    assert!(said.contains("name the address at which they reach this host"), "{said}");
+}
