@@ -482,3 +482,13 @@ pub const QUEUE_WAIT_MS_MAX: u64 = 500;
 
 /// When the next reading of the queues is this late, in milliseconds, waiters compete without them.
 pub const QUEUE_LATE_MS_MAX: u64 = 2000;
+
+/// For how long other daemons can learn of a request that replaces older ones, in milliseconds:
+/// many times as long as they need.
+pub const NEWER_KEPT_MS: u64 = 10_000;
+
+/// How many such requests are kept for them: four requests with as many names as one can have.
+pub const NEWER_KEPT_MAX: usize = 256;
+
+/// The longest description of who has sent one: enough for a user, a host and a process.
+pub const NEWER_BY_BYTES_MAX: usize = 96;

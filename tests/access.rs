@@ -343,3 +343,54 @@ fn the_examples_are_valid() {
         assert_eq!(run.code(), 0, "{example}\n{}{}", run.out, run.err);
     }
 }
+
+/// The highest cap of the rules that fit applies, and a refusal names it.
+#[test]
+fn priorities_are_capped() {
+    let rule = "[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\"]\n";
+    let place = Ruled::start(&format!("{rule}priority_max = 0\n{rule}names = [\"a\"]\npriority_max = 7\n"));
+    let mut client = place.tcp();
+    refused(&client.request(json!({"op": "acquire", "lock": "a", "priority": 100})), &["7 at most", "priority_max"]);
+    refused(&client.request(json!({"op": "acquire", "locks": ["a", "b"], "priority": 1})), &["lock b", "0 at most"]);
+    for (lock, priority) in [("a", 7), ("b", -100)] {
+        assert_eq!(client.request(json!({"op": "acquire", "lock": lock, "priority": priority}))["ok"], true);
+    }
+    for (priority, code) in [("7", 0), ("8", 1)] {
+        let test = ["access", "test", "--access", place.rules.to_str().unwrap(), "--priority", priority, "anyone", "a"];
+        assert_eq!(ended(command("", &test)).code(), code);
+    }
+}
+
+/// Only a request of the same identity replaces others, and only if it is allowed. A restart
+/// changes nothing about who can be replaced, or about the time to stop.
+#[test]
+fn who_replaces_whom() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("access.toml");
+    let rule = "[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\"]\npriority_max = 0\n";
+    fs::write(&path, format!("[tokens]\nci = [\"{HASH}\"]\n{rule}")).unwrap();
+    let mut manager = Manager::start_with(&["tcp"], vec!["--access".into(), path.to_str().unwrap().into()]);
+    let address = manager.address();
+    let asks = |name: &str, token: Option<&str>, replace: &str, priority: i8| {
+        let mut client = V1::connect(&address);
+        client.request(json!({"op": "hello", "name": name, "token": token}));
+        client.send(&json!({
+            "op": "acquire", "lock": "x", "wait_ms": null, "replace": replace, "stop_ms": 3_600_000, "priority": priority,
+        }));
+        client.ping();
+        client
+    };
+    let mut holder = asks("holder", Some(TOKEN), "waiting", 0);
+    assert_eq!(holder.receive()["ok"], true);
+    let mut waiter = asks("waiter", Some(TOKEN), "waiting", 0);
+    let mut stranger = asks("stranger", None, "all", 0);
+    refused(&asks("urgent", Some(TOKEN), "all", 1).receive(), &["priority_max"]);
+    manager.leave();
+    manager.run("");
+    let _newest = asks("newest", Some(TOKEN), "all", 0);
+    assert_eq!(waiter.receive()["message"], "replaced by a newer request of newest");
+    let told = holder.receive();
+    assert!(told["replaced"] == true && told["by"] == "newest" && told["after_ms"].as_u64() > Some(10_000), "{told}");
+    holder.release("x");
+    assert_eq!(stranger.receive()["ok"], true);
+}

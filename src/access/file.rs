@@ -17,6 +17,7 @@ use super::subjects::{Mentioned, Subjects};
 use super::token::TokenHash;
 use crate::basics::human_values;
 use crate::limits::ACCESS_RULES_MAX;
+use distrilock_protocol::limits::PRIORITY_MAX;
 
 /// Why a file of rules cannot be used. It never quotes a value that may be a token, which somebody
 /// has written in place of its hash.
@@ -54,6 +55,7 @@ struct FileRule {
     may: Vec<Right>,
     modes: Option<Vec<ModeName>>,
     slots_max: Option<u16>,
+    priority_max: Option<Spanned<i64>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -102,7 +104,7 @@ fn without_value(mut error: toml::de::Error) -> String {
 /// What a member has to be, in words of the file.
 fn plain(expected: &str) -> &str {
     match expected {
-        "usize" | "u16" | "u32" => "a whole number, without quotes",
+        "usize" | "u16" | "u32" | "i64" => "a whole number, without quotes",
         "a string" => "a text in quotes, as in \"2h\"",
         "a sequence" => "a list, as in [\"a\", \"b\"]",
         other => other,
@@ -161,6 +163,16 @@ impl<'a> Reader<'a> {
         let members = members.ok_or_else(|| self.wrong(text.span(), format!("[groups] has no group {group:?}")))?;
         let members = members.iter().map(|member| self.one(member)).collect::<Result<_, _>>()?;
         Ok(self.subjects.add(text.get_ref(), None, members))
+    }
+
+    fn rule(&self, rule: &Spanned<FileRule>) -> Result<Rule, RulesError> {
+        let FileRule { may, modes, slots_max, priority_max, .. } = rule.get_ref();
+        let priority_max = priority_max.as_ref().map(|number| {
+            let priority = i8::try_from(*number.get_ref()).ok().filter(|it| (0..=PRIORITY_MAX).contains(it));
+            priority.ok_or_else(|| self.wrong(number.span(), format!("priority_max can be 0 to {PRIORITY_MAX}")))
+        });
+        let (line, priority_max) = (self.lines.of_place(rule.span().start), priority_max.transpose()?);
+        Ok(Rule { line, may: may.clone(), modes: modes.clone(), slots_max: *slots_max, priority_max })
     }
 
     fn tokens(&self) -> Result<Vec<(Box<str>, TokenHash)>, RulesError> {
@@ -238,7 +250,7 @@ impl Rules {
             if of_names.as_ref().is_none_or(|names| names.iter().any(|name| is_every_name(name.get_ref()))) {
                 everywhere.push(number);
             }
-            rules.push(rule.get_ref().rule(reader.lines.of_place(rule.span().start)));
+            rules.push(reader.rule(rule)?);
         }
         let mut limits = Vec::new();
         for (number, limit) in (0..).zip(limits_of_file) {
@@ -277,12 +289,6 @@ impl Rules {
 /// `drain`.
 fn is_every_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte == b'*')
-}
-
-impl FileRule {
-    fn rule(&self, line: usize) -> Rule {
-        Rule { line, may: self.may.clone(), modes: self.modes.clone(), slots_max: self.slots_max }
-    }
 }
 
 #[cfg(test)]

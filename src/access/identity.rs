@@ -130,6 +130,15 @@ impl Identity {
         }
     }
 
+    /// A name that means the same at every daemon. A user is a number, as on the shared file
+    /// system, and all clients that prove nothing are one, whatever their addresses.
+    pub(super) fn name_on_all_hosts(&self) -> String {
+        match (&self.token, &self.certificate, &self.origin) {
+            (None, None, Origin::Unix(peer)) => format!("unix:{}", peer.uid),
+            _ => self.to_string(),
+        }
+    }
+
     /// Somebody as rules write it, for trying them out.
     ///
     /// # Errors

@@ -38,6 +38,7 @@ use crate::settings::Settings;
 use distrilock_client::text::decoded;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Token;
+use distrilock_protocol::want::Want;
 
 /// Where the rules are if no option says so.
 pub const DEFAULT_FILE: &str = "/etc/distrilock/access.toml";
@@ -150,6 +151,12 @@ impl Access {
         Some(Allowed { rules, picked })
     }
 
+    /// The name under which somebody's requests replace each other, at whichever daemon.
+    #[must_use]
+    pub fn name_on_all_hosts(&self, who: &Identity) -> String {
+        self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
+    }
+
     /// For how long somebody may hold a lock, if that is limited.
     #[must_use]
     pub fn hold_max(&self, who: &Identity) -> Option<Duration> {
@@ -181,6 +188,11 @@ impl Access {
             (Right::Admin, _) => "change what the daemon does".into(),
         };
         let contact = allowed.rules.contact().unwrap_or("the administrator of the daemon");
+        if let Some(most) = allowed.lower_priority(demand) {
+            return Err(format!(
+                "{who} may not {what}: the priority can be {most} at most (priority_max in the access rules); lower it, or ask {contact}"
+            ));
+        }
         Err(format!("{who} may not {what}: no access rule allows it; ask {contact}"))
     }
 
@@ -251,6 +263,15 @@ impl Allowed {
     #[must_use]
     pub fn allows(&self, demand: Demand<'_>) -> bool {
         self.rules.allows(&self.picked, demand).is_some()
+    }
+
+    /// The highest priority below the one that is demanded with which it may acquire the lock.
+    fn lower_priority(&self, demand: Demand<'_>) -> Option<i8> {
+        let want = demand.want?;
+        let lower: Vec<i8> = (0..want.priority).collect();
+        let allowed =
+            lower.partition_point(|&priority| self.allows(Demand { want: Some(Want { priority, ..want }), ..demand }));
+        lower[..allowed].last().copied()
     }
 
     /// Whether it may see who holds a lock.

@@ -77,6 +77,8 @@ pub(super) struct Rule {
     /// `None`: all modes.
     pub(super) modes: Option<Vec<ModeName>>,
     pub(super) slots_max: Option<u16>,
+    /// Never negative, so that a request without a priority fits.
+    pub(super) priority_max: Option<i8>,
 }
 
 /// What is allowed to whom.
@@ -188,7 +190,8 @@ impl Rules {
     /// Whether an identity may acquire a lock in every way; `None`: every lock.
     #[must_use]
     pub fn frees(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
-        let in_every_way = |rule: &Rule| rule.modes.is_none() && rule.slots_max.is_none();
+        let in_every_way =
+            |rule: &Rule| rule.modes.is_none() && rule.slots_max.is_none() && rule.priority_max.is_none();
         self.first(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
     }
 
@@ -240,7 +243,8 @@ impl Rule {
             Extent::Slots { take, .. } => (ModeName::Slots, Some(take)),
         };
         let few = take.is_none_or(|take| self.slots_max.is_none_or(|slots_max| take <= slots_max));
-        few && self.modes.as_ref().is_none_or(|modes| modes.contains(&mode))
+        let modest = self.priority_max.is_none_or(|priority_max| want.priority <= priority_max);
+        few && modest && self.modes.as_ref().is_none_or(|modes| modes.contains(&mode))
     }
 }
 
@@ -327,6 +331,8 @@ locks = 5
             ("[[rule]]\nwho = [\"anyone\"]\nmay = [\"fly\"]\n", ["line 3: `rule.may`", "`look`"]),
             ("[[rule]]\nwho = [\"anyone\"]\nnames = [\"a/b\"]\nmay = []\n", ["line 3", "wildcards"]),
             ("[[rule]]\nwho = [\"anyone\"]\nmay = []\ncolour = 1\n", ["line 4", "colour"]),
+            ("[[rule]]\nwho = []\nmay = []\npriority_max = 101\n", ["line 4", "0 to 100"]),
+            ("[[rule]]\nwho = []\nmay = []\npriority_max = -1\n", ["line 4", "0 to 100"]),
             ("[tokens]\na = [\"secret\"]\n", ["line 2", "distrilock token"]),
             ("[tokens]\na = \"secret, expected secret\"\n", ["line 2: `tokens.a`", "expected a list"]),
             ("[[limit]]\nwho = [\"anyone\"]\nlocks = \"5\"\n", ["line 3: `limit.locks`", "expected a whole number"]),

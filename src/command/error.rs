@@ -92,6 +92,7 @@ impl CommandError {
     /// The exit status. `busy` is the status for a lock that cannot be acquired.
     pub(super) fn status(&self, busy: u8) -> u8 {
         match self {
+            _ if self.is_replaced() => status::REPLACED,
             Self::Config(ConfigError::Unreadable { .. }) => status::SYSTEM,
             Self::Usage(_) | Self::Config(_) => status::USAGE,
             Self::Connect { error } => status_of_connect(error),
@@ -139,6 +140,17 @@ impl CommandError {
             Self::Acquire { server, error: AcquireError::Disconnected(ended) } => format!("{server}: {ended}"),
             Self::Acquire { server, .. } => format!("{server}: the daemon stops"),
             other => other.to_string(),
+        }
+    }
+
+    /// Whether a newer run has replaced this one, which then must not do its work.
+    pub(super) fn is_replaced(&self) -> bool {
+        match self {
+            Self::Acquire { error: AcquireError::Replaced { .. }, .. } => true,
+            Self::Acquire { error: AcquireError::Lost(lost), .. }
+            | Self::Request { error: RequestError::Lost(lost), .. }
+            | Self::Lost { lost, .. } => matches!(lost, LostError::Replaced { .. }),
+            _ => false,
         }
     }
 
@@ -191,7 +203,7 @@ fn status_of_acquire(error: &AcquireError, busy: u8) -> u8 {
     match error {
         AcquireError::Busy { .. } | AcquireError::Timeout { .. } => busy,
         AcquireError::Limit { .. } | AcquireError::Denied { .. } => status::DENIED,
-        AcquireError::BadRequest { .. } => status::PROTOCOL,
+        AcquireError::TooOld { .. } | AcquireError::BadRequest { .. } => status::PROTOCOL,
         AcquireError::Storage { .. } => status::SYSTEM,
         AcquireError::Closing { .. } => status::UNREACHABLE,
         AcquireError::Disconnected(ended) => status_of_disconnect(ended),

@@ -32,6 +32,9 @@ pub(super) const PROTOCOL: u8 = 76;
 /// Denied, or over a limit of the daemon (EX_NOPERM).
 pub(super) const DENIED: u8 = 77;
 
+/// A newer run has replaced this one (`--replace`): the first number after those of sysexits(3).
+pub(super) const REPLACED: u8 = 79;
+
 /// `--max-hold` ran out: the same as timeout(1).
 pub(super) const TOO_LONG: u8 = 124;
 

@@ -52,6 +52,8 @@ pub enum Notice {
     NewPicture,
     /// Somebody ends the session.
     Revoked(Arc<Revocation>),
+    /// A newer request replaces one of the session.
+    Replaced(Box<Replacement>),
     /// The session has never asked anything, and others need its place.
     Unused,
     /// The daemon grants nothing new.
@@ -63,6 +65,16 @@ pub enum Notice {
     HandOver,
     /// The daemon stops.
     Stop,
+}
+
+/// Which request is replaced, and by whom.
+#[derive(Debug)]
+pub struct Replacement {
+    pub(crate) lock: LockName,
+    pub(crate) request: RequestId,
+    /// Whether it is replaced even if it has been granted.
+    pub(crate) all: bool,
+    pub(crate) by: Arc<str>,
 }
 
 /// One session's mailbox.

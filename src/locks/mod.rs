@@ -21,6 +21,7 @@ mod hand_over;
 pub mod mailbox;
 pub(crate) mod queue;
 pub(crate) mod remount;
+pub(crate) mod replacements;
 mod revocation;
 mod session_list;
 mod shards;
@@ -52,6 +53,7 @@ use distrilock_engine::{Config, Effect, FileOp, Input, Mode, Outcome, Pace, Run,
 use distrilock_protocol::name::LockName;
 use mailbox::{Mailbox, Mailboxes, Notice};
 use queue::Queue;
+use replacements::Replacements;
 use shards::Shard;
 pub use shards::Shards;
 pub(crate) use shards::{CountFrom, ShardIndex};
@@ -96,6 +98,8 @@ pub struct Locks {
     pub storage: Storage,
     /// The sessions' mailboxes.
     pub mailboxes: Mailboxes,
+    /// The requests that newer ones may replace.
+    pub(crate) replacements: Replacements,
     /// What other daemons, and this one, want to know when a name is released.
     pub(crate) wake_ups: WakeUps,
     /// Who is first for each name, here and at other daemons.
@@ -134,6 +138,7 @@ impl Locks {
             shards: Shards::new(&config),
             storage,
             mailboxes: Mailboxes::new(settings.sessions),
+            replacements: Replacements::default(),
             wake_ups: WakeUps::default(),
             queue: Queue::default(),
             told,

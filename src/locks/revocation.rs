@@ -6,10 +6,12 @@ use std::task::Waker;
 
 use super::Locks;
 use super::mailbox::Notice;
+use super::replacements::Newer;
 use crate::basics::slice::TimeSlice;
 use crate::told::description::Revocation;
-use distrilock_engine::SessionId;
 use distrilock_engine::limits::SHARDS;
+use distrilock_engine::{RequestId, SessionId};
+use distrilock_protocol::name::LockName;
 
 impl Locks {
     /// Tells sessions that they end. The main thread does it in pieces, since thousands can share a
@@ -35,6 +37,28 @@ impl Locks {
             let notice = Notice::Revoked(Arc::clone(revocation));
             self.mailboxes.post(session, notice).into_iter().for_each(Waker::wake);
         }
+    }
+
+    /// A session's request for these locks replaces the older ones at this daemon.
+    pub(crate) fn replace_by<'a>(
+        &self,
+        session: SessionId,
+        request: RequestId,
+        locks: impl Iterator<Item = (&'a LockName, &'a Newer)>,
+    ) {
+        self.post_all(self.replacements.replace_by(session, request, locks));
+    }
+
+    /// A request at another daemon replaces those here that came before it. A repetition does
+    /// nothing, and `by` may be any text.
+    #[cfg_attr(not(test), expect(dead_code, reason = "for other daemons"))]
+    pub(crate) fn replace_older(&self, newer: &Newer) {
+        self.post_all(self.replacements.replace_older(newer));
+    }
+
+    fn post_all(&self, notices: Vec<(SessionId, Notice)>) {
+        let posted = notices.into_iter().filter_map(|(session, notice)| self.mailboxes.post(session, notice));
+        posted.for_each(Waker::wake);
     }
 
     /// Sessions lose what the access rules do not allow them any more.

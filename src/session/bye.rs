@@ -51,6 +51,7 @@ impl Session {
     pub fn leave(&mut self, slice: &mut TimeSlice) -> bool {
         if !matches!(self.work.front(), Some(Work::Leave(_))) {
             self.bye = None;
+            self.end_all_consents();
             self.work = [Work::Leave(self.all_names().into_iter())].into();
         }
         self.go_on(slice, &mut Vec::new());

@@ -10,6 +10,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use super::asking::Asking;
 use super::held::Held;
 use super::multi::MultiAcquire;
+use super::replace::Replaceable;
 use super::work::Needs;
 use super::{End, Kind, Pending, Session};
 use crate::basics::slice::TimeSlice;
@@ -44,6 +45,9 @@ pub struct HandedSession {
     /// The same, if it has never asked anything.
     #[serde(default)]
     silent_since_ms: Option<u64>,
+    /// Older daemons ignore it, and then replace nobody.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaceable: Option<Box<Replaceable>>,
 }
 
 impl HandedSession {
@@ -118,7 +122,7 @@ impl Session {
         let silent_since_ms = self.mailbox.silent_since_ms();
         let watches = self.watches();
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
-        let Self { id, codec, held, asking, next_request, .. } = self;
+        let Self { id, codec, held, asking, next_request, replaceable, .. } = self;
         let (pending, acquires) = asking.into_parts();
         HandedSession {
             id,
@@ -132,6 +136,7 @@ impl Session {
             revocation,
             since_ms: Some(since_ms),
             silent_since_ms,
+            replaceable,
         }
     }
 
@@ -145,6 +150,7 @@ impl Session {
         let mut session = Self { held, asking, next_request, ..session };
         session.rights.has_place = handed.silent_since_ms.is_none();
         session.charge();
+        session.take_over_consents(handed.replaceable);
         session.mailbox.facts.holds(session.held.len());
         session.mailbox.facts.speaks(session.codec.dialect());
         session.mailbox.is_silent_since(handed.silent_since_ms);

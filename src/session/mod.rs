@@ -16,6 +16,7 @@ mod hand_over;
 mod held;
 mod listing;
 mod multi;
+mod replace;
 mod rights;
 mod short_way;
 mod step_in;
@@ -52,6 +53,7 @@ pub use hand_over::HandedSession;
 use held::Held;
 pub use listing::PartialListing;
 use multi::MultiRelease;
+use replace::Replaceable;
 use rights::Rights;
 use step_in::Revoked;
 pub use turn::{Next, WaitsFor, Wake};
@@ -97,6 +99,8 @@ pub struct Session {
     rights: Rights,
     /// Somebody has ended it, and it has some time left.
     revoked: Option<Box<Revoked>>,
+    /// Which of its requests newer ones may replace.
+    replaceable: Option<Box<Replaceable>>,
 }
 
 /// Whether the session handles its notices right now.
@@ -190,6 +194,7 @@ impl Session {
             watching: None,
             rights: Rights::default(),
             revoked: None,
+            replaceable: None,
         }
     }
 
@@ -353,6 +358,7 @@ impl Session {
             Notice::BoardsRead(question) => self.make_answerable(|number| number == question),
             Notice::NewPicture => self.picture_is_new(),
             Notice::Revoked(revocation) => self.revoked(&revocation, out),
+            Notice::Replaced(replacement) => self.replaced(*replacement, out),
             // It has asked for something just now.
             Notice::Unused if self.rights.has_place => {}
             Notice::Unused => {
@@ -381,6 +387,12 @@ impl Session {
         // The session holds more than before, for which others may wait; or one wait less of it can
         // end.
         self.entangled |= pending.kind == Kind::Wait || matches!(answer, Answer::Granted { already: false, .. });
+        if !matches!(answer, Answer::Granted { already: false, .. }) {
+            self.end_consent(name, request);
+        }
+        if self.refuse_if_replaced(&pending, &answer, out) {
+            return;
+        }
         if let Some(denial) = self.denial_of_grant(name, &answer) {
             return self.give_back(&pending.to, name, denial, out);
         }
@@ -435,6 +447,7 @@ impl Session {
         if self.held.contains(name) {
             self.asking.held_changed(name, false);
             self.held.remove(name);
+            self.end_consent_of_holder(name);
         }
     }
 
@@ -457,6 +470,9 @@ impl Session {
         out: &mut Vec<u8>,
         input: impl FnOnce(Asked) -> LockInput,
     ) {
+        if kind == Kind::Release {
+            self.end_consent_of_holder(name);
+        }
         let asked = self.pend(name, kind, to, None);
         self.submit(name, input(asked), out);
     }

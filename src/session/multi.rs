@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Pending, ReplyTo, Session};
 use distrilock_engine::{Answer, Asked, Input, Mode, RequestId, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Grant, Grants, Id, ModeWord, Refusal, Reply, Wait};
+use distrilock_protocol::v1::{ErrorWord, Grant, Grants, Id, ModeWord, Refusal, Replacing, Reply, Wait};
 
 /// An acquire of several locks that is not granted yet.
 #[derive(Debug, Serialize, Deserialize)]
@@ -103,7 +103,14 @@ impl Part {
 }
 
 impl Session {
-    pub(super) fn acquire_all(&mut self, id: Option<Id>, wants: Vec<(LockName, Want)>, wait: Wait, out: &mut Vec<u8>) {
+    pub(super) fn acquire_all(
+        &mut self,
+        id: Option<Id>,
+        wants: Vec<(LockName, Want)>,
+        wait: Wait,
+        replacing: Option<Replacing>,
+        out: &mut Vec<u8>,
+    ) {
         if let Some((error, message)) = self.refusal_of_acquire(wants.iter().map(|(lock, _)| lock), wait) {
             return self.refuse(id.as_ref(), error, &message, out);
         }
@@ -121,8 +128,14 @@ impl Session {
         let number = self.number();
         let (waits, deadline, asked) = (wait != Wait::No, super::v1::deadline(wait), None);
         let acquire = MultiAcquire { number, id, parts, granted: 0, asked, waits, deadline };
+        let replacing = replacing.map(|replacing| (acquire.locks().cloned().collect(), replacing));
         self.asking.add_acquire(acquire, |lock| self.held.contains(lock));
-        self.advance(number, out);
+        match replacing {
+            Some((locks, replacing)) => {
+                self.ask_replacing(number, locks, replacing, out, |it, out| it.advance(number, out))
+            }
+            None => self.advance(number, out),
+        }
     }
 
     /// Asks for the next lock of a request, or grants all of them.
@@ -187,6 +200,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         let Some(acquire) = self.take_acquire(number) else { return };
+        acquire.locks().for_each(|lock| self.end_consent(lock, number));
         for lock in acquire.gathered() {
             self.ask(lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
         }

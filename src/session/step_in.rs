@@ -127,6 +127,7 @@ impl Session {
                 after_ms: revocation.left_ms(),
                 reason: Some(revocation.reason.as_str().into()),
                 by: Some(revocation.by.as_str().into()),
+                replaced: revocation.replaced,
             };
             self.codec.send_v1(&event, out);
             self.has_new_losses();

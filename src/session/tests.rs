@@ -685,3 +685,76 @@ fn many_locks_are_checked_in_pieces() {
     let read = lines(&out);
     assert!(pieces == 3 && read[0].contains("may not lock z any more"), "{pieces}: {read:?}");
 }
+
+/// A waiting acquire that replaces others. `locks` is one name, or several with commas.
+fn replacing(locks: &str, whom: &str) -> String {
+    let names: Vec<&str> = locks.split(',').collect();
+    let locks = if names.len() > 1 { format!(r#""locks":{names:?}"#) } else { format!(r#""lock":"{locks}""#) };
+    format!(r#"{{"id":1,"op":"acquire",{locks},"wait_ms":null,"replace":"{whom}"}}"#)
+}
+
+/// A replaced request is granted before its session has read of that: it is refused all the same,
+/// and all of its locks pass on.
+#[test]
+fn a_replaced_request_is_not_granted() {
+    for locks in ["b", "a,b", "b,c"] {
+        let table = Table::new();
+        let (mut holder, mut old, mut new) = (table.session(), table.session(), table.session());
+        holder.ask(r#"{"op":"acquire","lock":"b"}"#);
+        assert_eq!(old.ask(&replacing(locks, "waiting")), [""; 0]);
+        assert_eq!(new.ask(&replacing(locks, "all")), [""; 0]);
+        assert_eq!(holder.ask(r#"{"op":"release","lock":"b"}"#), [r#"{"ok":true,"lock":"b"}"#], "it did not consent");
+        let (refused, granted) = (old.read(), new.read());
+        assert!(refused.len() == 1 && refused[0].contains(r#""error":"replaced""#), "{locks}: {refused:?}");
+        assert!(granted.len() == 1 && granted[0].contains(r#""ok":true"#), "{locks}: {granted:?}");
+        assert!(new.0.leave(&mut TimeSlice::endless()) && table.shared.locks.replacements.is_empty());
+    }
+}
+
+/// A holder releases its lock while the notice that replaces it is on its way: it is not ended.
+#[test]
+fn a_release_comes_before_the_replacement() {
+    let table = Table::new();
+    let (mut old, mut new) = (table.session(), table.session());
+    old.ask(&replacing("a", "all"));
+    new.ask(&replacing("a", "all"));
+    assert_eq!(old.ask(r#"{"op":"release","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
+    assert_eq!(old.read(), [""; 0]);
+}
+
+/// After a release, a cancel or a loss, nothing is left that could be replaced. A repeated acquire
+/// does not make a holder replaceable.
+#[test]
+fn consents_end() {
+    let table = Table::new();
+    let (mut holder, mut client) = (table.session(), table.session());
+    let is_empty = || table.shared.locks.replacements.is_empty();
+    holder.ask(r#"{"op":"acquire","lock":"x"}"#);
+    holder.ask(&replacing("x", "all"));
+    assert!(is_empty());
+    for (locks, end) in [
+        ("a", r#"{"op":"release","lock":"a"}"#),
+        ("a,b", r#"{"op":"release","locks":["a","b"]}"#),
+        ("x", r#"{"op":"cancel","request":1}"#),
+        ("a,x,z", r#"{"op":"cancel","request":1}"#),
+    ] {
+        client.ask(&replacing(locks, "all"));
+        assert!(!is_empty(), "{locks}");
+        client.ask(end);
+        assert!(is_empty(), "{locks}");
+    }
+    client.ask(&replacing("a", "all"));
+    table.shared.locks.submit(&name("a"), Input::Silence { reason: "gone", stop_ms: 0 }, Source::Daemon);
+    assert!(client.read().len() == 1 && is_empty());
+}
+
+/// A request that the engine refuses at once replaces nobody.
+#[test]
+fn a_refused_request_replaces_nobody() {
+    let table = Table::new();
+    let (mut old, mut new) = (table.session(), table.session());
+    old.ask(r#"{"op":"acquire","lock":"a","slots":2,"wait_ms":null,"replace":"all"}"#);
+    let refused = new.ask(r#"{"op":"acquire","lock":"a","slots":3,"wait_ms":null,"replace":"all"}"#);
+    assert!(refused[0].contains("mismatch"), "{refused:?}");
+    assert_eq!(old.read(), [""; 0]);
+}

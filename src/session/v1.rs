@@ -13,8 +13,8 @@ use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, Claim, Input, Mode, Run, View, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    Cancelled, ErrorWord, Grant, Id, Introduction, ModeWord, Op, OpKind, Peeked, Pong, Refusal, Reply, Request,
-    SessionInfo, Stamped, Token, VERSION, Wait, Welcome,
+    Cancelled, ErrorWord, Grant, Id, Introduction, ModeWord, Op, OpKind, Peeked, Pong, Refusal, Replacing, Reply,
+    Request, SessionInfo, Stamped, Token, VERSION, Wait, Welcome,
 };
 
 impl Session {
@@ -39,8 +39,8 @@ impl Session {
         }
         match op {
             Op::Hello { introduction, token } => self.hello(id.as_ref(), introduction, token.as_ref(), out),
-            Op::Acquire { lock, want, wait } => self.acquire(id, &lock, want, wait, out),
-            Op::AcquireAll { wants, wait } => self.acquire_all(id, wants, wait, out),
+            Op::Acquire { lock, want, wait, replacing } => self.acquire(id, &lock, want, wait, replacing, out),
+            Op::AcquireAll { wants, wait, replacing } => self.acquire_all(id, wants, wait, replacing, out),
             Op::ReleaseAll(locks) => self.release_all(id, locks, out),
             // The engine may grant it at any moment to a request for several locks: even then the
             // session does not hold it yet.
@@ -106,7 +106,15 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, welcome), out);
     }
 
-    fn acquire(&mut self, id: Option<Id>, lock: &LockName, want: Want, wait: Wait, out: &mut Vec<u8>) {
+    fn acquire(
+        &mut self,
+        id: Option<Id>,
+        lock: &LockName,
+        want: Want,
+        wait: Wait,
+        replacing: Option<Replacing>,
+        out: &mut Vec<u8>,
+    ) {
         if let Some((error, message)) = self.refusal_of_acquire([lock], wait) {
             return self.refuse(id.as_ref(), error, &message, out);
         }
@@ -116,7 +124,13 @@ impl Session {
         let kind = if wait == Wait::No { Kind::Try } else { Kind::Wait };
         let asked = self.pend(lock, kind, ReplyTo::V1(id), deadline(wait));
         let request = asked.request;
-        self.submit(lock, Input::Acquire { asked, want, wait: kind == Kind::Wait }, out);
+        let input = Input::Acquire { asked, want, wait: kind == Kind::Wait };
+        match replacing {
+            Some(replacing) => {
+                self.ask_replacing(request, vec![lock.clone()], replacing, out, |it, out| it.submit(lock, input, out))
+            }
+            None => self.submit(lock, input, out),
+        }
         if kind == Kind::Wait {
             self.asking.share_name(request, |name| self.shared.locks.shards.own_name(name));
         }

@@ -35,13 +35,16 @@ pub struct Revocation {
     pub reason: String,
     /// When the session ends, in milliseconds on the clock that all processes share.
     until_ms: u64,
+    /// Whether a newer request replaces one of the session.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaced: bool,
 }
 
 impl Revocation {
     /// The end of a session, that many milliseconds from now.
     #[must_use]
     pub fn new(by: String, reason: String, after_ms: u64) -> Self {
-        Self { by, reason, until_ms: now_ms().saturating_add(after_ms) }
+        Self { by, reason, until_ms: now_ms().saturating_add(after_ms), replaced: false }
     }
 
     /// How long the session still has, in milliseconds.

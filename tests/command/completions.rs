@@ -46,6 +46,7 @@ fn bash_completes() {
         ("d run --kill", &["d", "run", "--kill"], &["--kill-after"]),
         ("d run --on-lost=w", &["d", "run", "--on-lost", "=", "w"], &["warn"]),
         ("d run --on-lost signal:TE", &["d", "run", "--on-lost", "signal", ":", "TE"], &["TERM"]),
+        ("d run --replace ", &["d", "run", "--replace", ""], &["waiting", "all"]),
         ("d ls --sort ", &["d", "ls", "--sort", ""], &["name", "age", "waiters"]),
         ("d run x make te", &["d", "run", "x", "make", "te"], &["command from 3"]),
         ("d peek /tmp/", &["d", "peek", "/tmp/"], &["compopt -o default"]),

@@ -231,3 +231,22 @@ fn every_command_is_described() {
     }
     assert!(described >= 10, "this test finds only {described} commands with --json");
 }
+
+/// `lock` says that it was replaced, as a waiter and as a holder.
+#[test]
+fn replaced_locks() {
+    let (daemon, schema) = (Daemon::start(), Schema::of_the_manual());
+    let lock =
+        |whom| Running::start(command(&daemon.tcp(), &["lock", "--json", "--until-signal", "--replace", whom, "x"]));
+    let mut holder = lock("waiting");
+    holder.says("\n");
+    let (mut waiter, mut looker) = (lock("waiting"), V1::connect(&daemon.tcp()));
+    eventually("it waits", || looker.request(json!({"op": "peek", "lock": "x"}))["waiters"] == 1);
+    let _newest = lock("all");
+    holder.says("lost");
+    holder.signal(nix::sys::signal::Signal::SIGTERM);
+    let (waiter, holder) = (waiter.end(), holder.end());
+    assert_eq!((waiter.code(), holder.code()), (79, 79));
+    assert_eq!(schema.describes("lock, try", &waiter.out)[0]["error"], "replaced");
+    assert!(schema.describes("lock, try", &holder.out)[1]["replaced_by"].is_string());
+}

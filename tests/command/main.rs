@@ -14,6 +14,7 @@ mod nesting;
 mod outages;
 mod pages;
 mod releases;
+mod replace;
 mod scripts;
 mod step_in;
 mod strangers;
@@ -247,7 +248,9 @@ fn last_run() {
     };
     let run = ["run", "--once-per", "1d", "x", "echo", "ran"];
     assert_eq!(says(&["last-run", "x"]), (0, "x: no run is recorded\n".into()));
+    assert_eq!(says(&["last-run", "--no-run-exit-code", "3", "x"]).0, 3);
     assert_eq!(says(&run), (0, "ran\n".into()));
+    assert_eq!(says(&["last-run", "--no-run-exit-code", "3", "x"]).0, 0);
     let (code, said) = says(&["last-run", "x,y"]);
     assert!(code == 0 && said.contains("x: the last run began ") && said.contains("y: no run"), "{said}");
     assert_eq!(says(&run), (0, String::new()));

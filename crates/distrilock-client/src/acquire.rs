@@ -10,7 +10,8 @@ use crate::held::Held;
 use crate::session::StartError;
 use crate::shared::{Handle, Shared};
 use crate::wanted::{Asked, Wanted};
-use distrilock_protocol::v1::Wait;
+use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
+use distrilock_protocol::v1::{Replace, Replacing, Wait};
 
 /// The builder of an acquire. [`Client::lock`](crate::Client::lock) begins one for a name,
 /// [`Client::locks`](crate::Client::locks) one for several.
@@ -33,11 +34,13 @@ pub struct Acquire {
     wanted: Vec<Wanted>,
     wait: Wait,
     fence: bool,
+    priority: i8,
+    replace: Option<Replace>,
 }
 
 impl Acquire {
     pub(crate) fn new(handle: Arc<Handle>, wanted: Vec<Wanted>) -> Self {
-        Self { handle, wanted, wait: Wait::No, fence: false }
+        Self { handle, wanted, wait: Wait::No, fence: false, priority: 0, replace: None }
     }
 
     /// Shares the lock with other shared holders. See [`Acquire`] for an example.
@@ -120,6 +123,36 @@ impl Acquire {
         self
     }
 
+    /// Sets the priority of the wait, from -100 to 100; the default is 0. Each step counts as ten
+    /// minutes of waiting, so a higher one is served first. It never takes a lock from a holder.
+    /// See [`replace`](Self::replace) for an example.
+    pub fn priority(mut self, priority: i8) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Replaces older acquires of the lock, and lets newer ones replace this one. Only acquires of
+    /// the same identity that called this method replace each other. The acquire has to wait.
+    ///
+    /// A replaced wait fails with [`AcquireError::Replaced`]. A replaced holder loses all locks of
+    /// its client with [`LostError::Replaced`](crate::LostError::Replaced), and has
+    /// [`stop_within`](crate::Builder::stop_within) to stop its work.
+    ///
+    /// ```
+    /// use distrilock_client::{Client, Replace};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::Daemon::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("deploy").priority(10).replace(Replace::Waiting).wait().acquire().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn replace(mut self, whom: Replace) -> Self {
+        self.replace = Some(whom);
+        self
+    }
+
     /// Acquires the locks, all or none.
     ///
     /// # Errors
@@ -147,8 +180,12 @@ impl Acquire {
     /// # Ok(()) }
     /// ```
     pub async fn acquire(self) -> Result<Held, AcquireError> {
-        let asked = Asked::new(&self.wanted, self.wait, self.fence)?;
         let shared = &self.handle.shared;
+        let replacing = self.replace.map(|whom| {
+            let stop_ms = shared.with(|session, _| session.stop_within()).as_millis();
+            Replacing { whom, stop_ms: u32::try_from(stop_ms).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX) }
+        });
+        let asked = Asked::new(&self.wanted, self.wait, self.fence)?.queued(self.priority, replacing)?;
         loop {
             let freed = shared.freed.notified();
             let mut freed = std::pin::pin!(freed);

@@ -34,7 +34,7 @@ use crate::session::Standing;
 use crate::wanted::Wanted;
 use crate::{acquire, client, held};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Drained, Introduction, Kicked, LastRun, Listed, Peeked, Welcome};
+use distrilock_protocol::v1::{Drained, Introduction, Kicked, LastRun, Listed, Peeked, Replace, Welcome};
 
 /// A connection to a daemon: one session. The blocking twin of [`crate::Client`]. Cheap to clone;
 /// the clones share it.
@@ -337,6 +337,17 @@ impl Acquire {
     /// Asks for a fence with the grant; see [`Acquire`] for an example.
     pub fn fence(self) -> Self {
         Self(self.0.fence())
+    }
+
+    /// Sets the priority of the wait, from -100 to 100; see [`crate::Acquire::priority`].
+    pub fn priority(self, priority: i8) -> Self {
+        Self(self.0.priority(priority))
+    }
+
+    /// Replaces older acquires of the lock, and lets newer ones replace this one; see
+    /// [`crate::Acquire::replace`].
+    pub fn replace(self, whom: Replace) -> Self {
+        Self(self.0.replace(whom))
     }
 
     /// Acquires the locks, all or none; see [`Acquire`] for an example.

@@ -248,6 +248,15 @@ pub enum LostError {
         /// How long the program had to stop its work when it was told.
         after: Duration,
     },
+    /// A newer acquire [replaces](crate::Acquire::replace) one of this client. All locks of the
+    /// session stay held until the program has released them, or its time is over.
+    #[error("replaced by a newer request of {by}")]
+    Replaced {
+        /// Who has sent it.
+        by: String,
+        /// How long the program had to stop its work when it was told.
+        after: Duration,
+    },
     /// The connection has ended, and with it all locks of the session.
     #[error("all locks of the connection are lost: {0}")]
     Disconnected(DisconnectedError),
@@ -361,6 +370,12 @@ pub enum AcquireError {
     /// The daemon is stopping.
     #[error("{message}")]
     Closing { message: String, lock: Option<LockName> },
+    /// A newer acquire has [replaced](crate::Acquire::replace) this one; the message says whose.
+    #[error("{message}")]
+    Replaced { message: String, lock: Option<LockName> },
+    /// The daemon does not know this `option` of the acquire: `priority` or `replace`.
+    #[error("the daemon is too old for the option `{option}`: upgrade distrilockd, or leave the option out")]
+    TooOld { option: &'static str },
     /// Refused with a word that this version does not expect.
     #[error("{message} ({word})")]
     Unexpected { word: ErrorWord, message: String, lock: Option<LockName> },
@@ -395,6 +410,13 @@ pub enum AcquireError {
 impl AcquireError {
     /// Which error a daemon's refusal is.
     pub(crate) fn refused(Refused { word, message, lock }: Refused) -> Self {
+        // All releases refuse a member that they do not know in these words.
+        let is_unknown = |member: &&str| message.contains(&format!("unknown field `{member}`"));
+        if word == ErrorWord::BadRequest
+            && let Some(option) = ["priority", "replace"].into_iter().find(is_unknown)
+        {
+            return Self::TooOld { option };
+        }
         match word {
             ErrorWord::Busy => Self::Busy { message, lock },
             ErrorWord::Timeout => Self::Timeout { message, lock },
@@ -406,6 +428,7 @@ impl AcquireError {
             ErrorWord::Storage => Self::Storage { message, lock },
             ErrorWord::Denied => Self::Denied { message, lock },
             ErrorWord::Closing => Self::Closing { message, lock },
+            ErrorWord::Replaced => Self::Replaced { message, lock },
             word @ (ErrorWord::NotHeld | ErrorWord::NoSession | ErrorWord::Lost | ErrorWord::Other(_)) => {
                 Self::Unexpected { word, message, lock }
             }
@@ -433,9 +456,12 @@ impl AcquireError {
             | Self::Storage { lock, .. }
             | Self::Denied { lock, .. }
             | Self::Closing { lock, .. }
+            | Self::Replaced { lock, .. }
             | Self::Unexpected { lock, .. } => lock.as_ref(),
             Self::AlreadyHeld { lock } | Self::Lost(LostError::Told { lock, .. }) => Some(lock),
-            Self::BadName(_) | Self::TooSlow { .. } | Self::Lost(_) | Self::Disconnected(_) => None,
+            Self::BadName(_) | Self::TooOld { .. } | Self::TooSlow { .. } | Self::Lost(_) | Self::Disconnected(_) => {
+                None
+            }
         }
     }
 }

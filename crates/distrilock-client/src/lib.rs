@@ -83,8 +83,8 @@ pub use config::ConfigError;
 pub use connect::{Builder, introduction_of_this_process};
 pub use distrilock_protocol::name::{LockName, NameError};
 pub use distrilock_protocol::v1::{
-    Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, SessionInfo, Token,
-    Welcome,
+    Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, Replace,
+    SessionInfo, Token, Welcome,
 };
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
 pub use grant::HeldLock;

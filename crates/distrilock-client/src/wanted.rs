@@ -1,9 +1,9 @@
 //! What an acquire asks for.
 
 use crate::error::AcquireError;
-use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
+use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{LockObject, RequestObject, Wait};
+use distrilock_protocol::v1::{LockObject, Replacing, RequestObject, Wait};
 
 /// One of several locks, if it differs from the others. See
 /// [`Client::locks`](crate::Client::locks).
@@ -83,6 +83,8 @@ pub(crate) struct Asked {
     locks: Vec<(LockName, Wanted)>,
     wait: Wait,
     fence: bool,
+    priority: i8,
+    replacing: Option<Replacing>,
 }
 
 impl Asked {
@@ -102,7 +104,19 @@ impl Asked {
             }
             locks.push((name, wanted.clone()));
         }
-        Ok(Self { locks, wait, fence })
+        Ok(Self { locks, wait, fence, priority: 0, replacing: None })
+    }
+
+    /// Adds what it asks of the queue.
+    pub(crate) fn queued(self, priority: i8, replacing: Option<Replacing>) -> Result<Self, AcquireError> {
+        let bad = |message: String| Err(AcquireError::BadRequest { message, lock: None });
+        if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
+            return bad(format!("the priority is {priority}; it can be -{PRIORITY_MAX} to {PRIORITY_MAX}"));
+        }
+        if replacing.is_some() && !self.waits() {
+            return bad("an acquire that replaces others has to wait: add `wait` or `wait_at_most`".into());
+        }
+        Ok(Self { priority, replacing, ..self })
     }
 
     #[cfg(test)]
@@ -127,7 +141,7 @@ impl Asked {
     }
 
     pub(crate) fn request(&self) -> RequestObject<'_> {
-        let request = RequestObject::new_acquire(self.fence, self.wait);
+        let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
         match &self.locks[..] {
             [(name, wanted)] => {
                 let LockObject { lock, mode, slots, take } = wanted.object(name);

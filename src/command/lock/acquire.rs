@@ -272,7 +272,7 @@ async fn any(client: &Client, options: &AcquireOptions, limit: &TimeLimit) -> Re
         let mut names = options.names.both(name).map(|name| wanted(name, options));
         UnderAllNames::new(client, names.next().into_iter(), names, with)
     };
-    let at_once = |acquire: Acquire| if options.fence { acquire.fence() } else { acquire };
+    let at_once = |acquire: Acquire| without_waiting(acquire, options);
     let mut refusal = None;
     for name in &options.names.0 {
         match one(name, &at_once).acquire().await {
@@ -306,12 +306,22 @@ fn wanted(name: &LockName, options: &AcquireOptions) -> Wanted {
     }
 }
 
+fn without_waiting(acquire: Acquire, options: &AcquireOptions) -> Acquire {
+    let acquire = acquire.priority(options.priority.unwrap_or_default());
+    if options.fence { acquire.fence() } else { acquire }
+}
+
 fn waiting_for(acquire: Acquire, options: &AcquireOptions, limit: &TimeLimit) -> Acquire {
-    let acquire = if options.fence { acquire.fence() } else { acquire };
+    let acquire = without_waiting(acquire, options);
+    // A request that replaces others has to wait, even if connecting has used up its time.
+    let (acquire, least) = match options.replace {
+        Some(whom) => (acquire.replace(whom), Duration::from_millis(1)),
+        None => (acquire, Duration::ZERO),
+    };
     match options.wait {
         _ if options.briefly => acquire.wait_at_most(limit.left().unwrap_or_default()),
         _ if !options.waits() => acquire,
-        Some(time) => acquire.wait_at_most(time.saturating_sub(limit.elapsed())),
+        Some(time) => acquire.wait_at_most(time.saturating_sub(limit.elapsed()).max(least)),
         None => acquire.wait(),
     }
 }

@@ -29,7 +29,9 @@ pub(crate) fn kill_after(given: Option<Duration>, stop_within: Option<Duration>)
 /// that is over.
 pub(crate) fn kill_after_loss(lost: &LostError, kill_after: Duration) -> Duration {
     match lost {
-        LostError::Revoked { after, .. } => kill_after.min(after.saturating_sub(STOP_MARGIN)),
+        LostError::Revoked { after, .. } | LostError::Replaced { after, .. } => {
+            kill_after.min(after.saturating_sub(STOP_MARGIN))
+        }
         _ => kill_after,
     }
 }

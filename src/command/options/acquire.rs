@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser};
 
 use super::headings::{NO_HEADING, OF_LOCK};
 use super::names::Names;
 use super::usage_error::UsageError;
 use super::values::{self, SlotLease, ValueError};
 use crate::command::status;
+use distrilock_client::Replace;
 use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, LOCKS_PER_REQUEST_MAX};
 
 /// Which locks to acquire, how, and how long to wait for them.
@@ -42,6 +43,16 @@ pub(crate) struct AcquireOptions {
     /// the queue is lost. A lock that is held is lost with its daemon
     #[arg(long, value_name = "TIME", value_parser = values::time)]
     pub(crate) retry: Option<Duration>,
+
+    /// Wait ahead of those with a lower priority, from -100 to 100; each step counts as 10 minutes
+    /// of waiting. Default: 0
+    #[arg(long, value_name = "N", value_parser = values::priority, allow_negative_numbers = true)]
+    pub(crate) priority: Option<i8>,
+
+    /// End older runs of your identity that also said --replace: those that are waiting, or all,
+    /// even the holder. They exit with status 79
+    #[arg(long, value_name = "WHOM", value_parser = whom_to_replace(), conflicts_with = "any")]
+    pub(crate) replace: Option<Replace>,
 
     /// Exit status if the lock cannot be acquired in time. Default: 1
     #[arg(short = 'E', long, value_name = "STATUS", value_parser = values::status)]
@@ -111,8 +122,16 @@ impl AcquireOptions {
         if self.shared && (self.slots.is_some() || !self.leases.is_empty()) {
             return Err(UsageError::SharedSlots);
         }
+        if self.replace.is_some() && !self.waits() {
+            return Err(UsageError::ReplaceWaits);
+        }
         Ok(())
     }
+}
+
+fn whom_to_replace() -> impl TypedValueParser<Value = Replace> {
+    let words = PossibleValuesParser::new([Replace::Waiting, Replace::All].map(Replace::as_str));
+    words.map(|word| if word == Replace::All.as_str() { Replace::All } else { Replace::Waiting })
 }
 
 fn note(text: &str) -> Result<String, UsageError> {

@@ -261,6 +261,10 @@ pub(super) struct LastRunOptions {
     #[arg(long)]
     pub(super) forget: bool,
 
+    /// Exit status if no run is recorded. Default: 0
+    #[arg(long, value_name = "STATUS", value_parser = values::status, conflicts_with = "forget")]
+    pub(super) no_run_exit_code: Option<u8>,
+
     /// The name of the lock
     #[arg(value_name = "NAME", value_parser = lock_names())]
     pub(super) names: Names,
@@ -422,6 +426,10 @@ pub(super) enum AccessVerb {
         /// To lock, by taking N slots at once
         #[arg(long, value_name = "N", value_parser = values::slots)]
         slots: Option<u16>,
+
+        /// To lock, with this priority. Default: 0
+        #[arg(long, value_name = "N", value_parser = values::priority, allow_negative_numbers = true)]
+        priority: Option<i8>,
     },
 }
 

@@ -12,6 +12,7 @@ use super::hosts::HostList;
 use super::usage_error::UsageError;
 use super::values::{self, OnLost};
 use crate::command::status;
+use distrilock_client::LostError;
 
 /// Time to stop CMD beyond `--kill-after`: for the kernel, and for us.
 pub(crate) const STOP_MARGIN: Duration = Duration::from_secs(2);
@@ -37,7 +38,7 @@ pub(crate) struct RunOptions {
     /// lasts as long as any process keeps it open. Nothing ends CMD if the lock is lost
     #[arg(short = 'F', long, conflicts_with_all = [
         "close", "on_lost", "kill_after", "term_signal", "max_hold", "min_hold", "once_per", "once_per_success", "run_anyway",
-        "lost_exit_code",
+        "lost_exit_code", "replace",
     ], help_heading = OF_COMMAND)]
     pub(crate) no_fork: bool,
 
@@ -140,6 +141,7 @@ impl RunOptions {
     pub(crate) fn check(&self) -> Result<(), UsageError> {
         match self.once() {
             Some(_) if !self.join && self.acquire.wait.is_some() => Err(UsageError::OnceWaits),
+            Some(_) if !self.join && self.acquire.replace.is_some() => Err(UsageError::ReplaceWaits),
             None if self.join => Err(UsageError::JoinsNothing),
             _ => self.acquire.check(),
         }
@@ -152,6 +154,7 @@ impl RunOptions {
             ("--nonblock", self.acquire.nonblock),
             ("--wait", self.acquire.wait.is_some()),
             ("--retry", self.acquire.retry.is_some()),
+            ("--replace", self.acquire.replace.is_some()),
             ("--no-fork", self.no_fork),
             ("--close", self.close),
             ("--on-lost", self.on_lost.is_some()),
@@ -172,8 +175,11 @@ impl RunOptions {
         self.acquire.busy_status()
     }
 
-    pub(crate) fn lost_status(&self) -> u8 {
-        self.lost_exit_code.unwrap_or(status::LOST)
+    pub(crate) fn lost_status(&self, lost: &LostError) -> u8 {
+        match lost {
+            LostError::Replaced { .. } => status::REPLACED,
+            _ => self.lost_exit_code.unwrap_or(status::LOST),
+        }
     }
 
     pub(crate) fn unreachable_status(&self) -> u8 {

@@ -61,6 +61,10 @@ pub(crate) enum UsageError {
     OnceWaits,
     #[error("--join says what to do with the result of another run, and needs --once-per TIME")]
     JoinsNothing,
+    #[error("--replace has to wait for the lock, so it does not fit try, -n, -w 0, or --once-per without --join")]
+    ReplaceWaits,
+    #[error("--replace does not fit hold: units that restart would replace each other for ever")]
+    HoldReplaces,
     #[error("-c takes exactly one string, and no command after it")]
     OneString,
 }

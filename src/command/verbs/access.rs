@@ -35,7 +35,7 @@ impl VerbError for AccessError {
 /// Says whether the rules allow something, and which one does. The status is 0 if one does, and 1
 /// otherwise.
 pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
-    let AccessVerb::Test { access, who, name, what, shared, slots } = &options.verb;
+    let AccessVerb::Test { access, who, name, what, shared, slots, priority } = &options.verb;
     let path = access.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
     let rules = access::read(&path)?;
     let identity = Identity::parse(who).map_err(WhoError)?;
@@ -51,7 +51,8 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
         None if *shared => (Some(Extent::Shared), " in shared mode"),
         None => (Some(Extent::Exclusive), " in exclusive mode"),
     };
-    let want = extent.map(|extent| Want { extent, fence: false, priority: 0 });
+    let want = extent.map(|extent| Want { extent, fence: false, priority: priority.unwrap_or_default() });
+    let how = want.and(*priority).map_or_else(|| how.to_owned(), |priority| format!("{how} at priority {priority}"));
     let (file, who) = (escaped(&path.display().to_string()), escaped(who));
     match rules.allows(&rules.picked(&identity), Demand { right, lock: Some(&lock), want }) {
         Some(line) => {

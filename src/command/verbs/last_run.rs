@@ -20,32 +20,36 @@ use distrilock_client::{AcquireError, Client, ErrorWord, Listed, LockName, Reque
 /// How long the daemon may take to read what is recorded.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Reports on each name, or forgets its last run. The status says whether all of them were free.
+/// Reports on each name, or forgets its last run. The status says whether all of them were free,
+/// and then whether a run is recorded for each.
 pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(async {
         let client = connect_to_ask(servers).await?;
         let mut status = status::DONE;
         for name in &options.names.0 {
             let (said, is_held) = match options.forget {
-                true => forget(&client, &options.names, name).await?,
+                true => forget(&client, &options.names, name).await.map(|(said, is_held)| (Some(said), is_held))?,
                 false => tell(&client, &options.names, name).await?,
             };
             if is_held {
                 status = status::BUSY;
+            } else if said.is_none() && status == status::DONE {
+                status = options.no_run_exit_code.unwrap_or(status::DONE);
             }
+            let said = said.as_deref().unwrap_or("no run is recorded");
             print(&format!("{}: {said}\n", escaped(&shown(name.as_str()))))?;
         }
         Ok(status)
     })
 }
 
-/// What there is to say of a name, and whether somebody holds it.
-async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(String, bool), CommandError> {
+/// What is recorded under a name, and whether somebody holds it.
+async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option<String>, bool), CommandError> {
     // It also says whether this client may look at the name at all.
     let is_held = holders::peek(client, names, name).await.map_err(CommandError::request(client))?.locked;
     let lock = look(client, name).await.map_err(CommandError::record(client))?;
     let said = lock.as_ref().and_then(|lock| Job::of(lock, is_held)).map(|job| escaped(&job.sentence()));
-    Ok((said.unwrap_or_else(|| "no run is recorded".to_owned()), is_held))
+    Ok((said, is_held))
 }
 
 /// Asks again while the lock directory is slow.

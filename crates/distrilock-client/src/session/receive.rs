@@ -62,11 +62,14 @@ impl ClientSession {
     fn event(&mut self, now: BootTime, event: Event<'_>) {
         match event {
             Event::Locks(changes) => self.changed(changes),
-            Event::Revoke { after_ms, reason, by } => {
+            Event::Revoke { after_ms, reason, by, replaced } => {
                 let said = |text: Option<Cow<'_, str>>, none: &str| text.as_deref().map_or_else(|| none.into(), shown);
                 let after = Duration::from_millis(after_ms);
-                let revoked =
-                    LostError::Revoked { by: said(by, "somebody"), reason: said(reason, "no reason given"), after };
+                let by = said(by, "somebody");
+                let revoked = match replaced {
+                    true => LostError::Replaced { by, after },
+                    false => LostError::Revoked { by, reason: said(reason, "no reason given"), after },
+                };
                 self.held.values().for_each(|held| held.lose(revoked.clone()));
                 self.revoked = Some(revoked);
             }

@@ -35,6 +35,7 @@ pub use id::{Id, Text};
 pub use op::acquire::{Entry, Grant, Grants, LockObject, Wait};
 pub use op::hello::{Introduction, Token, Welcome};
 pub use op::look::{Attempt, Changes, LastRun, Listed, Listing, Peeked, RunsListed, SessionInfo};
+pub use op::queue::{Replace, Replacing};
 pub use op::step_in::{Drained, Kick, Kicked, Whom};
 pub use op::{Cancelled, Op, OpKind, Pong, Request, RequestObject, Stamped};
 pub use reply::{Done, Event, Head, Refusal, Reply};
@@ -235,7 +236,7 @@ mod tests {
             (r#","wait_ms":0.0"#, Wait::No),
         ] {
             let text = format!(r#"{{"id":1,"op":"acquire","lock":"b","mode":"shared"{member}}}"#);
-            let op = Op::Acquire { lock: lock("b"), want: Mode::Shared.into(), wait };
+            let op = Op::Acquire { lock: lock("b"), want: Mode::Shared.into(), wait, replacing: None };
             assert_eq!(decode(text.as_bytes()), Ok(Request { id: number(1), op }), "{text}");
         }
     }
@@ -272,13 +273,16 @@ mod tests {
     fn wants_are_understood() {
         let slots = |of, take| Want { extent: Extent::Slots { of, take }, fence: true, priority: 0 };
         let text = br#"{"op":"acquire","lock":"g","slots":4,"take":2,"fence":true}"#;
-        let op = Op::Acquire { lock: lock("g"), want: slots(4, 2), wait: Wait::No };
+        let op = Op::Acquire { lock: lock("g"), want: slots(4, 2), wait: Wait::No, replacing: None };
         assert_eq!(decode(text), Ok(Request { id: None, op }));
         let text = br#"{"op":"acquire","locks":["b",{"lock":"a","mode":"exclusive"},{"lock":"g","slots":1}],"mode":"shared","fence":true}"#;
         let plain = |mode: Mode| Want { extent: mode.into(), fence: true, priority: 0 };
         let wants =
             vec![(lock("b"), plain(Mode::Shared)), (lock("a"), plain(Mode::Exclusive)), (lock("g"), slots(1, 1))];
-        assert_eq!(decode(text), Ok(Request { id: None, op: Op::AcquireAll { wants, wait: Wait::No } }));
+        assert_eq!(
+            decode(text),
+            Ok(Request { id: None, op: Op::AcquireAll { wants, wait: Wait::No, replacing: None } })
+        );
         let op = Op::ReleaseAll(vec![lock("b"), lock("a")]);
         assert_eq!(decode(br#"{"op":"release","locks":["b","a"]}"#), Ok(Request { id: None, op }));
     }
@@ -392,7 +396,7 @@ mod tests {
         fn round_trip(id in 0..=ID_NUMBER_MAX, name in "[A-Za-z0-9._-]{1,251}", wait in 1_u64..) {
             let text = serde_json::json!({"id": id, "op": "acquire", "lock": name, "wait_ms": wait}).to_string();
             let want = Mode::Exclusive.into();
-            let op = Op::Acquire { lock: lock(&name), want, wait: Wait::Millis(wait) };
+            let op = Op::Acquire { lock: lock(&name), want, wait: Wait::Millis(wait), replacing: None };
             proptest::prop_assert_eq!(decode(text.as_bytes()), Ok(Request { id: Some(Id::Number(id)), op }));
         }
     }

@@ -122,6 +122,9 @@ pub enum Event<'a> {
         reason: Option<Cow<'a, str>>,
         /// Who did it.
         by: Option<Cow<'a, str>>,
+        /// Whether a newer request replaces one of the session.
+        #[serde(default, deserialize_with = "or_default", skip_serializing_if = "std::ops::Not::not")]
+        replaced: bool,
     },
     /// What a session that watches is shown.
     Locks(Changes),

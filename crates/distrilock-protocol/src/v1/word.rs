@@ -122,6 +122,8 @@ words! {
         NoSession = "no_session",
         /// The daemon is stopping, or grants nothing new, or somebody has ended the session.
         Closing = "closing",
+        /// A newer request has replaced this one.
+        Replaced = "replaced",
     }
 }
 

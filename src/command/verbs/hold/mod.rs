@@ -46,6 +46,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Holds the lock until systemd stops the unit or the lock is lost.
 pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     options.acquire.check()?;
+    if options.acquire.replace.is_some() {
+        return Err(UsageError::HoldReplaces.into());
+    }
     if options.after_kill {
         return block_on(async {
             ending::after_kill(options).await;

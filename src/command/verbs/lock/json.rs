@@ -33,6 +33,7 @@ pub(super) fn not_held(error: &CommandError, names: &Names) -> Value {
     let (word, lock) = match error {
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. } => (ErrorWord::Busy, lock.as_ref()),
         CommandError::Acquire { error: AcquireError::Timeout { lock, .. }, .. } => (ErrorWord::Timeout, lock.as_ref()),
+        CommandError::Acquire { error: refusal, .. } if error.is_replaced() => (ErrorWord::Replaced, refusal.lock()),
         _ => (ErrorWord::from("failed"), None),
     };
     let mut object = json!({"held": false, "error": word, "message": error.to_string()});
@@ -67,8 +68,11 @@ pub(super) fn lost(AcquiredLock { held, .. }: &AcquiredLock, names: &Names, lost
         held.names().filter(|name| !matches!(lost, LostError::Told { lock, .. } if names.present(lock) != *name));
     let line = |name: &LockName| {
         let mut object = json!({"event": "lost", "lock": name.as_str(), "reason": lost.to_string()});
-        if let LostError::Revoked { after, .. } = lost {
+        if let LostError::Revoked { after, .. } | LostError::Replaced { after, .. } = lost {
             object["left_ms"] = json!(millis(*after));
+        }
+        if let LostError::Replaced { by, .. } = lost {
+            object["replaced_by"] = json!(by);
         }
         object
     };

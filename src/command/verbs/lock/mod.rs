@@ -156,7 +156,7 @@ fn how_to_release(lock: &AcquiredLock, options: &LockOptions) -> String {
 /// it is also held under a former name, which `locks` does not show.
 fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostError) -> Duration {
     match lost {
-        LostError::Revoked { after, .. } => *after,
+        LostError::Revoked { after, .. } | LostError::Replaced { after, .. } => *after,
         // Only our own clock says so.
         LostError::Unproven | LostError::Disconnected(DisconnectedError::Silent { .. }) => lock.client.stop_within(),
         // The others are still held.

@@ -179,7 +179,7 @@ impl Guard {
             }
             Err(NotStarted::Error(error)) => {
                 let status = report_not_acquired(&self.options, &error);
-                if !self.options.run_anyway {
+                if !self.options.run_anyway || error.is_replaced() {
                     return self.link.report(Ending::Status(status), GuardAfterwards::Ends);
                 }
                 output::message("running the command without the lock, as --run-anyway says");

@@ -174,7 +174,7 @@ impl<'a> Supervisor<'a> {
                 received = self.link.next_signal() => self.interpret(received?)?,
                 lost = self.loss() => {
                     if self.on_loss(&lost) == AfterLoss::EndAll {
-                        return Ok(RunningEnded::EndAll { status: self.options.lost_status() });
+                        return Ok(RunningEnded::EndAll { status: self.options.lost_status(&lost) });
                     }
                     JobEvent::Nothing
                 }
@@ -292,7 +292,7 @@ impl<'a> Supervisor<'a> {
         if let Some(lost) = self.loss_so_far()
             && self.on_loss(&lost) == AfterLoss::EndAll
         {
-            return self.end_all_and_report(self.options.lost_status()).await;
+            return self.end_all_and_report(self.options.lost_status(&lost)).await;
         }
         self.record_end(how).await;
         if self.hold_at_least().await? == MinHold::TooLongForProcesses {

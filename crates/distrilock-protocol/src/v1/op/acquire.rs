@@ -127,7 +127,8 @@ impl<'a> RequestObject<'a> {
     pub(super) fn want(&mut self) -> Result<Want, Wrong> {
         let fence = self.fence.take().unwrap_or_default();
         let (text, slots, take) = (self.mode.take(), self.slots.take(), self.take.take());
-        want(mode(text.as_ref())?, slots, take, fence)
+        let priority = self.priority.take().unwrap_or_default();
+        Ok(Want { priority, ..want(mode(text.as_ref())?, slots, take, fence)? })
     }
 
     /// The locks of an acquire of several, in the order asked.
@@ -144,7 +145,9 @@ impl<'a> RequestObject<'a> {
                 Ok((name(&lock)?, want(mode, slots, take, fence)?))
             }
         });
-        let wants: Vec<_> = wants.collect::<Result<_, Wrong>>()?;
+        let mut wants: Vec<_> = wants.collect::<Result<_, Wrong>>()?;
+        let priority = self.priority.take().unwrap_or_default();
+        wants.iter_mut().for_each(|(_, want)| want.priority = priority);
         check_names(wants.iter().map(|(lock, _)| lock))?;
         Ok(wants)
     }

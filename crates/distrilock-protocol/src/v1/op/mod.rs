@@ -9,6 +9,7 @@
 pub mod acquire;
 pub mod hello;
 pub mod look;
+pub mod queue;
 pub mod step_in;
 
 use std::borrow::Cow;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::acquire::{Entry, Wait};
 use self::hello::{Introduction, Token};
 use self::look::RunsListed;
+use self::queue::Replacing;
 use self::step_in::Kick;
 use super::id::whole;
 use super::{ErrorWord, Id, Rejected, Text, VERSION};
@@ -55,6 +57,8 @@ pub enum Op {
         want: Want,
         /// How long to wait for it.
         wait: Wait,
+        /// Which older requests it replaces, if any.
+        replacing: Option<Replacing>,
     },
     /// Acquire several locks, or none.
     AcquireAll {
@@ -62,6 +66,8 @@ pub enum Op {
         wants: Vec<(LockName, Want)>,
         /// How long to wait for them.
         wait: Wait,
+        /// Which older requests it replaces, if any.
+        replacing: Option<Replacing>,
     },
     /// Release a lock.
     Release(LockName),
@@ -215,6 +221,12 @@ pub struct RequestObject<'a> {
     /// There even when it is `null`: no limit.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<Wait>,
+    #[serde(default, deserialize_with = "queue::priority", skip_serializing_if = "Option::is_none")]
+    pub priority: Option<i8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replace: Option<Text<'a>>,
+    #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
+    pub stop_ms: Option<u64>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
@@ -310,9 +322,10 @@ impl<'a> RequestObject<'a> {
             "hello" => Op::Hello { token: self.token()?, introduction: Box::new(self.introduction()?) },
             "acquire" => {
                 let wait = self.wait_ms.take().unwrap_or_default();
+                let replacing = self.replacing(wait)?;
                 match self.locks {
-                    Some(_) => Op::AcquireAll { wants: self.wants()?, wait },
-                    None => Op::Acquire { lock: self.lock()?, want: self.want()?, wait },
+                    Some(_) => Op::AcquireAll { wants: self.wants()?, wait, replacing },
+                    None => Op::Acquire { lock: self.lock()?, want: self.want()?, wait, replacing },
                 }
             }
             "release" if self.locks.is_some() => Op::ReleaseAll(self.names()?),
@@ -405,8 +418,13 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
     fn from(op: &'a Op) -> Self {
         match op {
             Op::Hello { introduction, token } => Self { token: token.clone(), ..Self::hello(introduction) },
-            Op::Acquire { lock, want, wait } => Self::acquire(lock, *want, *wait),
-            Op::AcquireAll { wants, wait } => Self::acquire_all(wants, *wait),
+            Op::Acquire { lock, want, wait, replacing } => {
+                Self::acquire(lock, *want, *wait).queued(want.priority, *replacing)
+            }
+            Op::AcquireAll { wants, wait, replacing } => {
+                let priority = wants.first().map_or(0, |(_, want)| want.priority);
+                Self::acquire_all(wants, *wait).queued(priority, *replacing)
+            }
             Op::Release(lock) => Self::of_lock("release", lock),
             Op::ReleaseAll(locks) => {
                 let names = locks.iter().map(|lock| Entry::Name(lock.as_str().into()));

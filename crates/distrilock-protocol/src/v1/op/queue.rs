@@ -1,0 +1,127 @@
+//! What an `acquire` asks of the queue: its priority, and which older requests it replaces.
+
+use serde::de::{Error, Unexpected};
+use serde::{Deserialize, Deserializer};
+
+use super::acquire::Wait;
+use super::{RequestObject, Wrong, shortened};
+use crate::limits::{KICK_AFTER_MS, KICK_AFTER_MS_MAX, PRIORITY_MAX};
+use crate::v1::{ErrorWord, Text};
+
+/// Which older requests an acquire replaces. Only those of the same identity are replaced, and only
+/// if they asked to replace others themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replace {
+    /// Those that wait.
+    Waiting,
+    /// Those that wait, and those that hold the lock.
+    All,
+}
+
+impl Replace {
+    /// The word as it is written.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::All => "all",
+        }
+    }
+}
+
+/// The members `replace` and `stop_ms` of an acquire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Replacing {
+    /// Which older requests it replaces.
+    pub whom: Replace,
+    /// How long its own session has to stop if it is replaced as a holder, in milliseconds.
+    pub stop_ms: u32,
+}
+
+/// Reads a priority, which may be written as `5.0`, like every whole number.
+pub(super) fn priority<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i8>, D::Error> {
+    let Some(number) = Option::<serde_json::Number>::deserialize(deserializer)? else { return Ok(None) };
+    let wrong = || {
+        let expected = format!("a whole number from -{PRIORITY_MAX} to {PRIORITY_MAX}");
+        Error::invalid_value(Unexpected::Other(&number.to_string()), &expected.as_str())
+    };
+    let given = number.as_f64();
+    (-PRIORITY_MAX..=PRIORITY_MAX).find(|priority| given == Some(f64::from(*priority))).map(Some).ok_or_else(wrong)
+}
+
+impl RequestObject<'_> {
+    pub(super) fn replacing(&mut self, wait: Wait) -> Result<Option<Replacing>, Wrong> {
+        let bad = |message: String| Err((ErrorWord::BadRequest, message));
+        let Some(Text(word)) = self.replace.take() else {
+            return match self.stop_ms {
+                Some(_) => bad("\"stop_ms\" belongs to \"replace\", which is missing".into()),
+                None => Ok(None),
+            };
+        };
+        let Some(whom) = [Replace::Waiting, Replace::All].into_iter().find(|whom| whom.as_str() == word) else {
+            return bad(format!("\"replace\" is {:?}; it can be \"waiting\" or \"all\"", shortened(&word)));
+        };
+        if wait == Wait::No {
+            return bad("a request with \"replace\" has to wait: add \"wait_ms\"".into());
+        }
+        let stop_ms = self.stop_ms.take().unwrap_or(KICK_AFTER_MS.into());
+        match u32::try_from(stop_ms) {
+            Ok(stop_ms) if stop_ms <= KICK_AFTER_MS_MAX => Ok(Some(Replacing { whom, stop_ms })),
+            _ => bad(format!("\"stop_ms\" is {stop_ms}; it can be 0 to {KICK_AFTER_MS_MAX}")),
+        }
+    }
+
+    /// The same acquire with what it asks of the queue. Defaults are left out, since older daemons
+    /// refuse these members.
+    #[must_use]
+    pub fn queued(self, priority: i8, replacing: Option<Replacing>) -> Self {
+        Self {
+            priority: (priority != 0).then_some(priority),
+            replace: replacing.map(|it| it.whom.as_str().into()),
+            stop_ms: replacing.filter(|it| it.stop_ms != KICK_AFTER_MS).map(|it| it.stop_ms.into()),
+            ..self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::decode;
+
+    /// The members are written as they were read, for one lock and for several; defaults are not.
+    #[test]
+    fn read_and_written() {
+        for locks in [r#""lock":"a""#, r#""locks":["a","b"]"#] {
+            for (read, written) in [
+                (r#","priority":0"#, ""),
+                (r#","priority":-1e2"#, r#","priority":-100"#),
+                (r#","priority":100,"replace":"all""#, r#","priority":100,"replace":"all""#),
+                (r#","stop_ms":0,"replace":"waiting""#, r#","replace":"waiting","stop_ms":0"#),
+            ] {
+                let line = |members| format!("{{\"id\":1,\"op\":\"acquire\",{locks},\"wait_ms\":5{members}}}\n");
+                let op = decode(line(read).as_bytes()).unwrap().op;
+                assert_eq!(String::from_utf8(RequestObject::from(&op).line(1)).unwrap(), line(written));
+            }
+        }
+    }
+
+    /// A refusal names the member, or what it can be.
+    #[test]
+    fn refusals() {
+        for (members, part) in [
+            (r#""priority":101"#, "-100 to 100"),
+            (r#""priority":-101"#, "-100 to 100"),
+            (r#""priority":0.5"#, "whole number"),
+            (r#""priority":"1""#, "\"priority\""),
+            (r#""replace":"all""#, "\"wait_ms\""),
+            (r#""replace":"some","wait_ms":1"#, "\"waiting\" or \"all\""),
+            (r#""replace":true,"wait_ms":1"#, "\"replace\""),
+            (r#""replace":"all","wait_ms":1,"stop_ms":86400001"#, "0 to 86400000"),
+            (r#""stop_ms":1,"wait_ms":1"#, "\"replace\""),
+        ] {
+            let refused = decode(format!(r#"{{"op":"acquire","lock":"a",{members}}}"#).as_bytes()).unwrap_err();
+            assert!(refused.error == ErrorWord::BadRequest && refused.message.contains(part), "{refused:?}");
+        }
+    }
+}
