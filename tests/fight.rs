@@ -135,9 +135,11 @@ enum Kind {
     Fences,
     /// Slots with fences.
     SlotFences,
+    /// With priorities, replacing each other, and with stamps, as for `run --join`.
+    Queue,
 }
 
-const KINDS: [Kind; 5] = [Kind::Alone, Kind::Shared, Kind::Slots, Kind::Fences, Kind::SlotFences];
+const KINDS: [Kind; 6] = [Kind::Alone, Kind::Shared, Kind::Slots, Kind::Fences, Kind::SlotFences, Kind::Queue];
 
 /// The number of slots of a name with slots.
 const SLOTS: u64 = 3;
@@ -183,6 +185,7 @@ impl Configuration {
             Kind::Slots => " slots",
             Kind::Fences => " fences",
             Kind::SlotFences => " slots fences",
+            Kind::Queue => " queue",
         };
         let kills = if self.kills > 0 { " kills" } else { "" };
         let (connections, names) = (self.connections, self.names);
@@ -207,7 +210,7 @@ impl Configuration {
         let share = match self.kind {
             Kind::Alone | Kind::Shared => 1,
             Kind::Slots => 4,
-            Kind::Fences | Kind::SlotFences => 20,
+            Kind::Fences | Kind::SlotFences | Kind::Queue => 20,
         };
         let grants = (grants / share).max(grants.min(GRANTS_MIN));
         let mut arena = Arena::open(self);
@@ -614,6 +617,14 @@ impl Fighter {
         } else if matches!(self.kind, Kind::Shared | Kind::Fences) && dice.below(2) == 0 {
             request["mode"] = "shared".into();
         }
+        if self.kind == Kind::Queue && some && request["wait_ms"] != 0 {
+            request["priority"] = dice.below(3).into();
+            match dice.below(8) {
+                0 => request["replace"] = "all".into(),
+                1 | 2 => request["replace"] = "waiting".into(),
+                _ => {}
+            }
+        }
         if matches!(self.kind, Kind::Fences | Kind::SlotFences) && some {
             request["fence"] = true.into();
         }
@@ -625,7 +636,15 @@ impl Fighter {
             let mut request = json!({"op": "acquire", "lock": self.lock, "wait_ms": wait_ms});
             self.want(&mut request, dice);
             let slots = request["slots"].is_u64();
+            let is_new = request["priority"].is_u64();
             let reply = session.try_request(request)?;
+            // A holder that was replaced needs a new session.
+            if self.kind == Kind::Queue && (reply["error"] == "replaced" || reply["error"] == "closing") {
+                return Ok(());
+            }
+            if is_new && reply["error"] == "bad_request" && env::var_os(BESIDE).is_some() {
+                continue;
+            }
             if reply["ok"] != true {
                 assert!(reply["error"] == "busy" || reply["error"] == "timeout", "{self:?}: {reply}");
                 // After a refusal it pauses for a moment: a storm of tries would leave no time for
@@ -637,6 +656,11 @@ impl Fighter {
             let share = Share::from_json(&reply);
             assert_eq!(slots, !share.slots.is_empty(), "{self:?}: {reply}");
             judge.enter(self.side, &self.lock, claim, &share);
+            if self.kind == Kind::Queue && dice.below(20) == 0 {
+                session.try_request(json!({"op": "stamp", "lock": self.lock, "age_ms": 0}))?;
+                // Long enough for the daemons to tell each other who waits.
+                thread::sleep(Duration::from_millis(15));
+            }
             let end = Instant::now() + Duration::from_micros(dice.below(101));
             while Instant::now() < end {
                 hint::spin_loop();

@@ -3,7 +3,7 @@
 mod support;
 
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -61,6 +61,38 @@ fn first_come_first_served_at_any_daemon() {
             serve(waiters, Duration::ZERO)
         });
     }
+}
+
+/// Priorities count at all daemons.
+#[test]
+fn priorities() {
+    is_served_in(&[3, 4, 2, 1, 5, 0], |daemons| {
+        let holder = holds(&daemons[0], json!({}));
+        let come = |(n, priority): (usize, i8)| waits(&daemons[n % 3], json!({"priority": priority}));
+        let waiters = [-1, 0, 1, 7, 7, 0].into_iter().enumerate().map(come).collect();
+        is_behind(&daemons[2], 2);
+        drop(holder);
+        serve(waiters, Duration::ZERO)
+    });
+}
+
+/// A newer request replaces a waiter and a holder at other daemons, but nobody who has not agreed.
+#[test]
+fn replaced_at_other_daemons() {
+    let [one, two, three] = three();
+    let mut holder = holds(&one, json!({"replace": "waiting", "wait_ms": null}));
+    let (bystander, mut older) = (waits(&two, json!({})), waits(&two, json!({"replace": "waiting"})));
+    let mut newer = waits(&three, json!({"replace": "waiting"}));
+    assert_eq!(older.receive()["error"], "replaced");
+    assert_eq!(holder.request(json!({"op": "verify", "lock": LOCK}))["ok"], true);
+    let mut session = V1::connect(&two.tcp());
+    session.request(json!({"op": "hello", "name": "deploy 7"}));
+    let newest = enqueue(session, LOCK, json!({"replace": "all"}));
+    assert_eq!(newer.receive()["error"], "replaced");
+    let revoke = holder.receive();
+    assert!(revoke["replaced"] == true && revoke["by"].to_string().contains("deploy 7"), "{revoke}");
+    drop(holder);
+    assert_eq!(serve(vec![bystander, newest], Duration::ZERO), [0, 1]);
 }
 
 /// A writer waits at one daemon: a later reader does not join the readers at another one.
@@ -148,11 +180,13 @@ fn wake_ups_by_udp() {
     let bind = || UdpSocket::bind("127.0.0.1:0").expect("a port");
     let socket = bind();
     let address = socket.local_addr().expect("it is bound");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = listener.local_addr().expect("it is bound").to_string();
     let two = Daemon::setup().directory(one.directory()).flag("--log", "trace");
-    let two = two.passed(Some("wake"), vec![socket.into()]).tcp("127.0.0.1:0").start();
+    let two = two.passed(Some("wake:tcp"), vec![socket.into(), listener.into()]).start();
     // The waiter stays, since it wants both slots.
     let (first, second) = (holds(&one, json!({"slots": 2})), holds(&one, json!({"slots": 2})));
-    let mut waiter = waits(&two, json!({"slots": 2, "take": 2}));
+    let mut waiter = enqueue(V1::connect(&server), LOCK, json!({"slots": 2, "take": 2, "priority": 1}));
     let behind = waits(&one, json!({"slots": 2}));
     is_behind(&one, 1);
     for length in [0, 7, 8, 16, 9000] {

@@ -99,14 +99,12 @@ impl Known {
 impl Replacements {
     /// This daemon's replacing requests of the last [`NEWER_KEPT_MS`], even those that have ended,
     /// the newest first. One is left out if a later one replaces everything that it does.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for other daemons"))]
     pub(crate) fn recent(&self) -> Vec<Newer> {
         let from_ms = now_ms().saturating_sub(NEWER_KEPT_MS);
         locked(&self.0).recent.iter().take_while(|newer| newer.since_ms >= from_ms).cloned().collect()
     }
 
     /// Whether no session of this daemon can be replaced.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for other daemons"))]
     pub(crate) fn is_empty(&self) -> bool {
         let known = locked(&self.0);
         known.untold.is_empty() && known.holding.is_empty()

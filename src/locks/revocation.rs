@@ -39,7 +39,8 @@ impl Locks {
         }
     }
 
-    /// A session's request for these locks replaces the older ones at this daemon.
+    /// A session's request for these locks replaces the older ones at this daemon, and soon those
+    /// at the others.
     pub(crate) fn replace_by<'a>(
         &self,
         session: SessionId,
@@ -47,11 +48,11 @@ impl Locks {
         locks: impl Iterator<Item = (&'a LockName, &'a Newer)>,
     ) {
         self.post_all(self.replacements.replace_by(session, request, locks));
+        self.queue.look();
     }
 
     /// A request at another daemon replaces those here that came before it. A repetition does
     /// nothing, and `by` may be any text.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for other daemons"))]
     pub(crate) fn replace_older(&self, newer: &Newer) {
         self.post_all(self.replacements.replace_older(newer));
     }

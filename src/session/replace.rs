@@ -107,6 +107,7 @@ impl Session {
     pub(super) fn take_over_consents(&mut self, replaceable: Option<Box<Replaceable>>) {
         for (lock, consent) in replaceable.iter().flat_map(|it| &it.consents) {
             self.shared.locks.replacements.take_over(self.id, consent.request, lock, &consent.newer);
+            self.shared.locks.queue.look();
         }
         self.replaceable = replaceable;
     }
@@ -136,8 +137,8 @@ impl Session {
         }
         let message = format!("replaced by a newer request of {by}");
         match &pending.to {
-            ReplyTo::V1(id) => self.refuse(id.as_ref(), ErrorWord::Replaced, &message, out),
-            ReplyTo::Part(number) => self.refuse_all(*number, &lock, ErrorWord::Replaced, message, out),
+            ReplyTo::V1(id) => self.refuse(id.as_ref(), ErrorWord::REPLACED.into(), &message, out),
+            ReplyTo::Part(number) => self.refuse_all(*number, &lock, ErrorWord::REPLACED.into(), message, out),
             ReplyTo::V0(..) | ReplyTo::Nobody | ReplyTo::Released(_) => {}
         }
         true

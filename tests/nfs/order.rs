@@ -25,6 +25,7 @@ pub(crate) fn of_all_hosts(server: &Server, report: &Report) {
         let is_kept = (0..3).any(|round| overtaken(&nodes, &format!("{lock}-{round}"), &how, report) < OVERTAKEN_MAX);
         report.check("nobody is served before somebody who has waited 2 s longer", is_kept, lock);
     }
+    replaces(&nodes, report);
     for (signal, lock) in [("STOP", "hangs"), ("KILL", "dies")] {
         let holder = holds(&nodes[0], lock, json!({}));
         let [_next, mut behind] = [1, 2].map(|n| {
@@ -44,6 +45,23 @@ pub(crate) fn of_all_hosts(server: &Server, report: &Report) {
         );
         sh(&format!("kill -CONT {}", nodes[1].pid()));
     }
+}
+
+/// A newer request on another host ends the holder.
+fn replaces(nodes: &[Node; 3], report: &Report) {
+    let mut holder = holds(&nodes[0], "deploy", json!({"replace": "all"}));
+    // Hosts know each other's clocks only as well as the file server answers.
+    thread::sleep(OVERTAKEN_MAX);
+    let (mut newer, start) = (enqueue(nodes[1].session(), "deploy", json!({"replace": "all"})), Instant::now());
+    let revoke =
+        std::iter::repeat_with(|| holder.receive()).find(|event| event["event"] == "revoke").unwrap_or_default();
+    report.check(
+        "a run on another host is replaced",
+        revoke["replaced"] == true,
+        format!("after {:.2?}", start.elapsed()),
+    );
+    drop(holder);
+    granted(&mut newer);
 }
 
 fn holds(node: &Node, lock: &str, mut request: Value) -> V1 {

@@ -428,7 +428,7 @@ impl AcquireError {
             ErrorWord::Storage => Self::Storage { message, lock },
             ErrorWord::Denied => Self::Denied { message, lock },
             ErrorWord::Closing => Self::Closing { message, lock },
-            ErrorWord::Replaced => Self::Replaced { message, lock },
+            ErrorWord::Other(word) if &*word == ErrorWord::REPLACED => Self::Replaced { message, lock },
             word @ (ErrorWord::NotHeld | ErrorWord::NoSession | ErrorWord::Lost | ErrorWord::Other(_)) => {
                 Self::Unexpected { word, message, lock }
             }

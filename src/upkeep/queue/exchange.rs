@@ -14,6 +14,7 @@ use super::rhythm::{BEAT_MS, KEEP_UP_MS, longest_rest_ms, rest_ms};
 use crate::basics::clock::now_ms;
 use crate::files::queue_file::QueueFile;
 use crate::locks::queue::Work;
+use crate::locks::replacements::Newer;
 use crate::locks::{Locks, Source};
 use distrilock_engine::{Head, Input, Ranks};
 
@@ -26,6 +27,9 @@ const CLOCK_MS: u64 = 600_000;
 /// How many daemons are woken when a page changes: the next one, and those that may be next before
 /// they have looked again.
 const WOKEN_MAX: usize = 3;
+
+/// How many requests that replace others fit into their half of a page.
+const NEWER_AT_ONCE: usize = 13;
 
 /// The open file, and what was read and written.
 pub(super) struct Exchange<'a> {
@@ -144,6 +148,7 @@ impl Exchange<'_> {
         // Where it costs nothing: what a killed daemon has left keeps locks from their short way.
         let keeps_up = self.standing.is_next
             || !self.page.newer.is_empty()
+            || !self.locks.replacements.is_empty()
             || self.is_local() && self.others.pages().next().is_some();
         let behind = (self.depth() > 0).then(|| if self.is_local() { BEAT_MS } else { longest_rest_ms(self.depth()) });
         behind.into_iter().chain(keeps_up.then_some(KEEP_UP_MS)).min()
@@ -167,6 +172,13 @@ impl Exchange<'_> {
         let is_owned = |page| self.file.is_owned(page).unwrap_or(false);
         if self.is_local() {
             self.others.drop_ended(is_owned);
+        }
+        for (key, time_ms, all, by) in self.others.pages().flat_map(|(_, page)| page.newer.iter().cloned()) {
+            // What claims to be of the future would replace newer requests, too.
+            let is_past = |since_ms: &u64| *since_ms <= now_ms() + KEEP_UP_MS;
+            if let Some(since_ms) = u64::try_from(time_ms.saturating_sub(ahead_ms)).ok().filter(is_past) {
+                self.locks.replace_older(&Newer { key, since_ms, all, by });
+            }
         }
         let standing = loop {
             self.lines = self.others.lines(ahead_ms, self.file.own());
@@ -199,13 +211,21 @@ impl Exchange<'_> {
     }
 
     fn write(&mut self, begun_ms: u64) -> io::Result<()> {
-        let ahead_ms = if self.heads.is_empty() { 0 } else { self.ahead_ms()? };
+        let mut newer = self.locks.replacements.recent();
+        let ahead_ms = if self.heads.is_empty() && newer.is_empty() { 0 } else { self.ahead_ms()? };
         let mut page = self.page.clone();
         // Nobody has to wait for a daemon that grants nothing.
         let grants = !self.locks.storage.files.network().is_some_and(|network| network.is_in_doubt());
         let heads =
             self.heads.iter().filter(|_| grants).map(|(key, head)| WrittenHead::new(*key, head.ranks, ahead_ms));
-        page.fill(std::iter::empty(), heads);
+        if newer.len() > NEWER_AT_ONCE {
+            // They take turns, each long enough for every daemon to read it.
+            let turn =
+                usize::try_from(begun_ms / (2 * KEEP_UP_MS)).unwrap_or_default() % newer.len().div_ceil(NEWER_AT_ONCE);
+            newer.rotate_left(turn * NEWER_AT_ONCE);
+        }
+        let written = |Newer { key, since_ms, all, by }| (key, ahead_ms.saturating_add_unsigned(since_ms), all, by);
+        page.fill(newer.into_iter().map(written), heads);
         let has_changed = page != self.page;
         if !has_changed && self.beat_ms().is_none_or(|due_ms| now_ms() < due_ms) {
             return Ok(());

@@ -62,7 +62,7 @@ fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &Page) {
     let (mut exchange, mut again_ms) = (None::<Exchange<'_>>, None);
     loop {
         let work = locks.queue.begin_round();
-        let (begun, has_waiters) = (Instant::now(), !work.heads.is_empty());
+        let (begun, is_needed) = (Instant::now(), !work.heads.is_empty() || !locks.replacements.is_empty());
         let mut next_ms = None;
         if again_ms.is_none_or(|again_ms| now_ms() >= again_ms) {
             let open = exchange.take().filter(Exchange::is_valid);
@@ -83,7 +83,7 @@ fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &Page) {
         if exchange.is_none() {
             // After a failure no grant waits for a reading.
             tell_engine(locks, HashMap::new(), again_ms.unwrap_or_default(), 0);
-            next_ms = again_ms.filter(|_| has_waiters);
+            next_ms = again_ms.filter(|_| is_needed);
         }
         locks.queue.end_round(next_ms);
         thread::sleep(begun.elapsed().min(PAUSE_MAX));

@@ -11,18 +11,26 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::want::Mode;
 
 macro_rules! words {
-    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }
+     $($(#[$later_doc:meta])* $later:ident = $later_word:literal)*) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub enum $name {
             $($(#[$doc])* $variant,)*
-            /// A word that this version does not know.
+            /// A word that has no variant, such as one of a later version.
             Other(Box<str>),
         }
 
         impl $name {
             /// The words that this version knows.
-            pub const WORDS: &'static [&'static str] = &[$($word),*];
+            pub const WORDS: &'static [&'static str] = &[$($word,)* $($later_word,)*];
+
+            $(
+                $(#[$later_doc])*
+                ///
+                /// It comes as [`Self::Other`]: a new variant would break exhaustive matches.
+                pub const $later: &'static str = $later_word;
+            )*
 
             /// The word as it is written.
             #[must_use]
@@ -122,9 +130,9 @@ words! {
         NoSession = "no_session",
         /// The daemon is stopping, or grants nothing new, or somebody has ended the session.
         Closing = "closing",
-        /// A newer request has replaced this one.
-        Replaced = "replaced",
     }
+    /// A newer request has replaced this one.
+    REPLACED = "replaced"
 }
 
 words! {

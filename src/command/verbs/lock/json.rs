@@ -33,7 +33,9 @@ pub(super) fn not_held(error: &CommandError, names: &Names) -> Value {
     let (word, lock) = match error {
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. } => (ErrorWord::Busy, lock.as_ref()),
         CommandError::Acquire { error: AcquireError::Timeout { lock, .. }, .. } => (ErrorWord::Timeout, lock.as_ref()),
-        CommandError::Acquire { error: refusal, .. } if error.is_replaced() => (ErrorWord::Replaced, refusal.lock()),
+        CommandError::Acquire { error: refusal, .. } if error.is_replaced() => {
+            (ErrorWord::REPLACED.into(), refusal.lock())
+        }
         _ => (ErrorWord::from("failed"), None),
     };
     let mut object = json!({"held": false, "error": word, "message": error.to_string()});
