@@ -106,8 +106,8 @@ pub const BOARD_REST_FACTOR: u32 = 10;
 /// for the storage: after a minute without a file server, the board must not stay as it is for ten.
 pub const BOARD_REST_MS_MAX: u64 = 5000;
 
-/// For how long the boards of others are read again after somebody has asked for them, in
-/// milliseconds.
+/// For how long the boards of others are read again after a list or a refusal has needed them, in
+/// milliseconds. A `peek` causes one reading at most.
 pub const BOARD_ASKED_MS: u64 = 10_000;
 
 /// What was read from the boards of others is shown for this time, in milliseconds, before a
@@ -159,8 +159,16 @@ pub const WATCH_PAGE_FRESH_MS: u64 = 200;
 /// Pages that are kept for that: some 2 MB, as much as the largest picture has.
 pub const WATCH_PAGES_MAX: usize = 64;
 
-/// Holders of a lock, and waiters, on a board: those who came first.
+/// Holders of a lock on a board: those who came first. A board has as many waiters as a reply, but
+/// only this many if it is full; releases up to 0.3 read no more either.
 pub const BOARD_SESSIONS_MAX: usize = 8;
+
+/// Boards do not say which of two waiters at different daemons is first if they came within this
+/// many milliseconds: their times rest on the stamps of files, which lag by a tick and a call.
+pub const PLACE_DOUBT_MS: i64 = 50;
+
+/// No places are derived from boards that were read longer ago than this, in milliseconds.
+pub const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_REST_MS_MAX;
 
 /// Other daemons' boards that are read: more than there are hosts with one lock directory.
 pub const BOARDS_MAX: usize = 256;

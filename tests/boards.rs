@@ -127,6 +127,52 @@ fn the_longest_wait_comes_first() {
     }
 }
 
+/// Dozens wait at two daemons in turn. Both daemons show the same places, and so does the line of a
+/// run that comes last; when the first waiter leaves, all move up.
+#[test]
+fn places_in_the_whole_queue() {
+    let (one, other) = two();
+    let mut holder = holder(&one, "nightly");
+    let listed = |daemon: &Daemon| -> Vec<Value> {
+        let lock: Value = serde_json::from_str(&says(daemon, &["who", "--json", "nightly"]).1).expect("a line");
+        lock["waiters"].as_array().expect("a list").clone()
+    };
+    let mut waiters = Vec::new();
+    for (daemon, count) in [(&other, 12), (&one, 2), (&other, 12)] {
+        for _ in 0..count {
+            let mut waiter = V1::connect(&daemon.tcp());
+            waiter.request(json!({"op": "hello", "version": 1, "name": format!("w{}", waiters.len() + 1)}));
+            waiter.send(&json!({"id": "wait", "op": "acquire", "lock": "nightly", "wait_ms": null}));
+            waiter.ping();
+            waiters.push(waiter);
+        }
+        eventually("they have come clearly before the next ones", || {
+            listed(&one).get(waiters.len() - 1).is_some_and(|last| last["since_ms"].as_u64() > Some(1500))
+        });
+    }
+    let are_in_order = |gone: usize| {
+        let expected = || (1..=26 - gone).map(|place| json!([format!("w{}", place + gone), place, null]));
+        let place = |waiter: &Value| json!([waiter["name"], waiter["place"], waiter["place_max"]]);
+        [&one, &other].into_iter().all(|daemon| listed(daemon).iter().map(place).eq(expected()))
+    };
+    eventually("all have their places", || are_in_order(0));
+    let peeked = peek(&mut waiters[13], "nightly", true);
+    assert!(peeked["place"] == 2 && peeked["place_everywhere"] == 14, "{peeked}");
+    for arguments in [&["ls"][..], &["who", "nightly"]] {
+        let said = says(&one, arguments).1;
+        assert!(said.lines().any(|line| line.contains("w15") && line.contains(", place 15 of 26")), "{said}");
+    }
+    assert!(!says(&one, &["ls", "--here"]).1.contains("place"));
+    waiters.remove(0);
+    eventually("all have moved up", || are_in_order(1));
+    let mut run = Running::start(command(&one.tcp(), &["run", "--verbose", "nightly", "true"]));
+    eventually("the log is told", || run.err().contains('\n'));
+    assert!(run.err().contains(", place 26 of 26 in the queue: held by backup@db1"), "{}", run.err());
+    drop(waiters);
+    holder.release("nightly");
+    assert_eq!(run.end().code(), 0);
+}
+
 /// A daemon that other hosts can reach shows where, so that a client can ask it itself. One that
 /// only its own host can reach does not.
 #[test]

@@ -8,6 +8,7 @@ use super::work::Work;
 use crate::basics::slice::TimeSlice;
 use crate::limits::BOARD_QUESTIONS_MAX;
 use crate::locks::CountFrom;
+use crate::shown::places::Part;
 use distrilock_engine::{Mode, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Drained, ErrorWord, Id, ModeWord, Peeked, Reply, RunsListed, SessionInfo};
@@ -105,8 +106,14 @@ impl Session {
     }
 
     fn peeked_everywhere(&self, name: &LockName, view: &View) -> Peeked {
-        let peeked = self.peeked(name, view);
-        let Some(other) = self.shared.boards.elsewhere().lock(name) else { return peeked };
+        let mut peeked = self.peeked(name, view);
+        // Waiting commands ask now and then for hours, which must not keep the daemon reading.
+        let elsewhere = self.shared.boards.last_read();
+        if let (Some(place), Some(queue)) = (peeked.place, elsewhere.queue(name)) {
+            (peeked.place_everywhere, peeked.place_everywhere_max) =
+                queue.place_of_own(&Part::of_view(view), place - 1);
+        }
+        let Some(other) = elsewhere.lock(name) else { return peeked };
         let shares = shared_mode(view);
         // The file says whether anybody else holds the lock; a board may be a second old.
         let others = other.holders.into_iter().filter(|holder| match &shares {
@@ -117,6 +124,7 @@ impl Session {
             locked: peeked.locked,
             holders: peeked.holders.into_iter().chain(others).collect(),
             waiters_elsewhere: other.waiters_total.unwrap_or(other.waiters.len()),
+            waiters_on_other_hosts: other.waiters_on_other_hosts,
             last_known: other.last_known,
             ..peeked
         }

@@ -9,6 +9,7 @@ use crate::limits::LIST_BYTES_ENOUGH;
 use crate::shared::Shared;
 use crate::shown::elsewhere::Elsewhere;
 use crate::shown::listed::{joined, listed, seen, waiters_beyond};
+use crate::shown::places::Part;
 use distrilock_engine::{Claim, View};
 use distrilock_protocol::limits::LIST_LOCKS_MAX;
 use distrilock_protocol::name::LockName;
@@ -84,13 +85,16 @@ fn lock(shared: &Shared, elsewhere: &Elsewhere, name: &LockName, runs: RunsListe
     let view = shared.locks.shards.view(name);
     let here = view.as_ref().map(|view| listed_here(shared, name, view));
     let (run, attempt) = if runs == RunsListed::No { (None, None) } else { elsewhere.run(name) };
-    let listed = match (here, elsewhere.lock(name)) {
+    let mut listed = match (here, elsewhere.lock(name)) {
         (None, None) if run.is_some() || attempt.is_some() => Listed::free(name.to_string()),
         (None, None) => return None,
         (Some(here), None) => here,
         (None, Some(other)) => Listed { waiters_total: waiters_beyond(&other), ..other },
         (Some(here), Some(other)) => joined(here, other),
     };
+    if let Some(queue) = elsewhere.queue(name) {
+        queue.number(view.as_ref().map(Part::of_view).as_ref(), &mut listed);
+    }
     Some(Listed { run, attempt, ..listed })
 }
 

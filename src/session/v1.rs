@@ -256,6 +256,9 @@ impl Session {
             waiters: view.waiters_total,
             place: before.map(|before| before + 1),
             waiters_elsewhere: 0,
+            waiters_on_other_hosts: 0,
+            place_everywhere: None,
+            place_everywhere_max: None,
             contender: view.contender,
             last_known: Vec::new(),
         }

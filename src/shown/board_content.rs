@@ -1,12 +1,14 @@
 //! [`Board`]: what is on a board.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use crate::files::board::BoardContent;
 use crate::limits::{BOARD_BYTES_MAX, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
 use distrilock_protocol::limits::{
     HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_NAME_BYTES_MAX, HELLO_NOTE_BYTES_MAX, HELLO_USER_BYTES_MAX,
-    SLOTS_MAX,
+    LIST_SESSIONS_MAX, SLOTS_MAX,
 };
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Listed, ModeWord, SessionInfo};
@@ -32,6 +34,9 @@ pub(super) struct Board<L = Listed> {
     pub(super) server: Option<String>,
     /// When it wrote this, in milliseconds on a clock of its own.
     pub(super) now_ms: u64,
+    /// Whether its waiters queue with those of other daemons. Up to release 0.3 they compete.
+    #[serde(default)]
+    pub(super) queues: bool,
     /// The locks. In the file, `since_ms` is a time on the same clock; in a board that was read, it
     /// is how long a session had held the lock or waited for it at `now_ms`.
     pub(super) locks: Vec<L>,
@@ -40,18 +45,28 @@ pub(super) struct Board<L = Listed> {
     pub(super) unlisted: usize,
 }
 
-impl<L: Serialize> Board<L> {
-    /// As it is written, with as many locks as there is room for.
+impl Board<Cow<'_, Listed>> {
+    /// As it is written, with as much as there is room for. Long queues are cut before locks are
+    /// left out.
     pub(super) fn json(mut self) -> Vec<u8> {
+        let is_long = |lock: &Listed| lock.waiters.len() > BOARD_SESSIONS_MAX;
+        // Readers that keep only the first waiters count the others by this.
+        for lock in self.locks.iter_mut().filter(|lock| is_long(lock) && lock.waiters_total.is_none()) {
+            lock.to_mut().waiters_total = Some(lock.waiters.len());
+        }
         loop {
             let json = serde_json::to_vec(&self).expect("it is plain text and numbers");
-            if json.len() > BOARD_BYTES_MAX {
+            if json.len() <= BOARD_BYTES_MAX {
+                return json;
+            }
+            if self.locks.iter().any(|lock| is_long(lock)) {
+                let long = self.locks.iter_mut().filter(|lock| is_long(lock));
+                long.for_each(|lock| lock.to_mut().waiters.truncate(BOARD_SESSIONS_MAX));
+            } else {
                 let half = self.locks.len() / 2;
                 self.unlisted += self.locks.len() - half;
                 self.locks.truncate(half);
-                continue;
             }
-            return json;
         }
     }
 }
@@ -72,8 +87,8 @@ impl BoardContent for Board {
         for lock in &mut board.locks {
             lock.last_known = Vec::new();
             lock.mode = lock.mode.take().filter(is_known);
-            for sessions in [&mut lock.holders, &mut lock.waiters] {
-                sessions.truncate(BOARD_SESSIONS_MAX);
+            for (sessions, most) in [(&mut lock.holders, BOARD_SESSIONS_MAX), (&mut lock.waiters, LIST_SESSIONS_MAX)] {
+                sessions.truncate(most);
                 sessions.shrink_to_fit();
                 sessions.iter_mut().for_each(|session| tidy(session, board.now_ms));
             }
@@ -115,6 +130,7 @@ fn tidy(session: &mut SessionInfo, now_ms: u64) {
     }
     session.since_ms = now_ms.saturating_sub(session.since_ms);
     (session.node, session.node_pid, session.node_server, session.seen_ms) = (None, None, None, None);
+    (session.place, session.place_max) = (None, None);
 }
 
 /// A text as a hello could have brought it.
@@ -137,7 +153,7 @@ mod tests {
     fn a_board_is_read() {
         let locks = json!([{"lock": "a", "mode": "exclusive", "holders":
             [{"session": "s-1", "name": "a\u{1b}[2J", "mode": "exclusive", "since_ms": 400}]}]);
-        let locks: Vec<Listed> = serde_json::from_value(locks).unwrap();
+        let locks: Vec<Cow<'_, Listed>> = serde_json::from_value(locks).unwrap();
         let board = Board { node: "db1".into(), pid: 7, now_ms: 1000, locks, ..Board::default() };
         let read = Board::read(&board.json()).unwrap();
         assert!(read.node == "db1" && read.pid == 7 && !read.is_empty());
@@ -151,12 +167,25 @@ mod tests {
         let note = "\"".repeat(HELLO_NOTE_BYTES_MAX);
         let session = json!({"session": "s-1", "note": note, "command": note, "mode": "shared", "since_ms": 0});
         let lock = json!({"lock": "x", "holders": vec![session; BOARD_SESSIONS_MAX]});
-        let locks: Vec<Listed> = serde_json::from_value(json!(vec![lock; 1000])).unwrap();
+        let locks: Vec<Cow<'_, Listed>> = serde_json::from_value(json!(vec![lock; 1000])).unwrap();
         let json = Board { locks, ..Board::default() }.json();
         assert!(json.len() <= BOARD_BYTES_MAX);
         let read = Board::read(&json).unwrap();
         assert!(!read.locks.is_empty() && read.locks.len() + read.unlisted == 1000);
         assert_eq!(read.locks[0].holders[0].introduction.note.as_ref(), Some(&note));
+    }
+
+    /// A long queue is written with its length, for readers that cut it. On a full board it is cut,
+    /// and all locks stay.
+    #[test]
+    fn long_queues() {
+        let lock = json!({"lock": "x", "waiters": vec![json!({"session": "s-1", "note": "n".repeat(200)}); 50]});
+        for (count, listed) in [(1, 50), (100, BOARD_SESSIONS_MAX)] {
+            let locks: Vec<Cow<'_, Listed>> = serde_json::from_value(json!(vec![&lock; count])).unwrap();
+            let read = Board::read(&Board { locks, ..Board::default() }.json()).unwrap();
+            assert_eq!(read.locks.len(), count);
+            assert_eq!((read.locks[0].waiters.len(), read.locks[0].waiters_total), (listed, Some(50)));
+        }
     }
 
     /// Names that are no lock names, unknown modes, too many sessions and deep nesting do not come
@@ -167,7 +196,7 @@ mod tests {
             "node": "x", "seen_ms": 1});
         let lock = json!({"lock": "a", "mode": "loud", "holders": vec![session; 100]});
         let locks = json!([lock, {"lock": "../b"}, {"lock": "b\n"}]);
-        let locks: Vec<Listed> = serde_json::from_value(locks).unwrap();
+        let locks: Vec<Cow<'_, Listed>> = serde_json::from_value(locks).unwrap();
         let board = Board { locks, now_ms: 1000, ..Board::default() };
         let read = Board::read(&board.json()).unwrap();
         assert_eq!(read.locks.len(), 1);

@@ -154,6 +154,11 @@ impl Boards {
     #[must_use]
     pub fn elsewhere(&self) -> Arc<Elsewhere> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
+        self.last_read()
+    }
+
+    /// The same without further readings.
+    pub(crate) fn last_read(&self) -> Arc<Elsewhere> {
         Arc::clone(&locked(&self.shown))
     }
 
@@ -162,7 +167,7 @@ impl Boards {
     /// [`Notice::BoardsRead`]; or `None` if they were read just now, or nobody reads them any more.
     pub fn await_reading(self: &Arc<Self>, session: SessionId, runs: bool) -> Option<u64> {
         // A run is asked for right after it has begun.
-        if !runs && self.elsewhere().is_fresh() {
+        if !runs && self.is_fresh() {
             return None;
         }
         let mut askers = locked(&self.askers);

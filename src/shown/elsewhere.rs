@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::board_content::Board;
+use super::places::{Part, Position, Queue};
 use crate::basics::clock::{millis, now_ms};
 use crate::files::board::FoundBoard;
 use crate::files::{KnownRun, LatestRun};
-use crate::limits::{BOARD_FRESH_MS, LAST_KNOWN_MAX};
+use crate::limits::{BOARD_FRESH_MS, LAST_KNOWN_MAX, PLACE_AGE_MS_MAX};
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Attempt, LastRun, Listed, RunsListed, SessionInfo};
+use distrilock_protocol::want::rank;
 
 /// What is known of runs.
 pub(super) type Runs = BTreeMap<LockName, KnownRun>;
@@ -38,6 +40,8 @@ pub(crate) fn shown_run(known: &KnownRun, more_ms: u64) -> (Option<LastRun>, Opt
 pub struct Elsewhere {
     read: Option<Instant>,
     pub(super) locks: BTreeMap<LockName, Listed>,
+    /// The queues of these locks, unless a board may have left a part of one out.
+    queues: BTreeMap<LockName, Queue>,
     /// How many locks they leave out.
     pub unlisted: usize,
     /// The runs that are remembered, if somebody has asked for them.
@@ -49,6 +53,13 @@ impl Elsewhere {
     #[must_use]
     pub fn lock(&self, name: &LockName) -> Option<Listed> {
         self.locks.get(name).map(|lock| self.now(lock))
+    }
+
+    /// The queue of a name at other daemons; `None` if it is not known.
+    pub(crate) fn queue(&self, name: &LockName) -> Option<&Queue> {
+        static EMPTY: Queue = Queue::EMPTY;
+        let queue = self.queues.get(name).or((self.unlisted == 0).then_some(&EMPTY));
+        queue.filter(|_| self.read.is_some() && self.age_ms() < PLACE_AGE_MS_MAX)
     }
 
     /// Somebody who holds a name.
@@ -115,49 +126,96 @@ impl Elsewhere {
         self.read.is_some() && self.age_ms() < BOARD_FRESH_MS
     }
 
-    pub(super) fn of(boards: Vec<FoundBoard<Board>>, runs: Option<Arc<Runs>>) -> Self {
+    /// What the daemon on the host `node` has found. The ages of the boards are those at
+    /// `begun_ms`. The boards of daemons that run come before those of others, the latest first.
+    pub(super) fn of(boards: &[FoundBoard<Board>], runs: Option<Arc<Runs>>, node: &str, begun_ms: u64) -> Self {
         let mut elsewhere = Self { read: Some(Instant::now()), runs, ..Self::default() };
-        for FoundBoard { board, runs, age_ms } in boards {
-            if runs {
-                elsewhere.unlisted = elsewhere.unlisted.saturating_add(board.unlisted);
+        let reading = Reading { node, begun_ms, took_ms: now_ms().saturating_sub(begun_ms) };
+        let mut by_name: BTreeMap<LockName, Vec<OnBoard<'_>>> = BTreeMap::new();
+        for found in boards {
+            if found.runs {
+                elsewhere.unlisted = elsewhere.unlisted.saturating_add(found.board.unlisted);
             }
-            for lock in &board.locks {
+            for lock in &found.board.locks {
                 let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
-                elsewhere.add(name, lock, |session| SessionInfo {
-                    node: Some(board.node.clone()),
-                    node_pid: Some(board.pid),
-                    node_server: board.server.clone(),
-                    since_ms: if runs { session.since_ms.saturating_add(age_ms) } else { session.since_ms },
-                    seen_ms: (!runs).then_some(age_ms),
-                    ..session.clone()
-                });
+                let shown = by_name.entry(name).or_default();
+                // Only a forged board has a name twice.
+                if shown.last().is_none_or(|(last, _)| !std::ptr::eq(*last, found)) {
+                    shown.push((found, lock));
+                }
             }
+        }
+        let is_full = |found: &FoundBoard<Board>| found.runs && found.board.unlisted > 0;
+        let full = boards.iter().filter(|found| is_full(found)).count();
+        for (name, shown) in by_name {
+            let mut lock = Listed::free(name.to_string());
+            reading.add_holders(&shown, &mut lock);
+            let queue = reading.add_waiters(&shown, &mut lock);
+            if shown.iter().filter(|(found, _)| is_full(found)).count() == full {
+                elsewhere.queues.insert(name.clone(), queue);
+            }
+            elsewhere.locks.insert(name, lock);
         }
         elsewhere
     }
+}
 
-    /// The boards of daemons that run come before those of others, and the latest come first.
-    fn add(&mut self, name: LockName, lock: &Listed, seen: impl Fn(&SessionInfo) -> SessionInfo) {
-        let entry = self.locks.entry(name).or_insert_with(|| Listed::free(lock.lock.clone()));
-        for holder in lock.holders.iter().map(&seen) {
-            if holder.seen_ms.is_none() && entry.holders.len() >= LIST_SESSIONS_MAX {
-                break;
-            }
-            if holder.seen_ms.is_none() {
-                entry.mode.get_or_insert(holder.mode.clone());
-                entry.holders.push(holder);
-            } else if entry.last_known.len() < LAST_KNOWN_MAX {
-                entry.last_known.push(holder);
-            }
+/// A board, and what it shows of a lock.
+type OnBoard<'a> = (&'a FoundBoard<Board>, &'a Listed);
+
+/// Where and when boards were read.
+struct Reading<'a> {
+    node: &'a str,
+    begun_ms: u64,
+    took_ms: u64,
+}
+
+impl Reading<'_> {
+    fn seen(&self, found: &FoundBoard<Board>, session: &SessionInfo) -> SessionInfo {
+        let age_ms = found.age_ms.saturating_add(self.took_ms);
+        SessionInfo {
+            node: Some(found.board.node.clone()),
+            node_pid: Some(found.board.pid),
+            node_server: found.board.server.clone(),
+            since_ms: if found.runs { session.since_ms.saturating_add(age_ms) } else { session.since_ms },
+            seen_ms: (!found.runs).then_some(age_ms),
+            ..session.clone()
         }
-        let waiters: Vec<SessionInfo> =
-            lock.waiters.iter().map(&seen).filter(|waiter| waiter.seen_ms.is_none()).collect();
-        if !waiters.is_empty() {
-            let total = lock.waiters_total.unwrap_or(waiters.len());
-            let before = entry.waiters_total.unwrap_or(0);
-            entry.waiters_total = Some(before.saturating_add(total));
-            entry.waiters.extend(waiters);
-            entry.waiters.truncate(LIST_SESSIONS_MAX);
+    }
+
+    fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut Listed) {
+        for (found, lock) in shown {
+            let (list, most) =
+                if found.runs { (&mut all.holders, LIST_SESSIONS_MAX) } else { (&mut all.last_known, LAST_KNOWN_MAX) };
+            list.extend(lock.holders.iter().take(most - list.len()).map(|holder| self.seen(found, holder)));
         }
+        all.mode = all.holders.first().map(|holder| holder.mode.clone());
+    }
+
+    /// Lists the first waiters of all boards, and counts the others.
+    fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut Listed) -> Queue {
+        let (mut queue, mut waiters) = (Queue::EMPTY, Vec::new());
+        for (found, lock) in shown.iter().filter(|(found, lock)| found.runs && !lock.waiters.is_empty()) {
+            let total = lock.waiters_total.unwrap_or(0).max(lock.waiters.len());
+            all.waiters_total = Some(all.waiters_total.unwrap_or(0).saturating_add(total));
+            if found.board.node != self.node {
+                all.waiters_on_other_hosts = all.waiters_on_other_hosts.saturating_add(total);
+            }
+            let mut ranks = Vec::new();
+            for (index, waiter) in lock.waiters.iter().enumerate() {
+                // It may have come before this host's clock began.
+                let waited_ms = waiter.since_ms.saturating_add(found.age_ms);
+                let rank = rank(self.begun_ms, waiter.priority).saturating_sub_unsigned(waited_ms);
+                ranks.extend(found.board.queues.then_some(rank));
+                waiters.push((rank, Position { part: queue.parts.len(), index }, found, waiter));
+            }
+            queue.parts.push(Part { ranks, total });
+        }
+        waiters.sort_by_key(|(rank, ..)| *rank);
+        for (_, position, found, waiter) in waiters.into_iter().take(LIST_SESSIONS_MAX) {
+            queue.listed.push(position);
+            all.waiters.push(self.seen(found, waiter));
+        }
+        queue
     }
 }

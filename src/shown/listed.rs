@@ -29,6 +29,9 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
         take,
         fence: claim.fence,
         since_ms,
+        priority: claim.priority,
+        place: None,
+        place_max: None,
         node: None,
         node_pid: None,
         node_server: None,
@@ -46,6 +49,7 @@ pub(crate) fn listed(name: &LockName, view: &View, holders: Vec<SessionInfo>, wa
         waiters_total: (view.waiters_total > waiters.len()).then_some(view.waiters_total),
         holders,
         waiters,
+        waiters_on_other_hosts: 0,
         contender: view.contender,
         last_known: Vec::new(),
         run: None,
@@ -53,8 +57,9 @@ pub(crate) fn listed(name: &LockName, view: &View, holders: Vec<SessionInfo>, wa
     }
 }
 
-/// The lock as it is now, as the same value if it has not changed.
-pub(super) fn settled(old: Option<&Arc<Listed>>, mut new: Listed) -> Arc<Listed> {
+/// The lock as it is now, as the same value if it has not changed. Its times are all old or all
+/// new, since they say in which order sessions wait.
+pub(super) fn settled(old: Option<&Arc<Listed>>, new: Listed) -> Arc<Listed> {
     let Some(old) = old else { return Arc::new(new) };
     let settle = |new: &mut [SessionInfo], old: &[SessionInfo]| {
         for (new, old) in new.iter_mut().zip(old) {
@@ -68,10 +73,11 @@ pub(super) fn settled(old: Option<&Arc<Listed>>, mut new: Listed) -> Arc<Listed>
             }
         }
     };
-    settle(&mut new.holders, &old.holders);
-    settle(&mut new.waiters, &old.waiters);
-    settle(&mut new.last_known, &old.last_known);
-    if **old == new { Arc::clone(old) } else { Arc::new(new) }
+    let mut same = new.clone();
+    settle(&mut same.holders, &old.holders);
+    settle(&mut same.waiters, &old.waiters);
+    settle(&mut same.last_known, &old.last_known);
+    if **old == same { Arc::clone(old) } else { Arc::new(new) }
 }
 
 /// What is known here of a lock, and what others show of it. A lock that is held here exclusively
@@ -86,6 +92,7 @@ pub(crate) fn joined(here: Listed, other: Listed) -> Listed {
         holders: here.holders.into_iter().chain(others).collect(),
         waiters: here.waiters.into_iter().chain(other.waiters).collect(),
         waiters_total: Some(waiters_total),
+        waiters_on_other_hosts: other.waiters_on_other_hosts,
         mode: here.mode.or(other.mode),
         last_known: other.last_known,
         ..here

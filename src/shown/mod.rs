@@ -7,5 +7,6 @@ pub mod checkup;
 pub(crate) mod elsewhere;
 pub(crate) mod listed;
 pub(crate) mod picture;
+pub(crate) mod places;
 mod shown_shards;
 pub(crate) mod threads;

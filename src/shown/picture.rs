@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::elsewhere::Elsewhere;
 use super::listed::{joined, settled};
+use super::places::Part;
 use crate::access::Picked;
 use crate::basics::clock::now_ms;
 use crate::basics::slice::TimeSlice;
@@ -33,7 +34,7 @@ type Locks = BTreeMap<LockName, Arc<Listed>>;
 #[derive(Debug, Default)]
 pub(crate) struct Picture {
     here: Locks,
-    /// The same with those of other daemons; `None`: there are none.
+    /// The same with those of other daemons, and with places; `None`: that adds nothing.
     all: Option<Locks>,
     unlisted_here: usize,
     unlisted_elsewhere: usize,
@@ -59,18 +60,20 @@ impl Picture {
     ) -> Self {
         let named = |lock: Arc<Listed>| Some((LockName::parse(lock.lock.as_bytes()).ok()?, lock));
         let here: Locks = here.filter_map(named).collect();
-        let all = (!elsewhere.locks.is_empty()).then(|| {
-            let mut all = here.clone();
-            for (name, other) in elsewhere.moments() {
-                let joined = match here.get(&name) {
-                    Some(lock) => joined(Listed::clone(lock), other),
-                    None => other,
-                };
-                let old = before.locks(true).get(&name);
-                all.insert(name, settled(old, joined));
-            }
-            all
+        let everywhere = elsewhere.moments().map(|(name, other)| match here.get(&name) {
+            Some(lock) => (name, joined(Listed::clone(lock), other)),
+            None => (name, other),
         });
+        let only_here =
+            here.iter().filter(|(name, lock)| !lock.waiters.is_empty() && !elsewhere.locks.contains_key(*name));
+        let mut all = None;
+        for (name, mut lock) in everywhere.chain(only_here.map(|(name, lock)| (name.clone(), Listed::clone(lock)))) {
+            if let Some(queue) = elsewhere.queue(&name) {
+                queue.number(here.get(&name).map(|own| Part::of_moments(own)).as_ref(), &mut lock);
+            }
+            let lock = settled(before.locks(true).get(&name), lock);
+            all.get_or_insert_with(|| here.clone()).insert(name, lock);
+        }
         Self { here, all, unlisted_here, unlisted_elsewhere: elsewhere.unlisted, pages: Pages::default() }
     }
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::listed::{listed, seen, settled};
+use super::listed::{listed, seen};
 use crate::basics::clock::now_ms;
 use crate::limits::{BOARD_AFTER_MS, BOARD_NAMES_MAX, BOARD_SESSIONS_MAX};
 use crate::locks::{Locks, ShardIndex, Shards};
 use distrilock_engine::{Claim, View};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Listed, SessionInfo};
+use distrilock_protocol::v1::Listed;
 
 /// What is shown of all shards.
 pub(super) struct ShownShards(Vec<ShownShard>);
@@ -69,8 +69,8 @@ fn shown_of(locks: &Locks, index: ShardIndex, locks_max: usize, before: &[Arc<Li
                 continue;
             }
             while before.next_if(|old| old.lock.as_str() < name.as_str()).is_some() {}
-            let old = before.peek().copied().filter(|old| old.lock == lock.lock);
-            shown.locks.push(settled(old, lock));
+            let same = before.peek().copied().filter(|old| ***old == lock);
+            shown.locks.push(same.map_or_else(|| Arc::new(lock), Arc::clone));
         }
         looked_at += names.len();
         let Some(last) = names.into_iter().next_back() else { break };
@@ -81,18 +81,13 @@ fn shown_of(locks: &Locks, index: ShardIndex, locks_max: usize, before: &[Arc<Li
 
 fn shown_name(locks: &Locks, name: &LockName, view: &View, read_ms: u64, shown: &mut ShownShard) -> Option<Listed> {
     let old_enough = |claim: &&Claim| claim.since_ms.saturating_add(BOARD_AFTER_MS) <= read_ms;
-    let old = |claims: &[Claim]| -> Vec<Claim> { claims.iter().filter(old_enough).cloned().collect() };
-    let (holders, waiters) = (old(&view.holders), old(&view.waiters));
-    if holders.len() < view.holders.len() || waiters.len() < view.waiters.len() {
-        shown.is_young = true;
-    }
-    if holders.is_empty() && waiters.is_empty() {
-        return None;
-    }
+    let claims = || view.holders.iter().chain(&view.waiters);
+    shown.is_young |= !claims().all(|claim| old_enough(&claim));
+    claims().find(old_enough)?;
     // Times on this host's clock: they do not change from one writing to the next.
-    let all = |claims: Vec<Claim>| -> Vec<SessionInfo> {
-        claims.iter().take(BOARD_SESSIONS_MAX).map(|claim| seen(locks, claim, claim.since_ms)).collect()
-    };
-    let (holders, waiters) = (all(holders), all(waiters));
+    let seen = |claim: &Claim| seen(locks, claim, claim.since_ms);
+    let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX).map(seen).collect();
+    // Places depend on new waiters as well.
+    let waiters = view.waiters.iter().map(seen).collect();
     Some(Listed { contender: false, ..listed(name, view, holders, waiters) })
 }

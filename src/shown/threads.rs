@@ -1,6 +1,7 @@
 //! The two threads of the boards: one writes this daemon's board and reads those of others, the
 //! other draws the pictures for those who watch.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,6 @@ use crate::limits::{
     BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_REST_FACTOR, BOARD_REST_MS_MAX, BOARD_WAIT_MS_MAX,
     WATCH_LOCKS_PER_SHARD_MAX,
 };
-use distrilock_protocol::v1::Listed;
 
 /// For how long the difference between the clock of the file system and this host's is taken to
 /// stay the same.
@@ -169,7 +169,8 @@ impl Keeper {
             pid: std::process::id(),
             server: self.boards.server.get().cloned(),
             now_ms: now_ms(),
-            locks: self.shards.locks().map(Arc::as_ref).collect::<Vec<&Listed>>(),
+            queues: true,
+            locks: self.shards.locks().map(|lock| Cow::Borrowed(&**lock)).collect(),
             unlisted: self.shards.unlisted(),
         };
         own.write(&board.json())
@@ -178,7 +179,8 @@ impl Keeper {
     /// Reads the boards of others and, if somebody asks about them, the runs that are remembered.
     fn look(&mut self, wants_runs: bool) {
         let files = &self.boards.locks.storage.files;
-        let here_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
+        let begun_ms = now_ms();
+        let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
         if self.clock.is_none_or(|(_, found)| found.elapsed().as_secs() >= CLOCK_SECONDS) {
             self.clock = files.time_ms().ok().map(|time_ms| (time_ms - here_ms, Instant::now()));
         }
@@ -191,7 +193,7 @@ impl Keeper {
             *locked(&self.boards.runs) = Some((Instant::now(), Arc::clone(runs)));
             self.boards.runs_read.notify_waiters();
         }
-        let new = Arc::new(Elsewhere::of(found, runs));
+        let new = Arc::new(Elsewhere::of(&found, runs, &self.boards.node, begun_ms));
         let old = std::mem::replace(&mut *locked(&self.boards.shown), new);
         // It may take long to drop, which neither those who look now nor those who still look into
         // the old one should wait for.

@@ -158,7 +158,7 @@ fn two_daemons_of_a_host() {
     is_content(&browser);
 }
 
-/// Sessions wait at two daemons: the details of the lock begin with the longest wait.
+/// Sessions wait at two daemons: the details of the lock show their places in one queue.
 #[test]
 fn waiters_of_two_daemons() {
     let daemon = Daemon::start();
@@ -184,8 +184,10 @@ fn waiters_of_two_daemons() {
         shows(&browser, "detail", name);
         eventually("it has waited for a while", || has_waited("early"));
     }
-    let detail = text(&browser, "detail");
-    assert!(detail.contains("the longest first") && detail.find("early") < detail.find("late"), "{detail}");
+    shows(&browser, "detail", "2 requests waiting\n1\nearly\n");
+    shows(&browser, "detail", "\n2\nlate\n");
+    waiters.remove(0);
+    shows(&browser, "detail", "1 request waiting\n1\nlate\n");
     is_content(&browser);
 }
 

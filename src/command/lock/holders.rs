@@ -32,7 +32,11 @@ fn as_one(now: Peeked, former: Peeked) -> Peeked {
         // A session waits for one name after the other.
         waiters: now.waiters + former.waiters,
         waiters_elsewhere: now.waiters_elsewhere + former.waiters_elsewhere,
+        waiters_on_other_hosts: now.waiters_on_other_hosts.saturating_add(former.waiters_on_other_hosts),
         place: now.place.or(former.place),
+        // Each name has a queue of its own.
+        place_everywhere: None,
+        place_everywhere_max: None,
         contender: now.contender || former.contender,
         holders: each_once(now.holders, former.holders),
         last_known: each_once(now.last_known, former.last_known),

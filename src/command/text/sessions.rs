@@ -1,6 +1,5 @@
 //! The sessions that the daemon reports, holders and waiters, as text and as JSON.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 use super::output;
 use crate::command::options::names::shown;
 use distrilock_client::{Listed, ModeWord, Peeked, SessionInfo};
+use distrilock_protocol::want::rank;
 
 /// A session for people: its name, what else is known about it, and since when it holds or waits.
 /// Not escaped.
@@ -80,16 +80,40 @@ fn first_of(holders: &[SessionInfo], total: Option<usize>, contender: bool) -> O
     })
 }
 
-/// The sessions that wait for a lock, the longest wait first: they come daemon by daemon.
-pub(crate) fn longest_first(waiters: &[SessionInfo]) -> Vec<&SessionInfo> {
+/// The sessions that wait for a lock, in the order of the queue: they come daemon by daemon.
+pub(crate) fn in_order(waiters: &[SessionInfo]) -> Vec<&SessionInfo> {
     let mut waiters: Vec<&SessionInfo> = waiters.iter().collect();
-    waiters.sort_by_key(|waiter| Reverse(waiter.since_ms));
+    waiters.sort_by_key(|waiter| rank(0, waiter.priority).saturating_sub_unsigned(waiter.since_ms));
     waiters
 }
 
 /// How many wait for a lock, at any daemon.
 pub(crate) fn waiters(peeked: &Peeked) -> usize {
     peeked.waiters.saturating_add(peeked.waiters_elsewhere)
+}
+
+/// A place in a queue of `total`, or the range in which it is.
+pub(crate) fn place(best: usize, worst: Option<usize>, total: usize) -> String {
+    match worst {
+        Some(worst) => format!("place {best} to {worst} of {total}"),
+        None => format!("place {best} of {total}"),
+    }
+}
+
+/// How many wait on other hosts, after what is said of all waiters.
+pub(crate) fn on_other_hosts(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        1 => ", 1 on another host".to_owned(),
+        count => format!(", {count} on other hosts"),
+    }
+}
+
+/// The mode, place and priority of one of `total` waiters, each after a comma, where they matter.
+pub(crate) fn how_it_waits(waiter: &SessionInfo, total: usize) -> String {
+    let place = waiter.place.filter(|_| total > 1).map(|best| place(best, waiter.place_max, total));
+    let priority = (waiter.priority != 0).then(|| format!("priority {}", waiter.priority));
+    [mode_of_waiter(waiter), place, priority].into_iter().flatten().map(|part| format!(", {part}")).collect()
 }
 
 /// How a session holds a lock, if that is not the usual way.
@@ -102,7 +126,7 @@ pub(crate) fn mode_of_holder(holder: &SessionInfo) -> Option<String> {
 }
 
 /// How a session wants a lock, if that is not the usual way.
-pub(crate) fn mode_of_waiter(waiter: &SessionInfo) -> Option<String> {
+fn mode_of_waiter(waiter: &SessionInfo) -> Option<String> {
     match (waiter.slots, &waiter.mode) {
         (Some(slots), _) => Some(format!("{} of {slots} slots", waiter.take.unwrap_or(1))),
         (None, ModeWord::Shared) => Some("shared".to_owned()),
@@ -145,7 +169,7 @@ pub(crate) fn lock_to_json(lock: &Listed) -> Value {
         "locked": holders_total > 0 || lock.contender,
         "holders": lock.holders,
         "holders_total": holders_total,
-        "waiters": longest_first(&lock.waiters),
+        "waiters": in_order(&lock.waiters),
         "waiters_total": lock.waiters_total.unwrap_or(lock.waiters.len()),
         "contender": lock.contender,
     });
@@ -154,6 +178,9 @@ pub(crate) fn lock_to_json(lock: &Listed) -> Value {
     }
     if let Some(SlotUse { taken, slots }) = SlotUse::of(&lock.holders, lock.holders_total) {
         (object["slots"], object["slots_taken"]) = (json!(slots), json!(taken));
+    }
+    if lock.waiters_on_other_hosts > 0 {
+        object["waiters_on_other_hosts"] = json!(lock.waiters_on_other_hosts);
     }
     if !lock.last_known.is_empty() {
         object["last_known"] = json!(lock.last_known);

@@ -37,7 +37,7 @@ pub(super) fn main_of_who(options: &PeekOptions, servers: &ServerOptions) -> Res
                 .map_err(CommandError::request(&client))?;
             let text = match options.json {
                 true => json(&client, &options.names, name, &peeked).await?,
-                false => explanation(&peeked, &waiters(&client, &options.names, name, &peeked).await?),
+                false => explanation(&peeked, &queue(&client, &options.names, name, &peeked).await?),
             };
             report(&text, is_taken(options, &peeked), &mut status)?;
         }
@@ -69,26 +69,30 @@ fn is_taken(options: &PeekOptions, peeked: &Peeked) -> bool {
     }
 }
 
-/// The sessions that wait for the lock.
-async fn waiters(
-    client: &Client,
-    names: &Names,
-    name: &LockName,
-    peeked: &Peeked,
-) -> Result<Vec<SessionInfo>, CommandError> {
-    let mut waiters = Vec::new();
+/// The lock with nothing but its waiters. Their places and their number are of the same moment.
+async fn queue(client: &Client, names: &Names, name: &LockName, peeked: &Peeked) -> Result<Listed, CommandError> {
+    let mut queue = Listed::free(peeked.lock.clone());
     for name in names.both(name).filter(|_| sessions::waiters(peeked) > 0) {
         let listed = client.look(name.as_str()).await.map_err(CommandError::request(client))?;
-        waiters = holders::each_once(waiters, listed.map(|listed| listed.waiters).unwrap_or_default());
+        let Some(listed) = listed.filter(|listed| !listed.waiters.is_empty()) else { continue };
+        let before = queue.waiters_total.unwrap_or(0);
+        queue.waiters_total = Some(before.saturating_add(listed.waiters_total.unwrap_or(listed.waiters.len())));
+        queue.waiters_on_other_hosts = queue.waiters_on_other_hosts.saturating_add(listed.waiters_on_other_hosts);
+        queue.waiters = holders::each_once(queue.waiters, listed.waiters);
+        if before > 0 {
+            // The queues of two names have no common order.
+            queue.waiters.iter_mut().for_each(|waiter| (waiter.place, waiter.place_max) = (None, None));
+        }
     }
-    Ok(waiters)
+    queue.waiters_total.get_or_insert(sessions::waiters(peeked));
+    Ok(queue)
 }
 
 /// What `peek` says.
 fn to_text(peeked: &Peeked) -> String {
     let unknown = "through another daemon, or by another program that locks its file";
     let mut text = held_by(peeked, unknown, |_| String::new());
-    text.push_str(&count_of_waiters(peeked));
+    text.push_str(&count_of_waiters(sessions::waiters(peeked), ""));
     if peeked.holders.is_empty() {
         text.push_str(&last_known(peeked));
     }
@@ -119,11 +123,11 @@ fn held_by(peeked: &Peeked, unknown: &str, more: impl Fn(&SessionInfo) -> String
     text
 }
 
-fn count_of_waiters(peeked: &Peeked) -> String {
-    match sessions::waiters(peeked) {
+fn count_of_waiters(count: usize, more: &str) -> String {
+    match count {
         0 => String::new(),
-        1 => "1 session waits for it\n".to_owned(),
-        count => format!("{count} sessions wait for it\n"),
+        1 => format!("1 session waits for it{more}\n"),
+        count => format!("{count} sessions wait for it{more}\n"),
     }
 }
 
@@ -134,14 +138,15 @@ fn last_known(peeked: &Peeked) -> String {
 }
 
 /// What `who` says.
-fn explanation(peeked: &Peeked, waiters: &[SessionInfo]) -> String {
+fn explanation(peeked: &Peeked, queue: &Listed) -> String {
     let unknown =
         "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)";
     let mut text = held_by(peeked, unknown, |holder| format!("  {}\n", escaped(&details(holder))));
-    text.push_str(&count_of_waiters(peeked));
-    for waiter in sessions::longest_first(waiters) {
-        let mode = sessions::mode_of_waiter(waiter).map(|mode| format!(", {mode}")).unwrap_or_default();
-        text.push_str(&format!("  {}{mode}\n", escaped(&sessions::describe(waiter))));
+    let total = queue.waiters_total.unwrap_or(0);
+    text.push_str(&count_of_waiters(total, &sessions::on_other_hosts(queue.waiters_on_other_hosts)));
+    for waiter in sessions::in_order(&queue.waiters) {
+        let how = sessions::how_it_waits(waiter, total);
+        text.push_str(&format!("  {}{how}\n", escaped(&sessions::describe(waiter))));
     }
     text + &last_known(peeked)
 }
@@ -164,16 +169,12 @@ fn details(holder: &SessionInfo) -> String {
 /// The same object as a line of `ls --json`.
 async fn json(client: &Client, names: &Names, name: &LockName, peeked: &Peeked) -> Result<String, CommandError> {
     let lock = Listed {
-        lock: peeked.lock.clone(),
         mode: peeked.holders.first().map(|holder| holder.mode.clone()),
         holders: peeked.holders.clone(),
         holders_total: peeked.holders_total,
-        waiters: waiters(client, names, name, peeked).await?,
-        waiters_total: Some(sessions::waiters(peeked)),
         contender: peeked.contender,
         last_known: peeked.last_known.clone(),
-        run: None,
-        attempt: None,
+        ..queue(client, names, name, peeked).await?
     };
     Ok(json_line(&sessions::lock_to_json(&lock)))
 }

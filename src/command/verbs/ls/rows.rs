@@ -29,10 +29,10 @@ fn add(lock: &Listed, rows: &mut Vec<Row>) {
     if lock.contender && lock.holders.iter().all(|holder| holder.node.is_none()) {
         rows.push(words(&name, "elsewhere".to_owned(), String::new()));
     }
-    rows.extend(sessions::longest_first(&lock.waiters).into_iter().map(|waiter| {
-        let mode = sessions::mode_of_waiter(waiter).map(|mode| format!(", {mode}")).unwrap_or_default();
-        row(&name, format!("waits{mode}"), waiter)
-    }));
+    let total = lock.waiters_total.unwrap_or(lock.waiters.len());
+    for waiter in sessions::in_order(&lock.waiters) {
+        rows.push(row(&name, format!("waits{}", sessions::how_it_waits(waiter, total)), waiter));
+    }
     rows.extend(more(&name, "waits", lock.waiters_total, lock.waiters.len()));
     // What began just now at another daemon is not shown yet.
     let is_new = lock.attempt.as_ref().is_some_and(|attempt| u128::from(attempt.age_ms) < SHOWN_WITHIN.as_millis());

@@ -32,6 +32,16 @@ pub struct Peeked {
     /// How many wait for it at other daemons, as far as these show it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub waiters_elsewhere: usize,
+    /// How many of those wait at daemons of other hosts.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub waiters_on_other_hosts: usize,
+    /// The place of the session that asks among the waiters of all daemons, as in
+    /// [`SessionInfo::place`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place_everywhere: Option<usize>,
+    /// The worst place that it may have there, if its place is not known exactly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place_everywhere_max: Option<usize>,
     /// Whether another process holds it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub contender: bool,
@@ -40,8 +50,8 @@ pub struct Peeked {
     pub last_known: Vec<SessionInfo>,
 }
 
-fn is_zero(count: &usize) -> bool {
-    *count == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 /// Whether a `list` is also about the runs that are remembered.
@@ -104,12 +114,15 @@ pub struct Listed {
     /// How many hold it, if more do than are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders_total: Option<usize>,
-    /// The sessions that wait for it, in the order of their arrival.
+    /// The sessions that wait for it: those of this daemon in their order, then those of others.
     #[serde(default)]
     pub waiters: Vec<SessionInfo>,
     /// How many wait for it, if more do than are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiters_total: Option<usize>,
+    /// How many wait for it at daemons of other hosts.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub waiters_on_other_hosts: usize,
     /// Whether another process holds it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub contender: bool,
@@ -166,6 +179,7 @@ impl Listed {
             holders_total: None,
             waiters: Vec::new(),
             waiters_total: None,
+            waiters_on_other_hosts: 0,
             contender: false,
             last_known: Vec::new(),
             run: None,
@@ -204,6 +218,16 @@ pub struct SessionInfo {
     /// How long it has held the lock or waited for it, in milliseconds.
     #[serde(default)]
     pub since_ms: u64,
+    /// The priority of its request.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub priority: i8,
+    /// The place of a waiter among those of all daemons, counted from 1, if these were asked about
+    /// and it is known. With [`place_max`](Self::place_max), it is the best place that it may have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<usize>,
+    /// The worst place that it may have, if its place is not known exactly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place_max: Option<usize>,
     /// The host of its daemon, if that is another one than the one that was asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,

@@ -43,11 +43,13 @@ function holder(session, more = []) {
   return make("article", "", make("h4", "", make("bdi", "", nameOf(session)), time), ...card(session, certain), ...more);
 }
 
-function waiter(session, index) {
+function waiter(session) {
+  const place = [session.place ?? "?", session.place_max].filter(Boolean).join("–");
   const wants = { shared: "shared", slots: many(session.take ?? 1, "slot") }[session.mode];
-  const more = [doing(session), wants && `wants ${session.mode === "shared" ? "it shared" : wants}`, session.identity && `verified as ${session.identity}`,
+  const more = [session.priority && `priority ${session.priority}`, doing(session),
+    wants && `wants ${session.mode === "shared" ? "it shared" : wants}`, session.identity && `verified as ${session.identity}`,
     `session ${session.session}${session.node ? ` of ${daemonName(daemonOf(session))}` : ""}`];
-  return make("li", "", make("b", "", index + 1), make("bdi", "", nameOf(session)), since(session.since),
+  return make("li", "", make("b", "", place), make("bdi", "", nameOf(session)), since(session.since),
     make("small", "", more.filter(Boolean).join(" · ")));
 }
 
@@ -61,6 +63,10 @@ function beyond(total, shown) {
 
 function aboutLock(lock) {
   const { holders, waiters, last, waiting, holders_total: holding = holders.length } = lock;
+  const { waiters_on_other_hosts: far } = lock;
+  const where = far ? `, ${number(far)} on ${far > 1 ? "other hosts" : "another host"}` : "";
+  const doubt = waiters.some(({ place, place_max }) => !place || place_max)
+    ? [make("p", "hint", "Some places are not known exactly.")] : [];
   const mode = { shared: "Held, shared with others", slots: `Held, ${lock.tag}` }[holders[0]?.mode] ?? "Held by";
   // Its name means all of its holders, or a session if it looks like one.
   const whom = holding > 1 || /^s-[0-9a-f]+$/i.test(lock.key) ? null : lock.key;
@@ -70,8 +76,8 @@ function aboutLock(lock) {
       : []),
     ...part(mode, ...holders.map((session) => holder(session, toKick(session, whom))), ...beyond(holding, holders.length)),
     ...part("Last known holders. Their daemon has gone, and their locks with it", ...last.map((session) => holder(session))),
-    ...part(waiting ? `${many(waiting, "request")} waiting${waiting > 1 ? ", the longest first" : ""}` : "Waiting",
-      waiting ? make("ol", "", ...waiters.map(waiter)) : make("p", "", "Nobody."), ...beyond(waiting, waiters.length)),
+    ...part(waiting ? `${many(waiting, "request")} waiting${where}` : "Waiting",
+      waiting ? make("ol", "queue", ...waiters.map(waiter)) : make("p", "", "Nobody."), ...beyond(waiting, waiters.length), ...doubt),
     ...pastOf(lock.key),
   ];
 }

@@ -24,12 +24,15 @@ function count() {
   put(at("waiting"), number(all.reduce((sum, lock) => sum + lock.waiting, 0)));
 }
 
+/** The order of a queue: each priority counts as ten minutes of waiting. */
+const rankOf = ({ since, priority = 0 }) => since - priority * 600_000;
+
 function dated(lock) {
   const { heard } = link;
   const { holders = [], waiters = [], last_known: last = [] } = lock;
   for (const session of [...holders, ...waiters]) session.since = heard - session.since_ms;
   // They come daemon by daemon.
-  waiters.sort((one, other) => one.since - other.since);
+  waiters.sort((one, other) => rankOf(one) - rankOf(other));
   for (const session of last) session.seen = heard - (session.seen_ms ?? 0);
   const first = (sessions) => Math.min(...sessions.map((session) => session.since));
   return {
