@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import math
 import re
-from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
+from typing import Any, Dict, List, Literal, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
-from ._errors import BadNameError, BadRequestError, shown
+from ._errors import BadNameError, BadRequestError, DistrilockError, refused, shown
 
 NAMES_MAX = 64
+PRIORITY_MAX = 100
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,251}")
 
 #: None or True: without limit. False or 0: one try. A number: at most so many seconds.
 Wait = Union[None, bool, float]
+
+#: Which older requests a request replaces: those that wait, or the holder as well.
+Replace = Optional[Literal["waiting", "all"]]
 
 
 class Wanted(NamedTuple):
@@ -65,10 +69,41 @@ def _wait_ms(wait: Wait) -> Optional[int]:
     return math.ceil(wait * 1000)
 
 
+class Queueing(NamedTuple):
+    """How a request treats the others in the queue."""
+
+    priority: int = 0
+    replace: Replace = None
+
+    def members(self, waits: bool, stop_within: float) -> Dict[str, Any]:
+        """What it adds to an acquire. That is nothing by default, as older daemons need it."""
+        priority, replace = self
+        usage = f"a priority is a whole number from -{PRIORITY_MAX} to {PRIORITY_MAX}"
+        if isinstance(priority, bool) or not isinstance(priority, int):
+            raise TypeError(f"priority={priority!r}: {usage}")
+        if abs(priority) > PRIORITY_MAX:
+            raise ValueError(f"priority={priority!r}: {usage}")
+        members: Dict[str, Any] = {"priority": priority} if priority else {}
+        if replace is None:
+            return members
+        if replace not in ("waiting", "all"):
+            raise ValueError(f'replace={replace!r}: use "waiting", "all" (the holder as well), or None')
+        if not waits:
+            raise ValueError(f"replace={replace!r} needs a wait: leave wait= out, or give a number of seconds above 0")
+        return {**members, "replace": replace, "stop_ms": math.ceil(stop_within * 1000)}
+
+
 class Asked:
     """A valid acquire."""
 
-    def __init__(self, wanted: Sequence[Wanted], wait: Wait = None, fence: bool = False) -> None:
+    def __init__(
+        self,
+        wanted: Sequence[Wanted],
+        wait: Wait = None,
+        fence: bool = False,
+        queueing: Queueing = Queueing(),
+        stop_within: float = 0.0,
+    ) -> None:
         self.names: List[str] = [lock_name(each.name) for each in wanted]
         self.wanted, self.fence = wanted, fence
         if not 1 <= len(self.names) <= NAMES_MAX:
@@ -88,6 +123,16 @@ class Asked:
             self.request["fence"] = True
         if self.waits:
             self.request["wait_ms"] = wait_ms
+        self.request.update(queueing.members(self.waits, stop_within))
+
+    def refusal(self, server: str, reply: Mapping[str, Any]) -> DistrilockError:
+        """The error that a refusal of this request means."""
+        error = refused(server, reply)
+        unknown = re.search(r"unknown field \W(priority|replace)\W", str(error))
+        if unknown and isinstance(error, BadRequestError):
+            text = f"{server}: the daemon is too old for {unknown[1]}=; upgrade it, or leave that argument out"
+            return BadRequestError(f"{text} ({error.word})", error.lock)
+        return error
 
     @staticmethod
     def _object(wanted: Wanted) -> Dict[str, Any]:

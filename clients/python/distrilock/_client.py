@@ -10,7 +10,7 @@ from types import FrameType, TracebackType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type, Union, cast
 
 from . import _config, _nesting, _threads
-from ._asked import Asked, HeldLock, Wait, Wanted, lock_name
+from ._asked import Asked, HeldLock, Queueing, Replace, Wait, Wanted, lock_name
 from ._connect import Attempt, Credentials, Path, Servers, connect, introduction, servers_of
 from ._connection import Connection
 from ._errors import DistrilockError, LostError
@@ -116,9 +116,10 @@ class BaseClient:
         take: Optional[int],
         fence: bool,
         on_lost: Optional[Notify],
+        queueing: Queueing,
     ) -> Ticket:
         wanted = [name if isinstance(name, Wanted) else Wanted(name, shared, slots, take) for name in names]
-        return Ticket(Asked(wanted, wait, fence), on_lost)
+        return Ticket(Asked(wanted, wait, fence, queueing, self.stop_within), on_lost)
 
     def _abandon(self, ticket: Ticket) -> None:
         """Whatever interrupted the wait, no lock is left behind."""
@@ -369,6 +370,8 @@ class Client(BaseClient):
         slots: Optional[int] = None,
         take: Optional[int] = None,
         fence: bool = False,
+        priority: int = 0,
+        replace: Replace = None,
         on_lost: Optional[Callable[[LostError], object]] = None,
     ) -> Held:
         """Acquires the locks, all or none, and returns them.
@@ -377,11 +380,14 @@ class Client(BaseClient):
         shared: shares the locks with other shared holders.
         slots, take: how many slots each lock has, and how many of them to take.
         fence: asks for a per-name number that only increases (a fencing token).
+        priority: from -100 to 100; a higher one goes before others that wait.
+        replace: "waiting" ends the waits of older requests of the same identity that have `replace`
+            themselves, with ReplacedError; "all" also revokes the locks of such a holder.
         on_lost: is called with a LostError, in a thread of its own, if the locks are lost.
 
         Raises BusyError if somebody else holds a lock, and its subclass LockTimeoutError, a
         TimeoutError, after a wait."""
-        return self._lock(names, wait, shared, slots, take, fence, on_lost)
+        return self._lock(names, wait, shared, slots, take, fence, on_lost, queueing=Queueing(priority, replace))
 
     def _lock(
         self,
@@ -393,8 +399,9 @@ class Client(BaseClient):
         fence: bool,
         on_lost: Optional[Callable[[LostError], object]],
         watch: Optional[Callable[[Ticket], _nesting.Steps]] = None,
+        queueing: Queueing = Queueing(),
     ) -> Held:
-        ticket = self._ticket(names, wait, shared, slots, take, fence, None)
+        ticket = self._ticket(names, wait, shared, slots, take, fence, None, queueing)
         connection, session = self._connection, self._connection.session
         try:
             connection.post(lambda now: session.acquire(now, ticket))
@@ -452,6 +459,8 @@ def lock(
     slots: Optional[int] = None,
     take: Optional[int] = None,
     fence: bool = False,
+    priority: int = 0,
+    replace: Replace = None,
     on_lost: Optional[Callable[[LostError], object]] = None,
     server: Servers = None,
     **options: Any,
@@ -463,4 +472,14 @@ def lock(
     """
     client = Client(server, **options)
     client._is_for_one = True
-    return client.lock(*names, wait=wait, shared=shared, slots=slots, take=take, fence=fence, on_lost=on_lost)
+    return client.lock(
+        *names,
+        wait=wait,
+        shared=shared,
+        slots=slots,
+        take=take,
+        fence=fence,
+        priority=priority,
+        replace=replace,
+        on_lost=on_lost,
+    )

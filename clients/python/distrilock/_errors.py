@@ -53,6 +53,12 @@ class WaitCancelledError(RefusedError):
     word = "cancelled"
 
 
+class ReplacedError(RefusedError):
+    """A newer request has replaced this one while it waited. Both asked for that with `replace`."""
+
+    word = "replaced"
+
+
 class NotHeldError(RefusedError):
     """This session does not hold the lock."""
 
@@ -132,6 +138,8 @@ class LostError(DistrilockError):
     """A lock is no longer held, although nobody released it. Stop the work that it guards."""
 
     word = "lost"
+    #: Whether a newer request with `replace="all"` takes the lock. Then this is a RevokedError.
+    replaced = False
 
     def __init__(self, message: str = "", lock: Optional[str] = None, time_left: float = 0.0) -> None:
         super().__init__(message, lock)
@@ -140,8 +148,11 @@ class LostError(DistrilockError):
 
 
 class RevokedError(LostError):
-    """An administrator takes the locks away. Stop the work and release them within `time_left`
-    seconds."""
+    """An administrator takes the locks away, or a newer request does (`replaced`). Stop the work
+    and release them within `time_left` seconds."""
+
+    #: Who does it, if the daemon says so.
+    by: Optional[str] = None
 
 
 def _refusals(base: Type[RefusedError]) -> Dict[str, Type[RefusedError]]:

@@ -334,7 +334,7 @@ class Session:
 
     def _acquired(self, ticket: Ticket, now: float, reply: Reply, valid_until: Optional[float]) -> None:
         if not reply["ok"]:
-            self._refuse(ticket, refused(self.server, reply))
+            self._refuse(ticket, ticket.asked.refusal(self.server, reply))
             return self._free(now, ticket.asked.names)
         if self._leaving:
             # The daemon releases it, since bye was sent after the acquire.
@@ -523,13 +523,15 @@ class Session:
         self.check(now)
 
     def _revoke(self, now: float, message: Mapping[str, Any]) -> None:
-        """An administrator takes the locks away. The daemon ends the session after a while, so
-        nothing new begins."""
+        """An administrator or a newer request takes the locks away. The daemon ends the session
+        after a while, so nothing new begins."""
         after = whole(message.get("after_ms", 0), "after_ms") / 1000
-        by = f" by {shown(str(message['by']))}" if message.get("by") else ""
+        who = shown(str(message["by"])) if message.get("by") else None
+        by = f" by {who}" if who else ""
         reason = shown(str(message.get("reason") or "no reason is given"))
         text = f"{self.server}: the locks of this client are revoked{by}: {reason}; stop the work and release them"
         self._revoked = revoked = RevokedError(f"{text} within {after:.1f} s", time_left=after)
+        revoked.replaced, revoked.by = message.get("replaced") is True, who
         for grant in self.held:
             grant.lose(revoked)
             self._report(grant)

@@ -30,7 +30,7 @@ from typing import (
 )
 
 from . import _nesting, _threads
-from ._asked import Wait
+from ._asked import Queueing, Replace, Wait
 from ._client import BaseClient, BaseHeld, Name
 from ._connect import Attempt, Servers
 from ._connection import Connection
@@ -159,6 +159,8 @@ class Client(BaseClient):
         slots: Optional[int] = None,
         take: Optional[int] = None,
         fence: bool = False,
+        priority: int = 0,
+        replace: Replace = None,
         on_lost: OnLost = None,
     ) -> Opening[Held]:
         """Acquires the locks, all or none: `async with client.lock(...)`, or `held = await
@@ -175,7 +177,8 @@ class Client(BaseClient):
                 for each in held:
                     _interrupt(each())
 
-            ticket = self._ticket(names, wait, shared, slots, take, fence, partial(_call_in_loop, loop, lost))
+            notify = partial(_call_in_loop, loop, lost)
+            ticket = self._ticket(names, wait, shared, slots, take, fence, notify, Queueing(priority, replace))
             connection, session = self._connection, self._connection.session
             try:
                 connection.post(lambda now: session.acquire(now, ticket))
@@ -283,6 +286,8 @@ def lock(
     slots: Optional[int] = None,
     take: Optional[int] = None,
     fence: bool = False,
+    priority: int = 0,
+    replace: Replace = None,
     on_lost: OnLost = None,
     server: Servers = None,
     **options: Any,
@@ -296,6 +301,16 @@ def lock(
     async def acquire() -> Held:
         client = await connect(server, **options)
         client._is_for_one = True
-        return await client.lock(*names, wait=wait, shared=shared, slots=slots, take=take, fence=fence, on_lost=on_lost)
+        return await client.lock(
+            *names,
+            wait=wait,
+            shared=shared,
+            slots=slots,
+            take=take,
+            fence=fence,
+            priority=priority,
+            replace=replace,
+            on_lost=on_lost,
+        )
 
     return Opening(acquire)
