@@ -144,7 +144,7 @@ mod tests {
     /// Twenty hosts have fifty waiters each: the first ones are listed, and all are counted.
     #[test]
     fn a_thousand_waiters() {
-        let of_host = |host| board("y", &(0..50).map(|n| ((n * 20 + host) * 1000, 0)).collect::<Vec<_>>());
+        let of_host = |host: u64| board("y", &(0..50).map(|n: u64| ((n * 20 + host) * 1000, 0)).collect::<Vec<_>>());
         let boards: Vec<Value> = (0..20).map(of_host).collect();
         assert_eq!(places(&boards), (1..=64).map(|place| format!("y{place}")).collect::<Vec<_>>().join(" "));
         let own = Part { ranks: vec![0], total: 1 };

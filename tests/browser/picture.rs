@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use distrilock::access::TokenHash;
 
 use crate::chromium::Browser;
+use crate::page::shows;
 use crate::support::{Daemon, V1, eventually};
 
 /// Who holds which lock, through which daemon, for how many minutes; and who waits for it.
@@ -148,9 +149,14 @@ fn pictures() {
         let fence = *minutes > 100;
         assert_eq!(holder.request(json!({"op": "acquire", "lock": lock, "fence": fence}))["ok"], true);
         sessions.push(holder);
-        for (who, minutes) in *waiters {
-            let mut waiter = session(&daemons[*place], *who, *minutes);
+        for ((who, minutes), daemon) in waiters.iter().zip(daemons.iter().cycle().skip(*place)) {
+            let mut waiter = session(daemon, *who, *minutes);
             waiter.send(&json!({"op": "acquire", "lock": lock, "wait_ms": null}));
+            eventually("it has come clearly before the next one", || {
+                let listed = waiter.request(json!({"op": "list"}));
+                let mut locks = listed["locks"].as_array().into_iter().flatten();
+                locks.any(|it| it["lock"] == *lock && it["waiters"][0]["since_ms"].as_u64() > Some(200))
+            });
             sessions.push(waiter);
         }
     }
@@ -195,6 +201,7 @@ fn take(daemon: &Daemon) {
     browser.visit(&format!("http://{}/#open=shop-backup", daemon.ws()));
     eventually("all locks", || browser.is("document.getElementById('count').textContent.startsWith('23 locks')"));
     eventually("all daemons", || browser.is("document.getElementById('node').options.length === 4"));
+    shows(&browser, "detail", "3 requests waiting, 2 on other hosts");
     // The chart begins at the left.
     eventually("a full chart", || browser.is("document.querySelector('.line').getAttribute('d').startsWith('M0 ')"));
     let save = |name: &str| {
