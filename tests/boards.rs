@@ -128,7 +128,7 @@ fn the_longest_wait_comes_first() {
 }
 
 /// Dozens wait at two daemons in turn. Both daemons show the same places, and so does the line of a
-/// run that comes last; when the first waiter leaves, all move up.
+/// run that comes last; when the first waiter leaves, all move up. A priority goes before all.
 #[test]
 fn places_in_the_whole_queue() {
     let (one, other) = two();
@@ -168,7 +168,11 @@ fn places_in_the_whole_queue() {
     let mut run = Running::start(command(&one.tcp(), &["run", "--verbose", "nightly", "true"]));
     eventually("the log is told", || run.err().contains('\n'));
     assert!(run.err().contains(", place 26 of 26 in the queue: held by backup@db1"), "{}", run.err());
-    drop(waiters);
+    let mut urgent = V1::connect(&other.tcp());
+    urgent.send(&json!({"op": "acquire", "lock": "nightly", "wait_ms": null, "priority": 5}));
+    will_say(&one, &["ls"], "waits, place 1 of 27, priority 5");
+    assert_eq!(listed(&one)[0]["priority"], 5);
+    drop((waiters, urgent));
     holder.release("nightly");
     assert_eq!(run.end().code(), 0);
 }

@@ -188,6 +188,10 @@ fn waiters_of_two_daemons() {
     shows(&browser, "detail", "\n2\nlate\n");
     waiters.remove(0);
     shows(&browser, "detail", "1 request waiting\n1\nlate\n");
+    let mut urgent = session(&other, json!({"name": "urgent"}));
+    urgent.send(&json!({"op": "acquire", "lock": "disk", "wait_ms": null, "priority": 5}));
+    shows(&browser, "detail", "2 requests waiting\n1\nurgent\n");
+    shows(&browser, "detail", "priority 5");
     is_content(&browser);
 }
 
