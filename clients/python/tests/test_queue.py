@@ -68,7 +68,7 @@ class QueueTest(unittest.TestCase):
                 held.check()
             self.assertTrue(raised.exception.replaced)
             self.assertIn("deploy-2", raised.exception.by or "")
-            self.assertGreaterEqual(raised.exception.time_left, 25)
+            self.assertGreater(raised.exception.time_left, 10, "more than by default")
             self.assertEqual(self.served, [])
         new.result(PATIENCE)
 

@@ -11,12 +11,15 @@ from typing import Any, Dict, List, Optional, Tuple
 
 from support import PROJECT
 
-from distrilock._asked import Asked, Wanted
+from distrilock._asked import Asked, Queueing, Wanted
 from distrilock._errors import DistrilockError
 from distrilock._session import Reply, Session
 from distrilock._timing import Timing
 
 Message = Dict[str, Any]
+
+#: The `stop_ms` of a request that has none. This client always sends its own.
+STOP_MS = 10_000
 
 #: Values for the star, which stands for any. The others are numbers.
 ANY = {"session": "s-1", "node": "db1", "message": "a sentence", "age_ms": 60_000}
@@ -48,7 +51,8 @@ def asked_of(request: Message) -> Asked:
     wait_ms = request.get("wait_ms", 0)
     wait = None if wait_ms is None else wait_ms / 1000
     wanteds = [wanted(entry if isinstance(entry, dict) else {"lock": entry}) for entry in entries]
-    return Asked(wanteds, wait, request.get("fence", False))
+    queueing = Queueing(request.get("priority", 0), request.get("replace"))
+    return Asked(wanteds, wait, request.get("fence", False), queueing, request.get("stop_ms", STOP_MS) / 1000)
 
 
 class VectorsTest(unittest.TestCase):
@@ -85,6 +89,8 @@ class VectorsTest(unittest.TestCase):
                 return session, None, future
             if "lock" in request:
                 plain = {name: value for name, value in members.items() if (name, value) != ("mode", "exclusive")}
+                if "replace" in plain:
+                    plain.setdefault("stop_ms", STOP_MS)
                 self.assertEqual(
                     asked.request, {name: each for name, each in plain.items() if (name, each) != ("wait_ms", 0)}
                 )
