@@ -21,7 +21,7 @@ fn three() -> [Daemon; 3] {
 }
 
 fn file(daemon: &Daemon) -> PathBuf {
-    daemon.directory().join(".distrilock/queue")
+    daemon.directory().join(".distrilock/queue-local")
 }
 
 fn holds(daemon: &Daemon, mut request: Value) -> V1 {
@@ -112,6 +112,16 @@ fn readers_do_not_starve_a_writer() {
         drop(holder);
         if joined { Vec::new() } else { serve(waiters, Duration::ZERO) }
     });
+}
+
+/// The writer waits behind a reader of its own daemon, and the other daemon has just started.
+#[test]
+fn a_new_daemon_knows_the_queue() {
+    let one = Daemon::start();
+    let (_reader, _writer) = (holds(&one, json!({"mode": "shared"})), waits(&one, json!({})));
+    let two = Daemon::setup().directory(one.directory()).start();
+    let request = json!({"op": "acquire", "lock": LOCK, "mode": "shared", "wait_ms": 50});
+    eventually("a reader waits", || V1::connect(&two.tcp()).request(request.clone())["error"] == "timeout");
 }
 
 /// The daemon that is next hangs, or is killed: the one behind it goes on.

@@ -50,6 +50,10 @@ pub(super) const GATE: &str = "gate";
 /// The file of the queues.
 pub(super) const QUEUE: &str = "queue";
 
+/// The same for daemons to which the directory is local. One on the file server itself has another
+/// clock than those that mount it, and cannot lock a file that they keep open while they defer.
+pub(super) const LOCAL_QUEUE: &str = "queue-local";
+
 /// The folder of the stamps.
 pub(super) const STAMPS: &str = "stamps";
 

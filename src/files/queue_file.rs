@@ -56,8 +56,8 @@ impl QueueFile {
     /// Those of open(2).
     pub fn open(files: &Files) -> io::Result<Self> {
         let (directory, epoch) = (files.directory(), files.epoch());
-        let open =
-            |flags, mode| daemon_folder::open_file(directory, daemon_folder::QUEUE, files.folder_flags() | flags, mode);
+        let name = if files.network().is_some() { daemon_folder::QUEUE } else { daemon_folder::LOCAL_QUEUE };
+        let open = |flags, mode| daemon_folder::open_file(directory, name, files.folder_flags() | flags, mode);
         // In a sticky folder, O_CREAT is refused for the file of another user (proc_sys_fs(5),
         // protected_regular).
         let file = match open(OFlags::empty(), 0) {

@@ -110,6 +110,12 @@ impl Replacements {
         known.untold.is_empty() && known.holding.is_empty()
     }
 
+    /// Whether a request of this key and time can be replaced here.
+    pub(crate) fn has(&self, key: u64, since_ms: u64) -> bool {
+        let (known, places) = (locked(&self.0), (key, since_ms, SessionId(0))..=(key, since_ms, SessionId(u64::MAX)));
+        known.untold.range(places.clone()).chain(known.holding.range(places)).next().is_some()
+    }
+
     /// A request that came to the previous process can still be replaced.
     pub(crate) fn take_over(&self, session: SessionId, request: RequestId, lock: &LockName, newer: &Newer) {
         locked(&self.0).add(session, request, lock, newer);

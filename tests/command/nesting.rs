@@ -41,6 +41,24 @@ fn what_fits() {
     }
 }
 
+/// A writer waits for the outer reader, at either daemon: the inner reader does not wait behind it.
+#[test]
+fn a_writer_in_between() {
+    let daemon = Daemon::start();
+    let other = Daemon::setup().directory(daemon.directory()).start();
+    for (lock, writers) in [("x", &daemon), ("y", &other)] {
+        let script = format!(
+            "env -i $0 --server {} run {lock} true >/dev/null 2>&1 &
+             while env -i $0 --server {} run -s -w 0.1 {lock} true 2>/dev/null; do :; done
+             $0 run -s {lock} echo ran; kill $!",
+            writers.tcp(),
+            daemon.tcp()
+        );
+        let run = ended(command(&daemon.tcp(), &["run", "-s", lock, "--", "sh", "-c", &script, DISTRILOCK]));
+        assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"), "{}", run.err);
+    }
+}
+
 /// `--reenter` runs CMD under the outer lock, which CMD can verify; without an outer run, or if
 /// that has another lock, it takes the lock as usual.
 #[test]

@@ -20,7 +20,7 @@ use crate::singleton;
 use crate::support::container::said;
 use crate::support::{V1, eventually};
 
-const MANUAL: &str = "/usr/share/doc/distrilock/docs/nfs.md";
+const MANUAL: [&str; 2] = ["/usr/share/doc/distrilock/docs/nfs.md", "/usr/share/doc/distrilock/docs/queue.md"];
 
 /// All units in use, for systemd-analyze(1).
 const UNITS: &[&str] = &[
@@ -48,6 +48,7 @@ pub(crate) fn three_hosts(server: &Server, report: &Report) {
     restarted(&hosts, report);
     killed(&hosts, report);
     stopped(&hosts, report);
+    woken(&hosts, report);
     second_node(&hosts, report);
     from_the_network(&hosts, report);
     detached(&hosts, report);
@@ -72,7 +73,7 @@ pub(crate) fn three_hosts(server: &Server, report: &Report) {
 
 /// The commands of a chapter of the manual.
 fn commands(heading: &str) -> String {
-    let page = fs::read_to_string(MANUAL).expect("it is installed");
+    let page = MANUAL.map(|page| fs::read_to_string(page).expect("it is installed")).concat();
     let chapter = page.split("\n## ").find(|chapter| chapter.starts_with(heading)).expect("the page has the chapter");
     let blocks = chapter.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
     let commands: String = blocks.collect();
@@ -82,7 +83,8 @@ fn commands(heading: &str) -> String {
 
 /// Follows a chapter on one host; returns whether that went well.
 fn follow(booted: &Booted, heading: &str, report: &Report) -> bool {
-    let (status, text) = booted.run("sh", &["-c", &commands(heading)]);
+    let (status, text) =
+        booted.run("sh", &["-c", &commands(heading).replace("192.0.2.7", &booted.host.addresses()[0])]);
     succeeds(report, &format!("{heading} ({})", booted.host.name), status, &text);
     status == Some(0)
 }
@@ -249,6 +251,30 @@ fn stopped(hosts: &[Booted; 3], report: &Report) {
     let stays = a.is_active("distrilock.socket") && !a.is_active("distrilock.service");
     report.check("the sockets stay", stays, "");
     report.check("the next connection starts it again", !session(a).gets("stopped"), "and it excludes");
+}
+
+/// Two hosts wake each other, although their services have no network of their own.
+fn woken(hosts: &[Booted; 3], report: &Report) {
+    let [a, b, _] = hosts;
+    for booted in [a, b] {
+        follow(booted, "Wake-ups between hosts", report);
+    }
+    let received = || b.host.output("awk '/^Udp: [0-9]/ { print $2 }' /proc/net/snmp");
+    let before = received();
+    let comes = (0..5).any(|round| {
+        let (mut holder, lock) = (session(a), format!("woken-{round}"));
+        holder.acquire(&lock);
+        let rival = Rival::start(&b.address(""), &lock, true);
+        // That is how long other hosts may not know of a waiter.
+        thread::sleep(Duration::from_secs(2));
+        drop(holder);
+        rival.granted();
+        received() != before
+    });
+    report.check("a wake-up reaches the other host", comes, "");
+    for booted in [a, b] {
+        booted.systemctl(&["disable", "--now", "distrilock-wake.socket"]);
+    }
 }
 
 /// A second node on the first host, with the same directory.

@@ -28,7 +28,7 @@ pub(crate) struct Place {
 
 impl Place {
     /// Whether the rival came before this waiter by more than `slack_ms`. A request that does not
-    /// wait is never refused for what other daemons say: that may not be true any more.
+    /// wait is only behind waiters here: what other daemons say may not be true any more.
     fn is_behind(&self, waiter: &Waiter, slack_ms: u16) -> bool {
         let Some(rival) = self.rival.filter(|_| waiter.waits) else { return false };
         let rank = rival.ranks.in_the_way(waiter.extent == Extent::Shared);

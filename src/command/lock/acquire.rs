@@ -15,6 +15,7 @@ use crate::command::options::{AcquireOptions, ServerOptions};
 use crate::command::text::output::{self, escaped};
 use crate::command::text::sessions;
 use distrilock_client::{Acquire, AcquireError, Builder, Client, Held, Introduction, LockName, Wanted};
+use distrilock_protocol::limits::PRIORITY_MAX;
 
 /// The first pause before a daemon is tried again, and the longest.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
@@ -219,15 +220,29 @@ fn about(names: &[LockName], error: AcquireError) -> AcquireError {
 }
 
 async fn all_or_any(client: &Client, options: &AcquireOptions, limit: &TimeLimit) -> Result<Held, AcquireError> {
-    if options.any { any(client, options, limit).await } else { all(client, options, limit).acquire().await }
+    if options.any {
+        return any(client, options, limit).await;
+    }
+    // Whoever waits for the lock waits for the outer run, and so for this one: it must not queue
+    // behind them. A try passes those at other daemons, and with a priority those at this one.
+    if nesting::may_join(options) {
+        for priority in [0, PRIORITY_MAX] {
+            match all(client, options, |acquire| without_waiting(acquire, options).priority(priority)).acquire().await {
+                Ok(held) => return Ok(held),
+                Err(AcquireError::Busy { .. }) => {}
+                Err(_) => break,
+            }
+        }
+    }
+    all(client, options, |acquire| waiting_for(acquire, options, limit)).acquire().await
 }
 
-fn all(client: &Client, options: &AcquireOptions, limit: &TimeLimit) -> UnderAllNames {
+fn all(client: &Client, options: &AcquireOptions, with: impl Fn(Acquire) -> Acquire) -> UnderAllNames {
     let leased =
         options.leases.iter().map(|lease| Wanted::new(lease.name.as_str()).slots(lease.slots).take(lease.take));
     let named = options.names.0.iter().map(|name| wanted(name, options));
     let former = options.names.all_former().map(|name| wanted(name, options));
-    UnderAllNames::new(client, named.chain(leased), former, |acquire| waiting_for(acquire, options, limit))
+    UnderAllNames::new(client, named.chain(leased), former, with)
 }
 
 /// A request for locks under all their names, present and former ones (see `names`).

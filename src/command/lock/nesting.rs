@@ -76,6 +76,11 @@ pub(crate) fn may_reenter(options: &AcquireOptions) -> bool {
     OuterRun::all().iter().any(holds_all)
 }
 
+/// Whether these options would wait for names that they can hold together with an outer run.
+pub(crate) fn may_join(options: &AcquireOptions) -> bool {
+    (options.shared || options.slots.is_some()) && options.waits() && options.replace.is_none() && may_reenter(options)
+}
+
 /// If one outer run holds all the names as these options want them, returns what CMD has to know.
 pub(crate) async fn reenter(
     client: &Client,

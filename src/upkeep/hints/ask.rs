@@ -64,6 +64,7 @@ impl Hints {
                 Ok(stream) => {
                     let asked = self.lines.subscribe();
                     self.peers().insert(socket.clone());
+                    self.locks.queue.meet();
                     self.locks.wake_ups.questions.ask_again();
                     tokio::spawn(Arc::clone(self).follow(socket, stream, asked));
                 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::{UnixListener, UnixStream};
@@ -43,11 +44,11 @@ impl Hints {
     async fn serve(&self, stream: UnixStream) {
         let (locks, promises) = (&self.locks, &self.locks.wake_ups.promises);
         let (peer, due) = promises.peer();
+        // A daemon that has just started has to hear of changes in the queues.
+        self.look.store(true, Ordering::Relaxed);
+        locks.queue.meet();
         let asked = peer_message::read(&stream, &self.rate, |message| match message {
-            PeerMessage::Want(name) => {
-                locks.queue.meet();
-                promises.give(name, &peer, |name| locks.shards.holds(name));
-            }
+            PeerMessage::Want(name) => promises.give(name, &peer, |name| locks.shards.holds(name)),
             PeerMessage::Look => locks.queue.look(),
             // Answers belong on the connections that this daemon opens.
             PeerMessage::Held(_) | PeerMessage::Free(_) => {}

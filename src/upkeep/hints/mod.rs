@@ -52,8 +52,8 @@ pub(crate) struct Hints {
     peers: Mutex<HashSet<String>>,
     /// Questions to all of these.
     lines: broadcast::Sender<Arc<str>>,
-    /// Whether to look for new daemons before the next question. Only time sets it, so that a
-    /// daemon that cuts off every connection is not connected to more often.
+    /// Whether to look for new daemons before the next question. Only time and new connections
+    /// set it, so that a daemon that cuts off every connection is not connected to more often.
     look: AtomicBool,
     /// How fast hints are handled, whoever sends them.
     rate: RateLimit,

@@ -7,29 +7,25 @@ use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
 
-use super::datagrams;
+use tokio::task::JoinHandle;
+
+use super::file_clock::FileClock;
 use super::others::{Lines, Others, Standing};
 use super::page::{Page, WrittenHead, json};
 use super::rhythm::{BEAT_MS, KEEP_UP_MS, longest_rest_ms, rest_ms};
+use super::{datagrams, newer};
 use crate::basics::clock::now_ms;
 use crate::files::queue_file::QueueFile;
 use crate::locks::queue::Work;
-use crate::locks::replacements::Newer;
 use crate::locks::{Locks, Source};
 use distrilock_engine::{Head, Input, Ranks};
 
 /// A daemon that has had no use for the file for this long closes it, in milliseconds.
 const IDLE_MS: u64 = 30_000;
 
-/// For how long the clocks of this host and the file system are taken to keep their distance.
-const CLOCK_MS: u64 = 600_000;
-
 /// How many daemons are woken when a page changes: the next one, and those that may be next before
 /// they have looked again.
 const WOKEN_MAX: usize = 3;
-
-/// How many requests that replace others fit into their half of a page.
-const NEWER_AT_ONCE: usize = 13;
 
 /// The open file, and what was read and written.
 pub(super) struct Exchange<'a> {
@@ -43,8 +39,9 @@ pub(super) struct Exchange<'a> {
     heads: Vec<(u64, Head)>,
     /// What was written last.
     page: Page,
-    /// How far the file system's clock is ahead of this host's, and until when that is believed.
-    clock: Option<(i64, u64)>,
+    clock: FileClock,
+    /// What the main thread was given to do at the last writing.
+    pulse: Option<JoinHandle<()>>,
     /// When the last reading began, and the last one that found anything new.
     read_ms: u64,
     news_ms: u64,
@@ -74,7 +71,8 @@ impl<'a> Exchange<'a> {
             standing: Standing::default(),
             heads: Vec::new(),
             page,
-            clock: None,
+            clock: FileClock::default(),
+            pulse: None,
             read_ms: 0,
             news_ms: 0,
             moved_ms: 0,
@@ -119,20 +117,7 @@ impl<'a> Exchange<'a> {
 
     /// How far the file system's clock is ahead of this host's.
     fn ahead_ms(&mut self) -> io::Result<i64> {
-        let before_ms = now_ms();
-        match self.clock {
-            _ if self.is_local() => Ok(0),
-            Some((ahead_ms, until_ms)) if before_ms < until_ms => Ok(ahead_ms),
-            _ => {
-                let time_ms = self.locks.storage.files.time_ms()?;
-                let after_ms = now_ms();
-                let ahead_ms = time_ms.saturating_sub(before_ms.midpoint(after_ms).cast_signed());
-                // What took long is not exact, and is found out again soon.
-                let is_exact = after_ms - before_ms < KEEP_UP_MS;
-                self.clock = Some((ahead_ms, after_ms + if is_exact { CLOCK_MS } else { 5 * KEEP_UP_MS }));
-                Ok(ahead_ms)
-            }
-        }
+        self.clock.ahead_ms(&self.locks.storage.files)
     }
 }
 
@@ -173,12 +158,8 @@ impl Exchange<'_> {
         if self.is_local() {
             self.others.drop_ended(is_owned);
         }
-        for (key, time_ms, all, by) in self.others.pages().flat_map(|(_, page)| page.newer.iter().cloned()) {
-            // What claims to be of the future would replace newer requests, too.
-            let is_past = |since_ms: &u64| *since_ms <= now_ms() + KEEP_UP_MS;
-            if let Some(since_ms) = u64::try_from(time_ms.saturating_sub(ahead_ms)).ok().filter(is_past) {
-                self.locks.replace_older(&Newer { key, since_ms, all, by });
-            }
+        for written in self.others.pages().flat_map(|(_, page)| &page.newer) {
+            newer::hear(self.locks, written.clone(), ahead_ms);
         }
         let standing = loop {
             self.lines = self.others.lines(ahead_ms, self.file.own());
@@ -211,29 +192,28 @@ impl Exchange<'_> {
     }
 
     fn write(&mut self, begun_ms: u64) -> io::Result<()> {
-        let mut newer = self.locks.replacements.recent();
+        let newer = self.locks.replacements.recent();
         let ahead_ms = if self.heads.is_empty() && newer.is_empty() { 0 } else { self.ahead_ms()? };
         let mut page = self.page.clone();
         // Nobody has to wait for a daemon that grants nothing.
         let grants = !self.locks.storage.files.network().is_some_and(|network| network.is_in_doubt());
         let heads =
             self.heads.iter().filter(|_| grants).map(|(key, head)| WrittenHead::new(*key, head.ranks, ahead_ms));
-        if newer.len() > NEWER_AT_ONCE {
-            // They take turns, each long enough for every daemon to read it.
-            let turn =
-                usize::try_from(begun_ms / (2 * KEEP_UP_MS)).unwrap_or_default() % newer.len().div_ceil(NEWER_AT_ONCE);
-            newer.rotate_left(turn * NEWER_AT_ONCE);
-        }
-        let written = |Newer { key, since_ms, all, by }| (key, ahead_ms.saturating_add_unsigned(since_ms), all, by);
-        page.fill(newer.into_iter().map(written), heads);
+        page.fill(newer::written(newer, ahead_ms), heads);
         let has_changed = page != self.page;
         if !has_changed && self.beat_ms().is_none_or(|due_ms| now_ms() < due_ms) {
+            return Ok(());
+        }
+        self.written_ms = now_ms();
+        // The main thread makes the tries: if it hangs, others must not wait for this daemon.
+        if self.pulse.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.pulse = Some(tokio::spawn(async {}));
+        } else if !has_changed {
             return Ok(());
         }
         self.promised_ms = self.promised_ms();
         // A slow server is no reason to lose one's place.
         (page.beat, page.rest_ms) = (page.beat + 1, self.promised_ms.max(2 * self.took_ms));
-        self.written_ms = now_ms();
         self.file.write(&json(&page))?;
         self.took_ms = now_ms() - begun_ms;
         let before = std::mem::replace(&mut self.page, page);

@@ -9,6 +9,8 @@
 
 mod datagrams;
 mod exchange;
+mod file_clock;
+mod newer;
 mod others;
 mod page;
 mod rhythm;
@@ -55,7 +57,12 @@ pub(crate) fn start(locks: Arc<Locks>, socket: Option<UdpSocket>) -> io::Result<
         datagrams::listen(Arc::clone(&locks), Arc::clone(socket), blank.id)?;
     }
     locks.queue.begin(manner, is_network, socket.is_some());
-    thread::Builder::new().name("queue".into()).spawn(move || run(&locks, socket.as_deref(), &blank)).map(drop)
+    let main_thread = tokio::runtime::Handle::current();
+    let serve = move || {
+        let _entered = main_thread.enter();
+        run(&locks, socket.as_deref(), &blank);
+    };
+    thread::Builder::new().name("queue".into()).spawn(serve).map(drop)
 }
 
 fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &Page) {
@@ -74,7 +81,7 @@ fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &Page) {
                     if again_ms.replace(now_ms() + AGAIN_MS).is_none() {
                         tracing::warn!(
                             "waiters here compete with those at other daemons, whoever came first: cannot use \
-                             .distrilock/queue in the lock directory: {error}"
+                             .distrilock/queue* in the lock directory: {error}"
                         );
                     }
                 }

@@ -1,6 +1,6 @@
 //! [`Page`]: what a daemon says in the file of the queues. It is a format: daemons of other
 //! releases read it, and skip members that they do not know. Times are on the clock of the file
-//! system.
+//! system, or in a local directory on that of the host.
 
 use std::net::SocketAddr;
 
@@ -35,9 +35,9 @@ pub(super) struct Page {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WrittenHead(pub(super) u64, i64, Option<u64>);
 
-/// A request that replaces older ones: its key, when it came, whether it replaces holders, and
-/// whose it is.
-pub(super) type WrittenNewer = (u64, i64, bool, String);
+/// A request that replaces older ones: its key, when it came, whether it replaces holders, whose
+/// it is, and when it came by the clock of its own host.
+pub(super) type WrittenNewer = (u64, i64, bool, String, u64);
 
 impl WrittenHead {
     /// The file system's clock is `ahead_ms` ahead of this host's.
@@ -84,7 +84,7 @@ mod tests {
     /// Later releases have to read this text, and may add to it.
     #[test]
     fn the_text_between_daemons() {
-        let text = r#"{"id":7,"beat":2,"rest_ms":300,"wake":"127.0.0.1:9","heads":[[5,1100,30]],"newer":[[6,1000,true,"ci"]]}"#;
+        let text = r#"{"id":7,"beat":2,"rest_ms":300,"wake":"127.0.0.1:9","heads":[[5,1100,30]],"newer":[[6,1000,true,"ci",40]]}"#;
         let page: Page = serde_json::from_str(&text.replacen('{', r#"{"later":[],"#, 1)).unwrap();
         let ranks = Ranks { first: 100, unshared: Some(130) };
         assert_eq!((page.heads[0].ranks(1000), WrittenHead::new(5, ranks, 1000)), (ranks, page.heads[0]));
@@ -98,7 +98,7 @@ mod tests {
         let mut page = Page { id: u64::MAX, beat: u64::MAX, rest_ms: u64::MAX, wake, ..Page::default() };
         assert!(json(&page).len() + r#","newer":[]"#.len() <= FIXED_BYTES_MAX);
         let head = WrittenHead(u64::MAX, 2_000_000_000_000, None);
-        page.fill(repeat((u64::MAX, i64::MIN, false, "\"".repeat(96))), repeat(head));
+        page.fill(repeat((u64::MAX, i64::MIN, false, "\"".repeat(96), 0)), repeat(head));
         assert!(json(&page).len() <= CONTENT_BYTES_MAX && !page.newer.is_empty());
         page.fill(empty(), repeat(head));
         assert!(json(&page).len() <= CONTENT_BYTES_MAX && page.heads.len() >= 90);
