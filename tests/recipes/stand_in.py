@@ -1,0 +1,34 @@
+"""The user's program in a recipe: `stand_in.py FOLDER NAME`.
+
+It notes its start and its signals in FOLDER, and ends only when the test gives it a status. After a
+signal, it is thus a program that is still cleaning up.
+"""
+
+import os
+import signal
+import sys
+
+SIGNALS = {signal.SIGINT, signal.SIGTERM}
+
+
+def note(file: str, line: object) -> None:
+    with open(file, "a") as notes:
+        notes.write(f"{line}\n")
+
+
+def main(folder: str, name: str) -> int:
+    signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    own = f"{folder}/{os.getpid()}"
+    print("working", flush=True)
+    note(f"{own}.slot", os.environ.get("DISTRILOCK_SLOT"))
+    note(f"{folder}/{name}.started", os.getpid())
+    while not os.path.islink(f"{own}.status"):
+        if os.path.exists(f"{folder}/over"):
+            return 1
+        if arrived := signal.sigtimedwait(SIGNALS, 0.02):
+            note(f"{own}.signals", signal.Signals(arrived.si_signo).name)
+    return int(os.readlink(f"{own}.status"))
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

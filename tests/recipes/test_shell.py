@@ -1,0 +1,91 @@
+"""The recipes that need only a shell, and the page as a whole."""
+
+import os
+import signal
+import unittest
+
+import page
+from lab import HERE, LOST, Recipe, until
+
+
+class Page(unittest.TestCase):
+    def test_every_recipe_has_a_test_and_says_whether_it_was_run(self) -> None:
+        tests = "".join(file.read_text() for file in HERE.glob("test_*.py"))
+        for heading in page.recipes():
+            self.assertIn(f'heading = "{heading}"', tests)
+            self.assertIn(f"| [{heading}](#{heading.lower().replace(' ', '-')}) |", page.PAGE.read_text())
+
+
+class Licences(Recipe):
+    heading = "Licences"
+    lock = "simulator"
+    program = "simulate"
+
+    def test_the_fifth_gets_the_seat_of_one_that_is_cut_short(self) -> None:
+        seats = [(self.start(), self.job(count)) for count in range(1, 5)]
+        self.assertCountEqual([job.noted("slot")[0] for _, job in seats], "0123")
+        for count, (mishap, status) in enumerate(self.mishaps(), 5):
+            waiter = self.queue()
+            first = self.listed("holders")[0]
+            ((holder, job),) = (seat for seat in seats if seat[1].alive() and seat[1].belongs_to(first))
+            mishap(job)
+            self.assert_status(holder, status)
+            seats.append((waiter, self.job(count)))
+            self.assertEqual(self.job(count).noted("slot"), job.noted("slot"))
+            self.assertEqual(sum(job.alive() for job in self.jobs()), 4)
+
+
+class Migration(Recipe):
+    heading = "A migration before replicas start"
+    lock = "migrate-v42"
+    program = "migrate.sh"
+
+    def test_nobody_serves_until_a_migration_has_succeeded(self) -> None:
+        self.stand_in("server")
+        migration = self.assert_passes_on(self.mishaps())
+        self.queue()
+        self.assertEqual(self.jobs("server"), [])
+        migration.end()
+        self.job(2, "server")
+        self.start()
+        self.job(3, "server")
+        self.assertEqual(self.jobs()[-1], migration)
+
+
+class Backup(Recipe):
+    heading = "A backup that must not meet another"
+    lock = "db-shop"
+    program = "backup.sh"
+
+    def test_both_names_pass_on(self) -> None:
+        job = self.assert_passes_on(self.mishaps())
+        self.assert_status(self.spawn("distrilock", "run", "-n", "tape", "true"), 1)
+        job.end()
+        self.assert_status(self.holder, 0)
+
+    def test_reports_meet_each_other_but_not_the_backup(self) -> None:
+        self.stand_in("report.sh")
+        for count in (1, 2):
+            self.spawn("sh", "-c", self.blocks[1])
+            self.job(count, "report.sh")
+        backup = self.queue()
+        for report in self.jobs("report.sh"):
+            self.assertEqual(self.jobs(), [])
+            report.end()
+        self.job(1).end()
+        self.assert_status(backup, 0)
+
+    def test_a_cancelled_waiter_never_starts(self) -> None:
+        holder, job = self.start(), self.job(1)
+        os.killpg(self.queue().pid, signal.SIGTERM)
+        until(lambda: not self.listed("waiters"))
+        job.end()
+        self.assert_status(holder, 0)
+        self.assertEqual((self.listed("holders"), self.jobs()), ([], [job]))
+
+    def test_a_job_that_ignores_the_death_of_the_daemon_is_killed(self) -> None:
+        holder, job = self.start(), self.job(1)
+        self.daemon.kill()
+        self.assert_status(holder, LOST)
+        self.assertEqual(job.noted("signals"), ["SIGTERM"])
+        self.assertFalse(job.alive())
