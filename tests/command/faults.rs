@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::pipe2;
+use serde_json::json;
 
 use distrilock_testing::{Scripted, play};
 
@@ -302,7 +303,7 @@ fn the_launcher_is_killed_before_the_grant() {
     eventually("nobody waits", || holder.request(serde_json::json!({"op": "peek", "lock": "x"}))["waiters"] == 0);
 }
 
-/// The guard is killed, and the lock is gone with it: the launcher ends everything that was
+/// The guard is killed: before the lock passes on, the launcher ends everything that was
 /// guarded.
 #[test]
 fn the_guard_is_killed() {
@@ -311,11 +312,19 @@ fn the_guard_is_killed() {
     let mut running = Running::start(command(&server, &["run", "x", "-c", STUBBORN]));
     stubborn(&running);
     let guard = running.tree.guard();
+    let status = || fs::read_to_string(format!("/proc/{guard}/status")).unwrap();
+    let launcher = status().lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok()).unwrap();
+    let launcher = nix::unistd::Pid::from_raw(launcher);
+    kill(launcher, Signal::SIGSTOP).unwrap();
     kill(guard, Signal::SIGKILL).unwrap();
+    eventually("the guard is dead", || status().contains("zombie"));
+    let next = V1::connect(&server).request(json!({"op": "acquire", "lock": "x", "wait_ms": 200}));
+    kill(launcher, Signal::SIGCONT).unwrap();
+    assert_eq!(next["error"], "timeout", "the lock lasts while CMD's processes do");
     let run = running.end();
     running.tree.assert_gone();
     assert_eq!(run.code(), 74, "{}", run.err);
-    assert!(V1::connect(&server).gets("x"));
+    V1::connect(&server).acquire("x");
 }
 
 /// The same after `sidecar & exec distrilock run`: what was there before is not CMD's, and neither

@@ -15,6 +15,7 @@ use nix::unistd::{Pid, chdir};
 use tokio::time::Instant;
 
 use super::children::{self, Ending};
+use super::connection_copy;
 use super::guarded_lock::GuardedLock;
 use super::job::{Job, JobSpec};
 use super::launcher_link::{LAUNCHER_DIED, LauncherLink, Pipes};
@@ -54,7 +55,7 @@ pub(super) fn main(arguments: &[OsString]) -> u8 {
     output::be_quiet(arguments.line.quiet);
     let Pipes { report_writer, signal_reader } = arguments.pipes;
     let ended = open_descriptors().map_err(CommandError::system("guard the command")).and_then(|mut inherited| {
-        inherited.retain(|descriptor| ![report_writer, signal_reader].contains(descriptor));
+        inherited.retain(|descriptor| ![report_writer, signal_reader, arguments.copy_sender].contains(descriptor));
         block_on(guard(arguments, inherited))
     });
     match ended {
@@ -73,6 +74,7 @@ async fn guard(arguments: GuardArguments, inherited: Vec<RawFd>) -> Result<(), C
 /// What the launcher passes to the guard.
 struct GuardArguments {
     pipes: Pipes,
+    copy_sender: RawFd,
     given_signals: GivenSignals,
     launcher: Pid,
     line: CommandLine,
@@ -80,13 +82,16 @@ struct GuardArguments {
 
 impl GuardArguments {
     fn parse(arguments: &[OsString]) -> Option<Self> {
-        let [report_writer, signal_reader, given_signals, launcher, rest @ ..] = arguments else { return None };
+        let [report_writer, signal_reader, copy_sender, given_signals, launcher, rest @ ..] = arguments else {
+            return None;
+        };
         let program = [OsString::from("distrilock")];
         Some(Self {
             pipes: Pipes {
                 report_writer: report_writer.to_str()?.parse().ok()?,
                 signal_reader: signal_reader.to_str()?.parse().ok()?,
             },
+            copy_sender: copy_sender.to_str()?.parse().ok()?,
             given_signals: GivenSignals::from_text(given_signals.to_str()?)?,
             launcher: Pid::from_raw(launcher.to_str()?.parse().ok()?),
             line: CommandLine::try_parse_from(program.iter().chain(rest)).ok()?,
@@ -127,6 +132,8 @@ struct Guard {
     given_signals: GivenSignals,
     /// The descriptors that are CMD's, and that this process closes when CMD has them.
     inherited: Vec<RawFd>,
+    /// Where the launcher takes a copy of the connection.
+    copy_sender: RawFd,
     link: LauncherLink,
     user_job: UserJobState,
     /// When this process began.
@@ -158,6 +165,7 @@ impl Guard {
             servers: arguments.line.servers,
             given_signals: arguments.given_signals,
             inherited,
+            copy_sender: arguments.copy_sender,
             link,
             user_job: UserJobState::Running,
             began: BootTime::now(),
@@ -168,6 +176,7 @@ impl Guard {
     async fn run(&mut self) -> io::Result<()> {
         let (lock, environment) = match self.acquire().await {
             Ok(Taken::Own(lock)) => {
+                connection_copy::send(self.copy_sender, lock.acquired().client.connection());
                 let environment = lock.environment();
                 (Some(lock), environment)
             }
@@ -186,6 +195,7 @@ impl Guard {
                 (None, LockEnvironment::without_lock())
             }
         };
+        close_inherited(&[self.copy_sender]);
         let granted_at = Instant::now();
         let spec = JobSpec {
             words: &self.words,

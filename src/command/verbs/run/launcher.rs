@@ -1,11 +1,12 @@
 //! The launcher: the process that the user started. It starts the guard, passes on the signals that
-//! it gets, stops and continues when CMD does, and ends as CMD ended. It holds nothing: whatever
-//! ends it, the guard notices.
+//! it gets, stops and continues when CMD does, and ends as CMD ended. Whatever ends it, the guard
+//! notices.
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::thread;
@@ -20,11 +21,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
-use super::guard;
 use super::passing_on::EchoTime;
 use super::process_tree::{KillAll, KillAttempt, report_survivors};
 use super::report::{GuardAfterwards, Report};
 use super::terminal::Terminal;
+use super::{connection_copy, guard};
 use crate::command::error::{CommandError, VerbError};
 use crate::command::process::exec::{OWN_PROGRAM, check_descriptors, make_inheritable};
 use crate::command::process::given_signals::GivenSignals;
@@ -108,10 +109,10 @@ fn run_guard(arguments: &[OsString], shells: Option<[Pid; 2]>) -> Result<(Launch
         return Err(NoProcError.into());
     }
     check_descriptors(RUN_DESCRIPTORS)?;
-    let mut launcher =
+    let (mut launcher, copies) =
         Launcher::start(arguments, shells).map_err(CommandError::system("start the process that holds the lock"))?;
     let report =
-        launcher.wait_for_report().map_err(CommandError::system("attend to the process that holds the lock"))?;
+        launcher.wait_for_report(&copies).map_err(CommandError::system("attend to the process that holds the lock"))?;
     if report.guard == GuardAfterwards::Ends {
         // None of our processes is left when the user continues.
         launcher.wait_for_guard();
@@ -145,30 +146,40 @@ struct Launcher {
 }
 
 impl Launcher {
-    fn start(arguments: &[OsString], shells: Option<[Pid; 2]>) -> io::Result<Self> {
+    /// Also returns the socket through which a copy of the guard's connection comes.
+    fn start(arguments: &[OsString], shells: Option<[Pid; 2]>) -> io::Result<(Self, UnixDatagram)> {
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
         let others = if children::reap()? { Vec::new() } else { descendants().unwrap_or_default() };
         let signals = SignalReader::block(&[Signal::SIGCHLD])?;
         let (reports, report_writer) = pipe2(OFlag::O_CLOEXEC)?;
         let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
-        let guard = start_guard(arguments, &report_writer, &signal_reader)?;
+        let (copies, copy_sender) = UnixDatagram::pair()?;
+        let guard = start_guard(arguments, &[report_writer, signal_reader, copy_sender.into()])?;
         let (passed_on, reports) = (passed_on.into(), reports.into());
-        Ok(Self { guard, others, guard_reaped: None, signals, passed_on, reports, shells, asked_to_end: false })
+        Ok((
+            Self { guard, others, guard_reaped: None, signals, passed_on, reports, shells, asked_to_end: false },
+            copies,
+        ))
     }
 
     /// Waits for the guard's report, and does meanwhile what signals ask for.
-    fn wait_for_report(&mut self) -> io::Result<Report> {
+    fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
+        let mut _connection = None;
         loop {
             let mut ready = [
                 PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
                 PollFd::new(self.reports.as_fd(), PollFlags::POLLIN),
+                PollFd::new(copies.as_fd(), PollFlags::POLLIN),
             ];
             match poll(&mut ready, PollTimeout::NONE) {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno.into()),
             }
-            let [signalled, reported] = ready.map(|one| one.any().unwrap_or(false));
+            let [signalled, reported, copied] = ready.map(|one| one.any().unwrap_or(false));
+            if copied {
+                _connection = connection_copy::receive(copies);
+            }
             if reported {
                 let mut report = [0; Report::BYTES];
                 return match self.reports.read_exact(&mut report) {
@@ -314,15 +325,13 @@ impl Launcher {
 }
 
 /// Starts the guard in its own process group, so that signals sent to ours do not reach it, SIGKILL
-/// above all. The guard inherits its ends of the two pipes.
-fn start_guard(arguments: &[OsString], report_writer: &OwnedFd, signal_reader: &OwnedFd) -> io::Result<Pid> {
-    make_inheritable(report_writer)?;
-    make_inheritable(signal_reader)?;
+/// above all. The guard inherits its ends of the two pipes and of the socket.
+fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3]) -> io::Result<Pid> {
+    ends.iter().try_for_each(make_inheritable)?;
     let child = Command::new(OWN_PROGRAM)
         .arg0(guard::NAME)
         .arg(guard::WORD)
-        .arg(report_writer.as_raw_fd().to_string())
-        .arg(signal_reader.as_raw_fd().to_string())
+        .args(ends.iter().map(|end| end.as_raw_fd().to_string()))
         .arg(GivenSignals::of_this_process().to_text())
         .arg(Pid::this().to_string())
         .args(arguments)

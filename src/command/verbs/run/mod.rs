@@ -32,6 +32,7 @@
 //! start.
 
 mod children;
+mod connection_copy;
 mod exec_shim;
 mod guard;
 mod guarded_lock;
