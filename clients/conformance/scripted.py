@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import select
 import socket
 import ssl
 import time
@@ -23,13 +24,14 @@ LINE_BYTES_MAX = 65_536
 #: The members of each request besides `id` and `op` (docs/protocol.md, chapter 3).
 MEMBERS = {
     "hello": "version name note host command user pid token",
-    "acquire": "lock locks mode slots take fence wait_ms",
+    "acquire": "lock locks mode slots take fence wait_ms priority replace stop_ms",
     "release": "lock locks",
     "verify": "lock",
     "stamp": "lock age_ms period_ms status took_ms counts",
     "peek": "lock all",
     "cancel": "request",
     "list": "after all runs jobs",
+    "watch": "all",
     "ping": "",
     "bye": "",
 }
@@ -48,6 +50,10 @@ class Daemon:
         self._context, self._welcome = context, {**WELCOME, **welcome}
         self._streams: List[socket.socket] = []
         self.server = f"{'tls' if context else 'tcp'}://127.0.0.1:{self._listener.getsockname()[1]}"
+
+    def is_called(self) -> bool:
+        """Whether a client waits to be accepted."""
+        return bool(select.select([self._listener], [], [], 0)[0])
 
     def accept(self) -> Peer:
         """The next client."""
@@ -98,6 +104,10 @@ class Peer:
         request = _checked(line)
         self.requests.append(request)
         return request
+
+    def has_request(self) -> bool:
+        """Whether another whole request has been read already."""
+        return b"\n" in self._input
 
     def expect(self, op: str, within: float = PATIENCE) -> Message:
         """The next request that asks for `op`. A hello and heartbeats that come before it are

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Callable, Dict, List, Optional, Union
 
@@ -22,6 +23,8 @@ if sys.argv[1:] == ["aio"]:
     from distrilock import aio
 
 Message = Dict[str, Any]
+
+CAN = "cancel exit fence many priority replace several shared slots spawn token verify".split()
 
 
 class Cancelled(Exception):
@@ -38,11 +41,17 @@ def report(_: distrilock.LostError) -> None:
     say(event="lost")
 
 
+def options(command: Message) -> Message:
+    """The options of a client for the members of a connect."""
+    return {"token": command.get("token"), "connect_timeout": command.get("timeout_ms", 30_000) / 1000}
+
+
 def wanted(command: Message) -> Message:
     """The arguments of lock() for the members of an acquire."""
     wait_ms = command.get("wait_ms", 0)
     arguments: Message = {"wait": None if wait_ms is None else wait_ms / 1000, "on_lost": report}
-    arguments.update({name: command[name] for name in ("slots", "take", "fence") if name in command})
+    alike = ("slots", "take", "fence", "priority", "replace")
+    arguments.update({name: command[name] for name in alike if name in command})
     arguments["shared"] = command.get("mode") == "shared"
     return arguments
 
@@ -103,6 +112,8 @@ def commands(on_cancel: Callable[[], None], take: Callable[[Optional[Message]], 
     """Reads commands. A cancel arrives while another command is carried out."""
     for line in sys.stdin:
         command = json.loads(line)
+        if command["do"] == "exit":
+            break
         on_cancel() if command["do"] == "cancel" else take(command)
     take(None)
 
@@ -118,14 +129,14 @@ def blocking() -> None:
     todo: queue.Queue[Optional[Message]] = queue.Queue()
     interrupt = lambda: signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)  # noqa: E731
     threading.Thread(target=commands, args=(interrupt, todo.put), daemon=True).start()
-    say(can=["cancel", "fence", "fork", "several", "shared", "slots", "spawn", "token"])
+    say(can=[*CAN, "fork"])
     client: distrilock.Client
     held: distrilock.Held
     for command in iter(todo.get, None):
         assert command is not None
         try:
             if command["do"] == "connect":
-                client = distrilock.Client(command["server"], token=command.get("token"))
+                client = distrilock.Client(command["server"], **options(command))
                 say(result="connected")
             elif command["do"] == "acquire":
                 held = client.lock(*names(command), **wanted(command))
@@ -137,6 +148,19 @@ def blocking() -> None:
                 say(result=state(held))
             elif command["do"] == "spawn":
                 spawn()
+            elif command["do"] == "verify":
+                held.verify()
+                say(result="held")
+            elif command["do"] == "acquire_each":
+                many = [client.lock(name, wait=0) for name in command["locks"]]
+                say(result="held")
+            elif command["do"] == "check_each":
+                say(result="checked", lost=[each.names[0] for each in many if each.lost])
+            elif command["do"] == "release_each":
+                for each in many:
+                    with suppress(distrilock.LostError):
+                        each.release()
+                say(result="released")
             elif command["do"] == "fork":
                 fork(held)
         except Cancelled:
@@ -152,12 +176,13 @@ async def with_await() -> None:
     task: Optional[asyncio.Task[None]] = None
     client: aio.Client
     held: aio.Held
+    many: List[aio.Held] = []
 
     async def carry_out(command: Message) -> None:
         nonlocal client, held
         try:
             if command["do"] == "connect":
-                client = await aio.connect(command["server"], token=command.get("token"))
+                client = await aio.connect(command["server"], **options(command))
                 say(result="connected")
             elif command["do"] == "acquire":
                 held = await client.lock(*names(command), **wanted(command))
@@ -169,6 +194,19 @@ async def with_await() -> None:
                 say(result=state(held))
             elif command["do"] == "spawn":
                 spawn()
+            elif command["do"] == "verify":
+                await held.verify()
+                say(result="held")
+            elif command["do"] == "acquire_each":
+                many.extend(await asyncio.gather(*(client.lock(name, wait=0) for name in command["locks"])))
+                say(result="held")
+            elif command["do"] == "check_each":
+                say(result="checked", lost=[each.names[0] for each in many if each.lost])
+            elif command["do"] == "release_each":
+                for error in await asyncio.gather(*(each.release() for each in many), return_exceptions=True):
+                    if error and not isinstance(error, distrilock.LostError):
+                        raise error
+                say(result="released")
         except asyncio.CancelledError:
             say(result="cancelled")
         except distrilock.DistrilockError as error:
@@ -179,7 +217,7 @@ async def with_await() -> None:
 
     reader = threading.Thread(target=commands, args=(lambda: take({"do": "cancel"}), take), daemon=True)
     reader.start()
-    say(can=["cancel", "fence", "several", "shared", "slots", "spawn", "token"])
+    say(can=CAN)
     while True:
         command = await todo.get()
         if command is None:

@@ -19,7 +19,7 @@ def say(**message: object) -> None:
 
 def main() -> None:
     """Carries out commands, one after the other, and so no cancel."""
-    say(can=["cancel", "fence", "fork", "several", "shared", "slots", "spawn", "token"])
+    say(can="cancel exit fence fork many priority replace several shared slots spawn token verify".split())
     for line in sys.stdin:
         command = json.loads(line)
         do = command.pop("do")
@@ -38,7 +38,7 @@ def main() -> None:
             if do == "acquire":
                 replies.readline()
             say(result="held" if do == "acquire" else "released")
-        elif do == "check":
+        elif do in ("check", "verify", "acquire_each"):
             say(result="held")
         elif do == "spawn":
             sleep = subprocess.Popen(["sleep", "60"], stdin=-3, stdout=-3, stderr=-3, close_fds=False)

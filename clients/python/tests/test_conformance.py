@@ -16,6 +16,8 @@ FOLDER = Path(__file__).parent
 
 #: What a client can hardly do wrong if it sends and reads lines at all.
 EASY = {
+    "a_priority_is_sent",
+    "a_restart_hands_the_wait_over",
     "lines_are_long",
     "replies_come_in_pieces",
     "the_session_has_the_lock_already",
