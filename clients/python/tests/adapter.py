@@ -127,7 +127,7 @@ def blocking() -> None:
 
     signal.signal(signal.SIGUSR1, cancelled)
     todo: queue.Queue[Optional[Message]] = queue.Queue()
-    interrupt = lambda: signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)  # noqa: E731
+    interrupt = lambda: signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
     threading.Thread(target=commands, args=(interrupt, todo.put), daemon=True).start()
     say(can=[*CAN, "fork"])
     client: distrilock.Client
