@@ -61,8 +61,11 @@ def thousands_of_locks_are_told_apart(stage: Stage) -> None:
     stage.peer.say(*({"event": "lost", "lock": name, "reason": "the moon"} for name in lost))
     with stage.answering(release):
         _await_loss(stage, lost)
-        stage.client.do("release_each", "released")
-    assert not held, f"{len(held)} locks stay held"
+    stage.client.tell("release_each")
+    while held:
+        release(stage.peer.expect("release"))
+    with stage.answering(release):
+        stage.client.answer("released")
     pings = sum(request["op"] == "ping" for request in stage.peer.requests)
     assert pings < len(NAMES) / 2, f"the client sends {pings} heartbeats; one serves all locks of a session"
 
