@@ -38,6 +38,8 @@ from ._errors import (
     UnknownOpError,
     WaitCancelledError,
 )
+from ._watch import Watch
+from ._watched import Changes
 
 __version__ = "0.3.0"
 
@@ -46,6 +48,7 @@ __all__ = [
     "BadNameError",
     "BadRequestError",
     "BusyError",
+    "Changes",
     "Client",
     "ClosingError",
     "ConnectError",
@@ -68,5 +71,6 @@ __all__ = [
     "UnknownOpError",
     "WaitCancelledError",
     "Wanted",
+    "Watch",
     "lock",
 ]

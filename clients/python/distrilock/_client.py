@@ -16,6 +16,7 @@ from ._connection import Connection
 from ._errors import DistrilockError, LostError
 from ._session import Grant, Notify, Reply, Ticket
 from ._timing import Timing, clock
+from ._watch import Watch
 
 #: More locks than any daemon keeps. A server that invents names without end must not fill this
 #: program's memory.
@@ -213,6 +214,7 @@ class BaseHeld:
             elif now >= session.deadline or now >= grant.until:
                 grant.lose(session.unproven() if now >= grant.until else session.silent())
                 connection.post(session.check)
+                connection.post(lambda _: session.report(grant))
         return grant.lost
 
     @property
@@ -433,6 +435,13 @@ class Client(BaseClient):
         while self._is_cut(listed, self._connection.result(self._list(listed, everywhere, runs))):
             pass
         return listed
+
+    def watch(self, everywhere: bool = False) -> Watch:
+        """All locks that are held or waited for longer than a second, and then what changes, once a
+        second at most; `everywhere` includes what other daemons show. An earlier watch ends."""
+        watch = Watch(self, self._connection)
+        self._connection.result(watch._begin(everywhere))
+        return watch
 
     def ping(self) -> None:
         """Returns when the daemon has answered."""

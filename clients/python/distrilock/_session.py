@@ -32,6 +32,7 @@ from ._errors import (
     shown,
 )
 from ._timing import Timing
+from ._watched import Watched
 
 FRAME_BYTES_MAX = 65_536
 
@@ -138,6 +139,10 @@ class Session:
         #: Until when the program may be stopping its work, if the deadline has ended the session.
         self._stopped_by = -math.inf
         self.held: List[Grant] = []
+        #: No held lock ends for the storage's silence before this, so until then nothing has to
+        #: look at each of them. After a release it may be earlier than necessary.
+        self._due = math.inf
+        self._watched: Optional[Watched] = None
         self._revoked: Optional[RevokedError] = None
         self._last = 1  # the hello
         self._pending: Dict[int, _Pending] = {}
@@ -154,7 +159,7 @@ class Session:
     # Time
 
     def _is_busy(self) -> bool:
-        return bool(self._pending or self.held)
+        return bool(self._pending or self.held or self._watched)
 
     def _prove(self, sent: float) -> None:
         self._proof = max(self._proof, sent)
@@ -165,7 +170,7 @@ class Session:
         if self.ended or not self._is_busy():
             return None
         ping = [] if self._pinging else [self._next_ping]
-        return min([self.deadline, *ping, *(grant.until for grant in self.held if not grant.reported.is_set())])
+        return min([self.deadline, *ping, self._due])
 
     def check(self, now: float) -> None:
         """Ends what is over. It comes before everything else, so that an answer that comes too late
@@ -173,10 +178,17 @@ class Session:
         if not self.ended and self._is_busy() and now >= self.deadline:
             self._stopped_by = now + self.timing.stop_within
             self.end(f"the daemon answered nothing for {self.timing.silence_max:.1f} s", self.timing.stop_within)
+        if now >= self._due:
+            self.sweep(now)
+
+    def sweep(self, now: float) -> None:
+        """Looks at each held lock. It follows every change of their times."""
         for grant in self.held:
             if now >= grant.until:
                 grant.lose(self.unproven())
-            self._report(grant)
+            if grant.lost:
+                self.report(grant)
+        self._due = min([grant.until for grant in self.held if not grant.lost], default=math.inf)
 
     def unproven(self) -> LostError:
         """The storage is silent."""
@@ -188,7 +200,8 @@ class Session:
         text = f"{self.server}: all locks of the connection are lost: the daemon answered nothing in time"
         return LostError(text, time_left=self.timing.stop_within)
 
-    def _report(self, grant: Grant) -> None:
+    def report(self, grant: Grant) -> None:
+        """Reports a loss, once."""
         if grant.lost and not grant.reported.is_set():
             grant.reported.set()
             if grant.on_lost:
@@ -213,12 +226,12 @@ class Session:
                 known = -math.inf if grant.proven_until == math.inf else grant.proven_until
                 grant.proven_until = max(known, valid_until)
             grant.update()
+        self.sweep(now)
         self._hasten(now)
 
     def _hasten(self, now: float) -> None:
         """Makes the next heartbeat come in time: the storage has just confirmed what is held."""
-        certain = min([grant.until for grant in self.held if not grant.lost], default=math.inf) - now
-        self._next_ping = min(self._next_ping, now + self.timing.heartbeat_within(certain))
+        self._next_ping = min(self._next_ping, now + self.timing.heartbeat_within(self._due - now))
 
     # The end
 
@@ -229,13 +242,15 @@ class Session:
         self.ended = ended = DisconnectedError(f"{self.server}: {why}; connect again")
         for grant in self.held:
             grant.lose(LostError(f"{self.server}: all locks of the connection are lost: {why}", time_left=time_left))
-            self._report(grant)
+            self.report(grant)
         pending, self._pending = self._pending, {}
         for request in pending.values():
             request.ended(ended)
         tickets, self._tickets = self._tickets, []
         for ticket in tickets:
             fail(ticket.future, ended)
+        if self._watched:
+            self._watched.end(None if self._leaving else ended)
         self.outbox.clear()
 
     def stop_left(self, now: float) -> float:
@@ -251,13 +266,15 @@ class Session:
         for grant in self.held:
             grant.on_lost = None
             grant.lost = LostError(f"{self.server}: the lock is the parent process's, not this fork's")
-        self._pending, self._tickets = {}, []
+        self._pending, self._tickets, self._watched = {}, [], None
 
     def outlive(self) -> None:
         """Python has stopped all threads but one: those that waited for answers will never see
         them, and may have locked what tells them."""
         self._pending = {ident: _Pending(each.sent, _nothing, _nothing) for ident, each in self._pending.items()}
         self._tickets, self._pinging = [], False
+        if self._watched:
+            self._watched.is_over, self._watched = True, None
         self._names = {name: False for grant in self.held for name in grant.names}
         for grant in self.held:
             grant.reported = threading.Event()
@@ -295,6 +312,29 @@ class Session:
             settle(future, reply) if reply["ok"] else fail(future, refused(self.server, reply))
 
         self._send(now, request, replied, lambda ended: fail(future, ended))
+
+    def watch(self, now: float, everywhere: bool, watched: Watched, future: Future[None]) -> None:
+        """Begins to watch. A session watches once, so an earlier watch ends."""
+        why = self._unusable()
+        if why:
+            return fail(future, why)
+
+        def replied(_: float, reply: Reply, __: Optional[float]) -> None:
+            if not reply["ok"]:
+                return fail(future, refused(self.server, reply))
+            if self._watched:
+                self._watched.end()
+            self._watched = None if watched.is_over else watched
+            settle(future, None)
+
+        request = {"op": "watch", "all": True} if everywhere else {"op": "watch"}
+        self._send(now, request, replied, lambda ended: fail(future, ended))
+
+    def unwatch(self, watched: Watched) -> None:
+        """Ignores further changes. The daemon sends them until the connection ends."""
+        watched.end()
+        if self._watched is watched:
+            self._watched = None
 
     def acquire(self, now: float, ticket: Ticket) -> None:
         """Sends an acquire; its answer comes through the ticket's future."""
@@ -353,6 +393,7 @@ class Session:
             if valid_until is not None:
                 grant.proven_until = valid_until
                 grant.update()
+                self._due = min(self._due, grant.until)
             self._deliver(now, ticket, grant)
         self._hasten(now)
 
@@ -446,7 +487,7 @@ class Session:
                 error = refused(self.server, reply)
                 if isinstance(error, (LostError, NotHeldError)):
                     grant.lose(LostError(str(error), name))
-                    self._report(grant)
+                    self.report(grant)
                 fail(future, grant.lost or error)
             elif not left:
                 fail(future, grant.lost) if grant.lost else settle(future, None)
@@ -465,7 +506,7 @@ class Session:
         self._leaving = True
         for grant in self.held:
             grant.lose(LostError(f"{self.server}: all locks of the connection are lost: this client was closed"))
-            self._report(grant)
+            self.report(grant)
 
         def replied(*_: object) -> None:
             settle(future, None)
@@ -502,6 +543,8 @@ class Session:
         pending.replied(now, message, valid_until)
 
     def _event(self, now: float, event: str, message: Mapping[str, Any]) -> None:
+        if event == "locks":
+            return self._watched.add(message) if self._watched else None
         if event == "revoke":
             return self._revoke(now, message)
         if event == "lost" and self._revoked:
@@ -520,7 +563,7 @@ class Session:
             elif event == "held":
                 grant.suspects.pop(lock, None)
                 grant.update()
-        self.check(now)
+        self.sweep(now)
 
     def _revoke(self, now: float, message: Mapping[str, Any]) -> None:
         """An administrator or a newer request takes the locks away. The daemon ends the session
@@ -534,7 +577,7 @@ class Session:
         revoked.replaced, revoked.by = message.get("replaced") is True, who
         for grant in self.held:
             grant.lose(revoked)
-            self._report(grant)
+            self.report(grant)
         for ticket in list(self._tickets):
             fail(ticket.future, revoked)
             self.abandon(now, ticket)

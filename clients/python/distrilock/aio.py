@@ -36,8 +36,10 @@ from ._connect import Attempt, Servers
 from ._connection import Connection
 from ._errors import LostError
 from ._session import settle
+from ._watch import BaseWatch
+from ._watched import Changes
 
-__all__ = ["Client", "Held", "connect", "lock"]
+__all__ = ["Client", "Held", "Watch", "connect", "lock"]
 
 OnLost = Optional[Callable[[LostError], object]]
 T = TypeVar("T", bound=AsyncContextManager[Any])
@@ -148,6 +150,33 @@ def _call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[Any], Non
         pass  # The loop is closed, and nothing runs in it any more.
 
 
+class Watch(BaseWatch):
+    """What changes among the locks, for `async for`. A cancelled wait misses nothing."""
+
+    async def next(self, timeout: Optional[float] = None) -> Optional[Changes]:
+        """What has changed since the last call: see distrilock.Watch.next."""
+        for step in self._steps(timeout):
+            if isinstance(step, Changes):
+                return step
+            await _wait(self._connection, *step)
+        return None
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> Changes:
+        changes = await self.next()
+        if changes is None:
+            raise StopAsyncIteration
+        return changes
+
+    async def __aenter__(self) -> Watch:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
 class Client(BaseClient):
     """A connection to a daemon: one session, which may hold many locks. `connect` makes one."""
 
@@ -206,6 +235,16 @@ class Client(BaseClient):
             pass
         return listed
 
+    def watch(self, everywhere: bool = False) -> Opening[Watch]:
+        """All locks, and then what changes: see distrilock.Client.watch."""
+
+        async def begin() -> Watch:
+            watch = Watch(self, self._connection)
+            await _answer(self._connection, watch._begin(everywhere))
+            return watch
+
+        return Opening(begin)
+
     async def ping(self) -> None:
         """Returns when the daemon has answered."""
         await _answer(self._connection, self._ask("ping"))
@@ -225,7 +264,7 @@ class Client(BaseClient):
 
 
 class Opening(Generic[T]):
-    """A lock or a connection on its way: either `await` it, or use it in `async with`."""
+    """A lock, a watch or a connection on its way: either `await` it, or use it in `async with`."""
 
     def __init__(self, begin: Callable[[], Coroutine[Any, Any, T]]) -> None:
         self._begin = begin

@@ -31,7 +31,7 @@ class DocumentsTest(unittest.TestCase):
                 )
                 self.assertEqual((ended.returncode, ended.stderr), (0, ""), example)
                 count += 1
-        self.assertEqual(count, 9)
+        self.assertEqual(count, 10)
 
     def test_the_program_stops_when_its_lock_is_lost(self) -> None:
         """The example that ends a program with its child processes does so, also where the program
