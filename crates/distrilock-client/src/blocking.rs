@@ -32,9 +32,9 @@ use crate::grant::HeldLock;
 use crate::run_record::RunRecord;
 use crate::session::Standing;
 use crate::wanted::Wanted;
-use crate::{acquire, client, held};
+use crate::{acquire, client, held, watch};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Drained, Introduction, Kicked, LastRun, Listed, Peeked, Replace, Welcome};
+use distrilock_protocol::v1::{Changes, Drained, Introduction, Kicked, LastRun, Listed, Peeked, Replace, Welcome};
 
 /// A connection to a daemon: one session. The blocking twin of [`crate::Client`]. Cheap to clone;
 /// the clones share it.
@@ -260,6 +260,22 @@ impl Client {
     /// If the daemon refuses, or the connection has ended.
     pub fn list_beginning_with(&self, begun: &str, everywhere: bool) -> Result<Vec<Listed>, RequestError> {
         block_on(self.0.list_beginning_with(begun, everywhere))
+    }
+
+    /// Watches all locks of the daemon; see [`Watch`] for an example.
+    ///
+    /// # Errors
+    /// Those of [`watch`](crate::Client::watch) with `async`.
+    pub fn watch(&self) -> Result<Watch, RequestError> {
+        block_on(self.0.watch()).map(Watch)
+    }
+
+    /// Watches the locks of all daemons of the lock directory; see [`Watch`] for an example.
+    ///
+    /// # Errors
+    /// As for [`watch`](Self::watch).
+    pub fn watch_everywhere(&self) -> Result<Watch, RequestError> {
+        block_on(self.0.watch_everywhere()).map(Watch)
     }
 
     /// Asks whether the daemon answers; see [`Client`] for an example.
@@ -516,5 +532,45 @@ impl Held {
     /// any case, they are no longer held.
     pub fn release(self) -> Result<(), RequestError> {
         block_on(self.0.release())
+    }
+}
+
+/// What changes among the locks; [`Client::watch`] begins it.
+///
+/// ```
+/// use std::time::Duration;
+/// use distrilock_client::blocking::Client;
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let daemon = distrilock_testing::Daemon::start();
+/// # let servers = daemon.servers();
+/// let client = Client::connect(&servers)?;
+/// let mut changes = client.watch()?;
+/// assert!(changes.next()?.reset);
+/// assert!(changes.next_within(Duration::from_millis(10))?.is_none());
+/// let held = client.lock("nightly").acquire()?;
+/// assert_eq!(changes.next()?.locks[0].lock, "nightly");
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Watch(watch::Watch);
+
+impl Watch {
+    /// Waits until something has changed since the last call, and returns all of it. The first
+    /// time, these are all locks. See [`Watch`] for an example.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    #[expect(clippy::should_implement_trait, reason = "it has the name and the result of its async counterpart")]
+    pub fn next(&mut self) -> Result<Changes, RequestError> {
+        block_on(self.0.next())
+    }
+
+    /// The same, but `None` if nothing changes in this time. See [`Watch`] for an example.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    pub fn next_within(&mut self, time: Duration) -> Result<Option<Changes>, RequestError> {
+        block_on_until(self.0.next(), Instant::now().checked_add(time)).transpose()
     }
 }

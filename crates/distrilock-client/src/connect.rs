@@ -366,6 +366,14 @@ impl Builder {
         RequestObject { token: self.token.clone(), ..RequestObject::hello(&self.introduction) }
     }
 
+    /// A server's message without the token, which it may repeat. Programs log their errors.
+    fn masked(&self, message: String) -> String {
+        match &self.token {
+            Some(token) => message.replace(token.secret(), "[token]"),
+            None => message,
+        }
+    }
+
     /// Connects, and leaves driving the connection to the caller.
     pub(crate) async fn open(
         self,
@@ -424,7 +432,7 @@ impl Builder {
         };
         let answer = answer.map_err(|_| ServerError::Ended(DisconnectedError::Dropped))?;
         let text = answer.map_err(|error| match error {
-            RequestError::Refused { word, message } => ServerError::Refused { word, message },
+            RequestError::Refused { word, message } => ServerError::Refused { word, message: self.masked(message) },
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;

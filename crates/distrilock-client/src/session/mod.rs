@@ -127,6 +127,9 @@ pub(crate) struct ClientSession {
     last: u64,
     pending: HashMap<u64, Pending>,
     held: HashMap<u64, HeldGrant>,
+    /// No held lock ends for the storage's silence before this, so until then nothing has to look
+    /// at each of them. After a release it may be earlier than necessary.
+    due: Option<BootTime>,
     names: HashMap<LockName, Use>,
     /// Lines to be sent.
     pub(crate) outbox: Vec<u8>,
@@ -154,6 +157,7 @@ impl ClientSession {
             last: 0,
             pending: HashMap::new(),
             held: HashMap::new(),
+            due: None,
             names: HashMap::new(),
             outbox: Vec::new(),
             proof: now,
@@ -215,8 +219,7 @@ impl ClientSession {
             return None;
         }
         let ping = (!self.pinging).then_some(self.next_ping);
-        let standing = self.held.values().filter(|held| !held.is_lost()).filter_map(HeldGrant::until);
-        standing.chain(ping).chain([self.deadline()]).min()
+        self.due.into_iter().chain(ping).chain([self.deadline()]).min()
     }
 
     /// Ends what is over. Everything that looks at the session or changes it calls this first. So
@@ -226,9 +229,19 @@ impl ClientSession {
         if self.ended.is_none() && self.is_busy() && now >= self.deadline() {
             self.end(&DisconnectedError::Silent { silence: self.timing.silence_max });
         }
+        if self.due.is_some_and(|due| now >= due) {
+            self.sweep(now);
+        }
+    }
+
+    /// Looks at the time of each held lock. It follows every change of such a time.
+    fn sweep(&mut self, now: BootTime) {
+        self.due = None;
         for held in self.held.values() {
-            if held.until().is_some_and(|until| now >= until) {
-                held.lose(LostError::Unproven);
+            match held.until() {
+                Some(until) if now >= until => held.lose(LostError::Unproven),
+                Some(until) if !held.is_lost() => self.due = Some(self.due.map_or(until, |due| due.min(until))),
+                _ => {}
             }
         }
     }
@@ -245,8 +258,7 @@ impl ClientSession {
     /// For how long everything held is certain to stay so. Locks that are lost or need no
     /// confirmation do not count.
     fn certain(&self, now: BootTime) -> Duration {
-        let held = self.held.values().filter(|held| !held.is_lost()).filter_map(HeldGrant::until);
-        held.min().map_or(Duration::MAX, |until| until.saturating_since(now))
+        self.due.map_or(Duration::MAX, |until| until.saturating_since(now))
     }
 
     /// Makes the next heartbeat come in time: the storage has just confirmed what is held.

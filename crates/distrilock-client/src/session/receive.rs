@@ -117,7 +117,7 @@ impl ClientSession {
                 Event::Revoke { .. } | Event::Locks(_) | Event::Unknown => {}
             }
         }
-        self.check(now);
+        self.sweep(now);
     }
 
     fn reply(&mut self, now: BootTime, pending: Pending, verdict: Verdict<'_>, valid_ms: Option<u64>) {
@@ -173,6 +173,7 @@ impl ClientSession {
         for held in self.held.values_mut() {
             held.proven_until = held.proven_until.max(valid_until);
         }
+        self.sweep(now);
         self.hasten(now);
     }
 
@@ -207,6 +208,7 @@ impl ClientSession {
         // The daemon may have granted it just before it refused what waits.
         let standing = watch::Sender::new(self.revoked.clone().map_or(Standing::Held, Standing::Lost));
         self.held.insert(key, HeldGrant { names, proven_until, suspects, standing });
+        self.due = self.due.into_iter().chain(proven_until).min();
         if confirm {
             self.ping(now, Kind::Confirm { key, locks, to });
         } else {

@@ -1,0 +1,189 @@
+//! The adapter of the Rust client; clients/conformance/README.md describes its commands.
+
+use std::future::pending;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{io, thread};
+
+use distrilock_client::{Acquire, AcquireError, Client, ConnectError, Held, Replace, RequestError, ServerError, Token};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+const CAN: &str = "cancel exit fence many priority replace several shared slots spawn token verify";
+
+/// Carries out commands until the input ends.
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run() {
+    let (to, mut commands) = mpsc::unbounded_channel::<Value>();
+    thread::spawn(move || {
+        let mut lines = io::stdin().lines().map_while(Result::ok);
+        lines.try_for_each(|line| to.send(serde_json::from_str(&line).expect("a command is JSON")))
+    });
+    println!("{}", json!({"can": CAN.split(' ').collect::<Vec<_>>()}));
+    let mut program = Program::default();
+    loop {
+        let command = tokio::select! {
+            command = commands.recv() => command,
+            () = program.report_loss() => continue,
+        };
+        let Some(command) = command.filter(|command| command["do"] != "exit") else { return };
+        // Only a cancel comes before the answer.
+        let answer = tokio::select! {
+            answer = program.carry_out(&command) => answer,
+            _ = commands.recv() => result("cancelled"),
+        };
+        println!("{answer}");
+    }
+}
+
+#[derive(Default)]
+struct Program {
+    client: Option<Client>,
+    held: Option<Held>,
+    is_reported: bool,
+    many: Vec<Held>,
+}
+
+impl Program {
+    async fn report_loss(&mut self) {
+        let Some(held) = self.held.as_ref().filter(|_| !self.is_reported) else { return pending().await };
+        eprintln!("{}", held.lost().await);
+        self.is_reported = true;
+        println!("{}", json!({"event": "lost"}));
+    }
+
+    fn client(&self) -> &Client {
+        self.client.as_ref().expect("a scenario connects first")
+    }
+
+    fn held(&self) -> &Held {
+        self.held.as_ref().expect("a scenario acquires first")
+    }
+
+    async fn carry_out(&mut self, command: &Value) -> Value {
+        match command["do"].as_str().unwrap_or_default() {
+            "connect" => self.connect(command).await,
+            "acquire" => match asked(self.client(), command).acquire().await {
+                Ok(held) => {
+                    (self.held, self.is_reported) = (Some(held), false);
+                    json!({"result": "held", "fence": self.held().fence(), "slots": self.held().slots()})
+                }
+                Err(error) => not_acquired(&error),
+            },
+            "release" => answered(self.held.take().expect("a scenario acquires first").release().await, "released"),
+            "verify" => answered(self.held().verify().await, "held"),
+            "check" => result(if self.held().is_lost() { "lost" } else { "held" }),
+            "acquire_each" => self.acquire_each(member(command, "locks").expect("names")).await,
+            "check_each" => {
+                let lost = self.many.iter().filter(|held| held.is_lost()).flat_map(Held::names);
+                json!({"result": "checked", "lost": lost.map(|name| name.as_str()).collect::<Vec<_>>()})
+            }
+            "release_each" => {
+                let answers = self.many.drain(..).map(Held::release).collect::<JoinSet<_>>().join_all().await;
+                let others = answers.into_iter().filter(|answer| !matches!(answer, Err(RequestError::Lost(_))));
+                answered(others.collect(), "released")
+            }
+            "spawn" => {
+                let mut sleep = Command::new("sleep");
+                let child = sleep.arg("60").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+                json!({"result": "spawned", "pid": child.map(|child| child.id()).expect("sleep can be started")})
+            }
+            _ => panic!("no command: {command}"),
+        }
+    }
+
+    async fn connect(&mut self, command: &Value) -> Value {
+        let within = Duration::from_millis(member(command, "timeout_ms").unwrap_or(30_000));
+        let mut builder = Client::builder().connect_within(within);
+        if let Some(token) = command["token"].as_str() {
+            builder = builder.token(Token::parse(token).expect("a token"));
+        }
+        let server = command["server"].as_str().unwrap_or_default().parse().expect("a server");
+        let Err(error) = builder.connect(&[server]).await.map(|client| self.client = Some(client)) else {
+            return result("connected");
+        };
+        eprintln!("{error}: {error:?}");
+        if let ConnectError::Unreachable(attempts) = &error
+            && let ServerError::Refused { word, .. } = &attempts[0].failure
+        {
+            return refused(&word.to_string());
+        }
+        result("failed")
+    }
+
+    async fn acquire_each(&mut self, names: Vec<String>) -> Value {
+        let calls: JoinSet<_> = names.into_iter().map(|name| self.client().lock(name).acquire()).collect();
+        for acquired in calls.join_all().await {
+            match acquired {
+                Ok(held) => self.many.push(held),
+                Err(error) => return not_acquired(&error),
+            }
+        }
+        result("held")
+    }
+}
+
+fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {
+    command.get(name).map(|value| T::deserialize(value).expect("a member has the protocol's type"))
+}
+
+fn asked(client: &Client, command: &Value) -> Acquire {
+    let names: Vec<String> = member(command, "locks").unwrap_or_else(|| Vec::from_iter(member(command, "lock")));
+    let mut acquire = client.locks(names).priority(member(command, "priority").unwrap_or(0));
+    if command["mode"] == "shared" {
+        acquire = acquire.shared();
+    }
+    if command["fence"] == true {
+        acquire = acquire.fence();
+    }
+    if let Some(slots) = member(command, "slots") {
+        acquire = acquire.slots(slots).take(member(command, "take").unwrap_or(1));
+    }
+    if let Some(whom) = command["replace"].as_str() {
+        acquire = acquire.replace(if whom == "all" { Replace::All } else { Replace::Waiting });
+    }
+    match member(command, "wait_ms") {
+        None | Some(Some(0)) => acquire,
+        Some(Some(wait_ms)) => acquire.wait_at_most(Duration::from_millis(wait_ms)),
+        Some(None) => acquire.wait(),
+    }
+}
+
+fn result(word: &str) -> Value {
+    json!({"result": word})
+}
+
+fn refused(word: &str) -> Value {
+    json!({"result": "refused", "error": word})
+}
+
+fn answered(answer: Result<(), RequestError>, success: &str) -> Value {
+    match answer.inspect_err(|error| eprintln!("{error}")) {
+        Ok(()) => result(success),
+        Err(RequestError::Lost(_)) => result("lost"),
+        Err(RequestError::Refused { word, .. }) => refused(&word.to_string()),
+        Err(_) => result("failed"),
+    }
+}
+
+fn not_acquired(error: &AcquireError) -> Value {
+    eprintln!("{error}");
+    match error {
+        AcquireError::Busy { .. } => refused("busy"),
+        AcquireError::Timeout { .. } => refused("timeout"),
+        AcquireError::Cancelled { .. } => refused("cancelled"),
+        AcquireError::Mismatch { .. } => refused("mismatch"),
+        AcquireError::Deadlock { .. } => refused("deadlock"),
+        AcquireError::Limit { .. } => refused("limit"),
+        AcquireError::BadRequest { .. } => refused("bad_request"),
+        AcquireError::Storage { .. } => refused("storage"),
+        AcquireError::Denied { .. } => refused("denied"),
+        AcquireError::Closing { .. } => refused("closing"),
+        AcquireError::Replaced { .. } => refused("replaced"),
+        AcquireError::Unexpected { word, .. } => refused(&word.to_string()),
+        AcquireError::Lost(_) => result("lost"),
+        _ => result("failed"),
+    }
+}

@@ -1,0 +1,37 @@
+//! The Rust client passes the suite of clients/conformance, which starts this program again as its
+//! adapter. The blocking client only wraps the one that is tested here.
+
+mod adapter;
+
+use std::env;
+use std::process::Command;
+
+const NAME: &str = "conformance";
+
+fn main() {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let is_filtered_out = arguments.first().is_some_and(|first| !first.starts_with('-') && !NAME.contains(first));
+    if has("--adapter") {
+        adapter::run();
+    } else if has("--ignored") || is_filtered_out {
+        println!("{NAME}: filtered out");
+    } else if has("--list") {
+        println!("{NAME}: test");
+    } else {
+        conform();
+    }
+}
+
+/// Every scenario passes but the one with a fork, which a runtime does not survive.
+fn conform() {
+    let output = Command::new("python3")
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/conformance/conform"))
+        .arg(env::current_exe().expect("a test has a path"))
+        .arg("--adapter")
+        .output()
+        .unwrap_or_else(|error| panic!("python3: {error}: this test needs it"));
+    let said = String::from_utf8_lossy(&output.stdout);
+    print!("{said}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && said.contains(" passed, 0 failed, 1 not run"), "see above");
+}
