@@ -1,0 +1,153 @@
+package distrilock
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/asn1"
+	"encoding/base64"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"strings"
+)
+
+// A system's whole bundle of authorities has some 200 KiB.
+const certificateBytesMax = 4 << 20
+
+// tlsFor reads the files anew for each connection, since they may have been renewed.
+func (config Config) tlsFor(to server) (*tls.Config, error) {
+	host, _, _ := net.SplitHostPort(to.address) // parseServer has joined them.
+	host, _, _ = strings.Cut(host, "%")
+	if own := config.TLS.Clone(); own != nil {
+		if own.ServerName == "" {
+			own.ServerName = host
+		}
+		return own, nil
+	}
+	settings := &tls.Config{ServerName: host, MinVersion: tls.VersionTLS12}
+	if config.CA != "" {
+		authorities, err := readBlocks(config.CA, certificateLabel)
+		if err != nil {
+			return nil, err
+		}
+		settings.RootCAs = x509.NewCertPool()
+		for _, authority := range authorities {
+			parsed, err := x509.ParseCertificate(authority)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w; replace or remove that certificate", config.CA, err)
+			}
+			settings.RootCAs.AddCert(parsed)
+		}
+	}
+	if config.Cert != "" {
+		own, err := readKeyPair(config.Cert, config.Key)
+		if err != nil {
+			return nil, err
+		}
+		// It is sent even if the daemon asks for another authority, which then says what is wrong.
+		settings.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own, nil }
+	}
+	return settings, nil
+}
+
+func readKeyPair(cert, key string) (*tls.Certificate, error) {
+	if key == "" {
+		key = cert
+	}
+	var clean []byte
+	for _, file := range []struct{ path, label string }{{cert, certificateLabel}, {key, keyLabel}} {
+		blocks, err := readBlocks(file.path, file.label)
+		if err != nil {
+			return nil, err
+		}
+		for _, block := range blocks {
+			clean = append(clean, pem.EncodeToMemory(&pem.Block{Type: file.label, Bytes: block})...)
+		}
+	}
+	pair, err := tls.X509KeyPair(clean, clean)
+	if err != nil {
+		return nil, fmt.Errorf("%s with the key in %s: %w; name a certificate and its own key", cert, key, err)
+	}
+	return &pair, nil
+}
+
+const (
+	certificateLabel = "CERTIFICATE"
+	keyLabel         = "PRIVATE KEY"
+)
+
+// readBlocks returns the certificates or the keys of a file, in DER. All of the file counts, or it
+// is refused; encoding/pem would skip a block that is indented or follows a byte order mark.
+func readBlocks(path, label string) ([][]byte, error) {
+	text, err := readFile(path, certificateBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	var blocks [][]byte
+	if len(text) > 2 && text[0] == 0x30 && (text[1] >= 0x80 || text[2] == asn1.TagInteger) {
+		blocks, err = blocksOfDER([]byte(text), label)
+	} else {
+		// PEM is ASCII, and UTF-16 puts a zero beside each of its characters.
+		blocks, err = blocksOfPEM(lineEnds.Replace(strings.ReplaceAll(text, "\x00", "")), label)
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", path, err)
+	case blocks == nil:
+		return nil, fmt.Errorf("%s has no %s in PEM form (-----BEGIN ...-----) or DER; name the right file, or convert "+
+			"it with openssl (pkcs12 -nodes, pkcs7 -print_certs, pkey)", path, strings.ToLower(label))
+	}
+	return blocks, nil
+}
+
+func blocksOfDER(data []byte, label string) (blocks [][]byte, err error) {
+	for len(bytes.TrimSpace(data)) > 0 {
+		var value asn1.RawValue
+		if data, err = asn1.Unmarshal(data, &value); err != nil {
+			return nil, errors.New("it is neither PEM nor whole DER; copy the file anew, or convert it with openssl")
+		}
+		if _, err := x509.ParseCertificate(value.FullBytes); (err == nil) == (label == certificateLabel) {
+			blocks = append(blocks, value.FullBytes)
+		}
+	}
+	return blocks, nil
+}
+
+var (
+	// A block, or what is left of one whose markers are damaged.
+	pemBlock = regexp.MustCompile(`(?m)-----BEGIN ([^\n-]*)-----((?:-?[^-])*)-----END ([^\n-]*)-----` +
+		`|-----BEGIN |^[ \t]*MI[A-Za-z0-9+/=]{22,}[ \t]*$`)
+	// Variables and YAML have line ends written out.
+	pemSpace   = regexp.MustCompile(`\\[nr]|[\s\pZ]`)
+	pemForeign = regexp.MustCompile(`CERT|PKCS7|CMS`)
+)
+
+func blocksOfPEM(text, wanted string) (blocks [][]byte, err error) {
+	for _, at := range pemBlock.FindAllStringSubmatchIndex(text, -1) {
+		wrong := func(what string) error { return fmt.Errorf("line %d: %s", lineAt(text, at[0]), what) }
+		part := func(n int) string { return strings.TrimSpace(text[at[2*n]:at[2*n+1]]) }
+		if at[2] < 0 || !strings.EqualFold(part(1), part(3)) {
+			return nil, wrong("-----BEGIN ...----- or its -----END is missing or damaged; copy the file anew")
+		}
+		label := strings.TrimPrefix(strings.ToUpper(part(1)), "X509 ")
+		if strings.HasSuffix(label, keyLabel) {
+			label = keyLabel
+		}
+		switch {
+		case label == wanted && label == keyLabel && strings.Contains(part(0), "ENCRYPTED"):
+			return nil, wrong("the key has a passphrase; openssl pkey -in FILE -out NEW writes it without one")
+		case label == wanted:
+			der, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(pemSpace.ReplaceAllString(part(2), ""), "="))
+			if rest, damage := asn1.Unmarshal(der, &asn1.RawValue{}); err != nil || damage != nil || len(rest) > 0 {
+				return nil, wrong("what begins here is incomplete or damaged; copy the file anew")
+			}
+			blocks = append(blocks, der)
+		case label != certificateLabel && pemForeign.MatchString(label) && !strings.HasSuffix(label, "REQUEST"):
+			return nil, wrong(fmt.Sprintf("%.40q is not a plain certificate; openssl x509 or pkcs7 -print_certs converts it", label))
+		}
+	}
+	return blocks, nil
+}

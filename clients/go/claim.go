@@ -1,0 +1,252 @@
+package distrilock
+
+import "errors"
+
+// claimState is how far an acquire has come. Every state can lead to releasing.
+//
+//	queued -> asking -> (proving ->) holding -> releasing
+type claimState int
+
+const (
+	queued    claimState = iota // the release of one of its names is not confirmed yet
+	asking                      // the request is sent
+	proving                     // granted after a wait, and a ping renews valid_ms
+	holding                     // handed to the program
+	releasing                   // the program does not want it any more
+)
+
+// claim is an acquire, from its request to its release.
+type claim struct {
+	asked    *asked
+	state    claimState
+	request  uint64
+	grants   []Grant
+	proven   moment            // until then, the storage certainly keeps the locks
+	suspects map[string]moment // the same for names that the daemon doubts
+	lost     error             // the first reason stands
+	cancel   func(cause error) // of the lock's context
+
+	acquired, released *result
+}
+
+// result is an outcome that goroutines wait for. The first one stands.
+type result struct {
+	done chan struct{}
+	err  error
+}
+
+func newResult() *result { return &result{done: make(chan struct{})} }
+
+func (r *result) settle(err error) {
+	select {
+	case <-r.done:
+	default:
+		r.err = err
+		close(r.done)
+	}
+}
+
+func (c *claim) until() moment {
+	until := c.proven
+	for _, suspect := range c.suspects {
+		until = least(until, suspect)
+	}
+	return until
+}
+
+// err returns why the program cannot rely on a claim that it was handed.
+func (c *claim) err() error {
+	if c.lost == nil && c.state != holding {
+		return errReleased
+	}
+	return c.lost
+}
+
+func (s *session) lose(c *claim, why LostError) {
+	if c.lost != nil {
+		return
+	}
+	if why.Server = s.server; why.Lock == "" {
+		why.Lock = c.asked.names[0]
+	}
+	c.lost = &why
+	c.cancel(c.lost)
+}
+
+// loseIfGone treats a refusal that denies the lock as its loss.
+func (s *session) loseIfGone(c *claim, err error) {
+	var refused *RefusedError
+	if errors.As(err, &refused) && (refused.Is(ErrLost) || refused.Is(ErrNotHeld)) {
+		s.lose(c, LostError{Lock: refused.Lock, Reason: refused.Message})
+	}
+}
+
+func (s *session) acquire(a *asked, cancel func(error)) *claim {
+	c := &claim{
+		asked: a, cancel: cancel, proven: never, suspects: map[string]moment{},
+		acquired: newResult(), released: newResult(),
+	}
+	s.start(c)
+	return c
+}
+
+// cannotAcquire returns why the session takes no more locks.
+func (s *session) cannotAcquire() error {
+	switch {
+	case s.unusable() != nil:
+		return s.unusable()
+	case s.revoked != nil:
+		err := failf(ErrRevoked, "%s: the connection is %s; connect again", s.server, s.revoked.Reason)
+		err.causes = append(err.causes, s.revoked)
+		return err
+	}
+	return nil
+}
+
+func (s *session) start(c *claim) {
+	err, free := s.cannotAcquire(), true
+	if err == nil {
+		err = s.timing.tooSlow
+	}
+	for _, name := range c.asked.names {
+		other := s.names[name]
+		free = free && other == nil
+		if err == nil && other != nil && other.state != releasing {
+			err = failf(ErrAlreadyHeld, "this connection holds the lock %s already, or is acquiring it", name)
+		}
+	}
+	switch {
+	case err != nil:
+		c.acquired.settle(err)
+	case !free:
+		s.queued = append(s.queued, c)
+	default:
+		c.state = asking
+		for _, name := range c.asked.names {
+			s.names[name] = c
+		}
+		c.request = s.send(c.asked.request(s.timing.stopWithin), func(reply *message, validUntil moment) {
+			s.decided(c, reply, validUntil)
+		})
+	}
+}
+
+func (s *session) startQueued() {
+	waiting := s.queued
+	s.queued = nil
+	for _, c := range waiting {
+		if c.state == queued {
+			s.start(c)
+		}
+	}
+}
+
+func (s *session) free(names ...string) {
+	for _, name := range names {
+		delete(s.names, name)
+	}
+	s.startQueued()
+}
+
+func (s *session) decided(c *claim, reply *message, validUntil moment) {
+	err := s.unusable() // After bye, the daemon releases what it has granted.
+	if err == nil {
+		err = s.outcome(reply)
+	}
+	if err == nil {
+		if c.grants = c.asked.granted(reply); reply.err != nil {
+			s.end(reply.err, 0)
+			err = s.ended
+		}
+	}
+	switch {
+	case err != nil:
+		if refused, ok := err.(*RefusedError); ok && len(c.asked.names) == 1 {
+			refused.Lock = c.asked.names[0]
+		}
+		c.state = releasing
+		c.acquired.settle(err)
+		s.free(c.asked.names...)
+	case c.state == releasing:
+		s.sendRelease(c)
+	case c.asked.waits() && validUntil != never:
+		// valid_ms counts from a request that may have been sent long ago.
+		c.state, s.held[c] = proving, true
+		s.ping(func() { s.deliver(c, validUntil) })
+	default:
+		c.state, s.held[c] = proving, true
+		s.deliver(c, validUntil)
+	}
+}
+
+func (s *session) deliver(c *claim, validUntil moment) {
+	if c.state != proving {
+		return
+	}
+	if c.state = holding; c.proven == never {
+		c.proven = validUntil
+	}
+	s.expire(c)
+	s.hasten()
+	c.acquired.settle(c.lost)
+	if c.lost != nil {
+		s.release(c)
+	}
+}
+
+// release gives a claim up in whatever state. A grant that is on its way is released on arrival.
+func (s *session) release(c *claim) {
+	before := c.state
+	c.state = releasing
+	c.cancel(errReleased)
+	switch before {
+	case asking:
+		if c.asked.waits() {
+			s.send(object{"op": "cancel", "request": c.request}, func(*message, moment) {})
+		}
+	case proving, holding:
+		s.sendRelease(c)
+		delete(s.held, c)
+		if c.lost != nil && !errors.Is(c.lost, ErrRevoked) {
+			c.released.settle(c.lost) // The storage may be silent, and no answer would change this.
+		}
+	}
+}
+
+func (s *session) sendRelease(c *claim) {
+	var names []string
+	for _, name := range c.asked.names {
+		if s.names[name] == c {
+			names = append(names, name)
+		}
+	}
+	request := object{"op": "release", "locks": names}
+	switch len(names) {
+	case 0:
+		c.released.settle(c.lost)
+		return
+	case 1:
+		request = object{"op": "release", "lock": names[0]}
+	}
+	s.send(request, func(reply *message, _ moment) {
+		if reply == nil || reply.ok() { // The end of the session releases it as well.
+			c.released.settle(c.lost)
+			s.free(names...)
+			return
+		}
+		err := s.outcome(reply)
+		if s.loseIfGone(c, err); c.lost != nil {
+			err = c.lost
+		}
+		c.released.settle(err)
+		if len(names) == 1 {
+			s.free(names...)
+			return
+		}
+		// One of them was lost meanwhile, so the daemon has released none.
+		for _, name := range names {
+			name := name
+			s.send(object{"op": "release", "lock": name}, func(*message, moment) { s.free(name) })
+		}
+	})
+}

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package distrilock
+
+func newClock() func() moment { return portableClock() }

@@ -1,0 +1,196 @@
+package distrilock
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+)
+
+const protocolVersion = 1
+
+// dialer opens connections with settings that are complete.
+type dialer struct {
+	config  Config
+	servers []server
+}
+
+func (d *dialer) dial(ctx context.Context, to server) (*connection, error) {
+	// The attempt has no deadline of its own, so that ctx has always ended before it fails for that.
+	attempt, cancel := withDone(valuesOnly{ctx}, ctx.Done())
+	defer cancel()
+	attempt, expire := context.WithTimeout(attempt, d.config.ConnectTimeout)
+	defer expire()
+	err := ctx.Err()
+	if err == nil {
+		var c *connection
+		if c, err = d.open(attempt, to); err == nil {
+			return c, nil
+		}
+	}
+	switch {
+	case ctx.Err() != nil:
+		err = ctx.Err()
+	case attempt.Err() != nil || os.IsTimeout(err):
+		err = fmt.Errorf("no answer within %v; check the address, and that the daemon runs", d.config.ConnectTimeout)
+	case errors.As(err, new(*RefusedError)):
+		return nil, failf(ErrConnect, "%v", err)
+	}
+	return nil, failf(ErrConnect, "%v: %v%s", to, err, remedy(err))
+}
+
+func (d *dialer) open(ctx context.Context, to server) (c *connection, err error) {
+	var secure *tls.Config
+	network := to.transport
+	switch network {
+	case "ws", "wss":
+		return nil, failf(ErrConfig, "this client does not speak WebSocket; %s", addressForms)
+	case "tls":
+		network = "tcp"
+		if secure, err = d.config.tlsFor(to); err != nil {
+			return nil, failf(ErrConfig, "%v", err)
+		}
+	}
+	socket, err := openSocket(ctx, network, to.address)
+	if err != nil {
+		return nil, err
+	}
+	greeted := make(chan struct{})
+	go func() {
+		defer close(greeted)
+		c, err = d.greet(socket, secure, to)
+	}()
+	select {
+	case <-greeted:
+		if err != nil {
+			socket.Close()
+		}
+		return c, err
+	case <-ctx.Done():
+		socket.Close()
+		<-greeted
+		return nil, ctx.Err()
+	}
+}
+
+// openSocket waits while the backlog of a Unix socket is full, as TCP does by itself (connect(2)).
+func openSocket(ctx context.Context, network, address string) (net.Conn, error) {
+	for {
+		socket, err := new(net.Dialer).DialContext(ctx, network, address)
+		if !errors.Is(err, syscall.EAGAIN) {
+			return socket, err
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (d *dialer) greet(socket net.Conn, secure *tls.Config, to server) (*connection, error) {
+	stream := socket
+	peer, isTCP := socket.RemoteAddr().(*net.TCPAddr)
+	if secure != nil {
+		stream = tls.Client(socket, secure)
+	} else if d.config.Token != "" && !d.config.TokenInClear && isTCP && !peer.IP.IsLoopback() {
+		return nil, failf(ErrConfig, "the token would be sent in clear; use tls://, or set Config.TokenInClear")
+	}
+	lines, hello := newLines(stream), d.hello()
+	welcome, err := exchange(stream, lines, hello)
+	if err == nil && welcome.text("error") == "bad_request" && welcome.has("id") {
+		for _, name := range []string{"host", "user", "command", "pid"} {
+			delete(hello, name) // Daemons up to 0.2.0 do not know these.
+		}
+		welcome, err = exchange(stream, lines, hello)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case welcome.has("ok") && !welcome.ok():
+		refused := welcome.refusal(to.String())
+		if d.config.Token != "" {
+			refused.Message = strings.ReplaceAll(refused.Message, d.config.Token, "[token]")
+		}
+		return nil, refused
+	case !welcome.ok() || member[int](welcome, "id") != helloID:
+		return nil, garbage("no reply to hello")
+	case member[int](welcome, "version") != protocolVersion:
+		return nil, errors.New("it speaks another version of the protocol; upgrade the older side")
+	}
+	daemon := Daemon{
+		Server: to.String(), Node: welcome.text("node"), Directory: welcome.text("directory"),
+		DirectoryID: welcome.text("directory_id"), Session: welcome.text("session"), Identity: welcome.text("identity"),
+	}
+	t, err := fitTiming(d.config, welcome)
+	if err != nil {
+		return nil, err
+	}
+	return newConnection(socket, stream, lines, daemon, t), nil
+}
+
+func exchange(stream io.Writer, lines *bufio.Scanner, request object) (*message, error) {
+	// A daemon that turns a client away may have said why before it closed, so reading decides.
+	_, _ = stream.Write(encode(request))
+	for {
+		if m, err := readMessage(lines); err != nil || !m.has("event") {
+			return m, err
+		}
+	}
+}
+
+// hello introduces the process. It leaves out the program's arguments, which may contain secrets.
+func (d *dialer) hello() object {
+	hello := object{"id": helloID, "op": "hello", "version": protocolVersion, "pid": os.Getpid()}
+	say := func(name, text string, bytesMax int) {
+		if text = printable(text); len(text) > bytesMax {
+			text = strings.ToValidUTF8(text[:bytesMax], "")
+		}
+		if text != "" {
+			hello[name] = text
+		}
+	}
+	host, _ := os.Hostname() // It is only shown.
+	say("name", "somebody@"+host, 128)
+	if me, err := user.Current(); err == nil {
+		say("user", me.Username, 64)
+		say("name", me.Username+"@"+host, 128)
+	}
+	if len(os.Args) > 0 {
+		say("command", filepath.Base(os.Args[0]), 256)
+	}
+	say("host", host, 64)
+	say("name", d.config.Name, 128)
+	say("note", d.config.Note, 256)
+	say("token", d.config.Token, 256)
+	return hello
+}
+
+func remedy(err error) string {
+	var operation *net.OpError
+	switch {
+	case errors.Is(err, ErrConfig):
+		return ""
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, os.ErrNotExist):
+		return "; start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"
+	case errors.Is(err, os.ErrPermission):
+		return "; join the socket's group, or use another address"
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return "; name its authority with Config.CA or $DISTRILOCK_CA"
+	case errors.As(err, new(x509.HostnameError)):
+		return "; connect to a name that is in the certificate, or make one for this name"
+	case errors.As(err, new(x509.CertificateInvalidError)):
+		return "; renew the daemon's certificate, or check the clock of this host"
+	case errors.As(err, &operation) && operation.Op == "remote error":
+		return "; name a certificate that the daemon accepts with Config.Cert or $DISTRILOCK_CERT"
+	case errors.As(err, new(tls.RecordHeaderError)), errors.Is(err, io.EOF), errors.Is(err, errGarbage):
+		return "; check the address: distrilockd has port 40800 for tcp:// and 40802 for tls://"
+	}
+	return ""
+}

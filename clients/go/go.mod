@@ -1,0 +1,3 @@
+module example.com/distrilock/clients/go
+
+go 1.19

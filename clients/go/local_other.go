@@ -1,0 +1,5 @@
+//go:build !unix
+
+package distrilock
+
+func localSocket() string { return "" }

@@ -1,0 +1,127 @@
+package distrilock
+
+import (
+	"context"
+	"time"
+)
+
+// Lock is a lock that was granted, or several that were granted together. It is held until it is
+// released or lost, even if nothing refers to it any more.
+type Lock struct {
+	connection     *connection
+	ownsConnection bool
+	claim          *claim
+	ctx            context.Context
+	gone           *result       // it is lost or released
+	stamping       chan struct{} // the daemon takes one request for a stamp at a time
+}
+
+func newLock(ctx, parent context.Context, c *connection, a *asked) (*Lock, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	// Cancelling a context calls into its parent, which may be the program's own type, under the
+	// connection's mutex. One of the standard library in between keeps that from happening.
+	between, detach := context.WithCancel(parent)
+	held, cancel := withCancelCause(between)
+	l := &Lock{connection: c, ctx: held, gone: newResult(), stamping: make(chan struct{}, 1)}
+	c.with(func(s *session) {
+		l.claim = s.acquire(a, func(cause error) {
+			cancel(cause)
+			l.gone.settle(cause)
+			go detach()
+		})
+	})
+	var err error
+	select {
+	case <-l.claim.acquired.done:
+		if err = l.claim.acquired.err; err == nil {
+			err = l.Err()
+		}
+	case <-ctx.Done():
+	}
+	if err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		c.with(func(s *session) { s.release(l.claim) })
+		return nil, err
+	}
+	return l, nil
+}
+
+// Context returns a context that is cancelled when the lock is lost or released. It has the values
+// of the context with which the lock was acquired. [Lock.Err] returns the cause, and from Go 1.20
+// on, so does context.Cause.
+func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
+
+// Err returns nil while the lock can be relied on, a [*LostError] once it is lost, and [ErrNotHeld]
+// once it is released. It reads the clock and asks nobody.
+func (l *Lock) Err() (err error) {
+	l.connection.with(func(*session) { err = l.claim.err() })
+	return err
+}
+
+// ValidFor returns how long the lock counts as held if nothing more is heard from the daemon.
+func (l *Lock) ValidFor() (left time.Duration) {
+	l.connection.with(func(s *session) {
+		if l.claim.err() == nil {
+			left = least(s.deadline, l.claim.until()) - s.now
+		}
+	})
+	return left
+}
+
+// Release cancels the lock's context and returns when the lock is free, or when the connection has
+// ended, which frees it too. If the lock was lost, it returns a [*LostError]. Release a lost lock
+// too, once its work has stopped: others may be waiting for that. Further calls return the same.
+func (l *Lock) Release() error {
+	l.connection.with(func(s *session) { s.release(l.claim) })
+	<-l.claim.released.done
+	if l.ownsConnection {
+		closeAll(l.connection)
+	}
+	return l.claim.released.err
+}
+
+// Name returns the name of the lock, or the first of several.
+func (l *Lock) Name() string { return l.claim.grants[0].Name }
+
+// Fence returns the fencing token of the first name, or 0 without the option [Fence]. It is higher
+// than that of every earlier grant. If the thing that the lock guards refuses lower fences than it
+// has seen, even a holder that was paused can do no harm.
+func (l *Lock) Fence() uint64 { return l.claim.grants[0].Fence }
+
+// Slots returns the slots that are held of the first name, numbered from 0.
+func (l *Lock) Slots() []int { return l.Grants()[0].Slots }
+
+// Grants returns what was granted for each name, in the order of the request.
+func (l *Lock) Grants() []Grant {
+	grants := append([]Grant(nil), l.claim.grants...)
+	for i := range grants {
+		grants[i].Slots = append([]int(nil), grants[i].Slots...)
+	}
+	return grants
+}
+
+// Verify has the daemon ask the file system whether the lock is still real. If it is not, because
+// somebody has deleted its file, the lock is lost.
+func (l *Lock) Verify(ctx context.Context) error {
+	for _, name := range l.claim.asked.names {
+		if _, err := askAbout(ctx, l, object{"op": "verify", "lock": name}, (*message).ok); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// askAbout asks about a lock. If the lock is lost meanwhile, it returns that at once.
+func askAbout[T any](ctx context.Context, l *Lock, request object, decode func(*message) T) (T, error) {
+	ctx, cancel := withDone(ctx, l.gone.done)
+	defer cancel()
+	value, err := ask(ctx, l.connection, l.claim, request, decode)
+	if gone := l.Err(); gone != nil {
+		err = gone
+	}
+	return value, err
+}

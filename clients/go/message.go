@@ -1,0 +1,110 @@
+package distrilock
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+)
+
+const lineBytesMax = 65536
+
+// object is a request, or a part of one.
+type object = map[string]any
+
+func encode(request object) []byte {
+	line, _ := json.Marshal(request) // Texts, whole numbers and lists of them cannot fail.
+	return append(line, '\n')
+}
+
+// message is a reply or an event. Members are decoded on demand, since those of an unknown event
+// may have any type.
+type message struct {
+	members map[string]json.RawMessage
+	err     error // set once something in it has made no sense
+}
+
+var errGarbage = errors.New("what the server sent is not the protocol of distrilock")
+
+func garbage(what string) error { return fmt.Errorf("%w: %s", errGarbage, what) }
+
+func newLines(stream io.Reader) *bufio.Scanner {
+	lines := bufio.NewScanner(stream)
+	lines.Buffer(nil, lineBytesMax+len("\r\n"))
+	// What is cut off by the end of the connection is not a line.
+	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
+	return lines
+}
+
+// readMessage quotes nothing in its errors: a server may echo the token.
+func readMessage(lines *bufio.Scanner) (*message, error) {
+	for lines.Scan() {
+		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
+			continue
+		}
+		m := &message{}
+		if json.Unmarshal(lines.Bytes(), &m.members) != nil {
+			return nil, garbage("a line is not a JSON object")
+		}
+		return m, nil
+	}
+	switch err := lines.Err(); {
+	case err == nil:
+		return nil, failf(io.EOF, "the daemon closed the connection")
+	case errors.Is(err, bufio.ErrTooLong):
+		return nil, garbage("a line has no end")
+	default:
+		return nil, err
+	}
+}
+
+func (m *message) has(name string) bool {
+	raw, found := m.members[name]
+	return found && string(raw) != "null"
+}
+
+// member returns a member, or the zero value if it is absent.
+func member[T any](m *message, name string) (value T) {
+	if m.has(name) && json.Unmarshal(m.members[name], &value) != nil {
+		m.err = garbage(name + " has the wrong type")
+	}
+	return value
+}
+
+// each decodes a member that is a list of objects.
+func each[T any](m *message, name string, decode func(*message) T) (values []T) {
+	for _, members := range member[[]map[string]json.RawMessage](m, name) {
+		values = append(values, within(m, members, decode))
+	}
+	return values
+}
+
+// optional decodes a member that is an object, if it is there.
+func optional[T any](m *message, name string, decode func(*message) T) *T {
+	if !m.has(name) {
+		return nil
+	}
+	value := within(m, member[map[string]json.RawMessage](m, name), decode)
+	return &value
+}
+
+func within[T any](m *message, members map[string]json.RawMessage, decode func(*message) T) T {
+	inner := &message{members, m.err}
+	value := decode(inner)
+	m.err = inner.err
+	return value
+}
+
+func (m *message) ok() bool                { return member[bool](m, "ok") }
+func (m *message) text(name string) string { return printable(member[string](m, name)) }
+
+func (m *message) duration(name string) time.Duration { return fromMS(member[uint64](m, name)) }
+
+func (m *message) span(name string) (time.Duration, bool) { return m.duration(name), m.has(name) }
+
+func (m *message) refusal(server string) *RefusedError {
+	return &RefusedError{Server: server, Word: m.text("error"), Message: m.text("message"), Lock: m.text("lock")}
+}

@@ -1,0 +1,276 @@
+package distrilock
+
+import (
+	"fmt"
+	"time"
+)
+
+// session is what a client knows of one connection: what it has asked, what it holds, and until
+// when. It has no socket, clock or mutex: advance brings the time, and requests go into the outbox.
+// This file has requests and deadlines; claim.go has the life of a lock.
+type session struct {
+	server string
+	timing timing
+	now    moment
+	outbox []byte
+
+	lastID  uint64
+	pending map[uint64]pending
+
+	names   map[string]*claim // names that the daemon may be keeping for this session
+	queued  []*claim
+	held    map[*claim]bool // granted and not released, even if lost
+	watcher *watcher
+
+	deadline  moment // counts from when the last answered request was sent
+	earliest  moment // no lock expires by its storage before this
+	nextPing  moment
+	pinging   bool
+	stoppedBy moment // until then, the program may be stopping its work after a silence
+
+	revoked *LostError
+	closed  error // set once bye is sent
+	ended   error
+}
+
+type pending struct {
+	sent moment
+	// answered gets the reply and until when it makes locks certain, or nil if the session has ended.
+	answered func(reply *message, validUntil moment)
+}
+
+const helloID = 1
+
+func newSession(server string, t timing) *session {
+	return &session{
+		server: server, timing: t, lastID: helloID, earliest: never,
+		pending: map[uint64]pending{}, names: map[string]*claim{}, held: map[*claim]bool{},
+	}
+}
+
+// busy reports whether anything is at stake. An idle session needs no heartbeats.
+func (s *session) busy() bool {
+	return s.ended == nil && (len(s.pending) > 0 || len(s.held) > 0 || s.watcher != nil)
+}
+
+// advance ends what is over. It precedes every other call, so that a late answer revives nothing.
+func (s *session) advance(now moment) {
+	s.now = now
+	if s.busy() && now >= s.deadline {
+		s.stoppedBy = now + s.timing.stopWithin
+		silence := s.timing.silenceMax.Round(time.Millisecond)
+		s.end(fmt.Errorf("the daemon answered nothing for %v", silence), s.timeLeft(s.deadline))
+	}
+	if now >= s.earliest {
+		s.expireAll()
+	}
+}
+
+// timeLeft is less than the time to stop if the process was paused beyond the deadline.
+func (s *session) timeLeft(deadline moment) time.Duration {
+	return most(deadline+s.timing.stopWithin-s.now, 0)
+}
+
+func (s *session) expireAll() {
+	s.earliest = never
+	for c := range s.held {
+		s.expire(c)
+	}
+}
+
+// expire follows a change of the time, or of the times of a claim.
+func (s *session) expire(c *claim) {
+	if until := c.until(); s.now >= until {
+		s.lose(c, LostError{Reason: "the storage did not confirm it in time", TimeLeft: s.timeLeft(until)})
+	} else if c.lost == nil {
+		s.earliest = least(s.earliest, until)
+	}
+}
+
+// tick sends the heartbeat that is due.
+func (s *session) tick() {
+	if s.busy() && !s.pinging && s.closed == nil && s.now >= s.nextPing {
+		s.pinging, s.nextPing = true, s.now+s.timing.heartbeat
+		s.ping(func() { s.pinging = false })
+	}
+}
+
+func (s *session) ping(then func()) {
+	s.send(object{"op": "ping"}, func(_ *message, validUntil moment) {
+		for c := range s.held {
+			if validUntil != never && (c.proven == never || c.proven < validUntil) {
+				c.proven = validUntil
+			}
+		}
+		s.expireAll()
+		s.hasten()
+		then()
+	})
+}
+
+// hasten makes the next heartbeat come well before the storage's confirmation runs out.
+func (s *session) hasten() {
+	s.nextPing = least(s.nextPing, s.now+most((s.earliest-s.now)/heartbeats, silenceMin))
+}
+
+// nextTick returns when there is something to do if nothing more is heard.
+func (s *session) nextTick() moment {
+	switch {
+	case !s.busy():
+		return never
+	case s.pinging || s.closed != nil:
+		return least(s.deadline, s.earliest)
+	}
+	return least(least(s.deadline, s.earliest), s.nextPing)
+}
+
+// over reports whether the connection can be closed. A silent daemon may only be slow, and would
+// then free the locks under a program that is still stopping.
+func (s *session) over() bool { return s.ended != nil && (len(s.held) == 0 || s.now >= s.stoppedBy) }
+
+func (s *session) disconnected(why error) error {
+	return failf(ErrDisconnected, "%s: %v; connect again", s.server, why)
+}
+
+// end loses all locks and fails all requests.
+func (s *session) end(why error, timeLeft time.Duration) {
+	if s.ended != nil {
+		return
+	}
+	if s.ended = s.closed; s.ended == nil {
+		s.ended = s.disconnected(why)
+	}
+	for c := range s.held {
+		s.lose(c, LostError{Reason: why.Error(), TimeLeft: timeLeft, cause: s.ended})
+	}
+	for _, request := range s.pending {
+		request.answered(nil, never)
+	}
+	s.startQueued()
+	s.pending, s.outbox = nil, nil
+}
+
+// unusable returns why nothing more can be sent.
+func (s *session) unusable() error {
+	if s.closed != nil {
+		return s.closed
+	}
+	return s.ended
+}
+
+// bye releases everything, so nothing counts as held from here on.
+func (s *session) bye() {
+	if s.unusable() == nil {
+		s.send(object{"op": "bye"}, func(*message, moment) { s.end(ErrClosed, 0) })
+	}
+	s.closed = s.disconnected(ErrClosed)
+	for c := range s.held {
+		s.lose(c, LostError{Reason: ErrClosed.Error(), cause: s.closed})
+	}
+	s.held = map[*claim]bool{}
+}
+
+func (s *session) send(request object, answered func(*message, moment)) uint64 {
+	if s.unusable() != nil {
+		answered(nil, never)
+		return 0
+	}
+	if !s.busy() {
+		s.deadline, s.nextPing = s.now+s.timing.silenceMax, s.now+s.timing.heartbeat
+	}
+	s.lastID++
+	request["id"] = s.lastID
+	s.outbox = append(s.outbox, encode(request)...)
+	s.pending[s.lastID] = pending{s.now, answered}
+	return s.lastID
+}
+
+// outcome returns the error that an answer stands for.
+func (s *session) outcome(reply *message) error {
+	switch {
+	case reply == nil:
+		return s.unusable()
+	case reply.ok():
+		return nil
+	}
+	return reply.refusal(s.server)
+}
+
+// receive takes a message. One that makes no sense ends the session: it may have been a loss.
+func (s *session) receive(m *message) {
+	switch {
+	case s.ended != nil:
+	case m.has("event") && !m.has("id") && !m.has("ok"):
+		s.event(m)
+	case m.has("event") || !m.has("ok"):
+		m.err = garbage("neither a reply nor an event")
+	case !m.ok() && !m.has("id"):
+		s.end(fmt.Errorf("the daemon closed the connection: %s", m.text("message")), 0)
+	default:
+		s.reply(m)
+	}
+	if m.err != nil {
+		s.end(m.err, 0)
+	}
+}
+
+func (s *session) reply(m *message) {
+	id := member[uint64](m, "id")
+	request, found := s.pending[id]
+	if !found {
+		m.err = garbage("a reply to no request")
+	}
+	validUntil := never
+	if valid, said := m.span("valid_ms"); said {
+		validUntil = request.sent + valid - s.timing.slower
+	}
+	if m.err == nil {
+		delete(s.pending, id)
+		s.deadline = most(s.deadline, request.sent+s.timing.silenceMax)
+		request.answered(m, validUntil)
+	}
+}
+
+func (s *session) event(m *message) {
+	switch event := m.text("event"); event {
+	case "revoke":
+		s.revoke(m)
+	case "locks":
+		if s.watcher != nil {
+			s.watcher.apply(m, s.now)
+		}
+	case "lost", "suspect", "held":
+		name := m.text("lock")
+		switch c := s.names[name]; {
+		case name == "":
+			m.err = garbage("an event names no lock")
+		case !s.held[c]:
+		case event == "suspect":
+			c.suspects[name] = s.now + m.duration("valid_ms") - s.timing.slower
+			s.expire(c)
+		case event == "held":
+			delete(c.suspects, name)
+		case s.revoked == nil: // After revoke, the daemon keeps the lock until it is released.
+			s.lose(c, LostError{Lock: name, Reason: m.text("reason")})
+			s.free(name)
+		}
+	}
+}
+
+func (s *session) revoke(m *message) {
+	s.revoked = &LostError{
+		Server: s.server, Reason: fmt.Sprintf("revoked by %s: %s", m.text("by"), m.text("reason")),
+		TimeLeft: m.duration("after_ms"), Revoked: true, Replaced: member[bool](m, "replaced"), By: m.text("by"),
+	}
+	for _, c := range s.names {
+		if c.state == releasing {
+			continue
+		}
+		s.lose(c, *s.revoked)
+		if c.state != holding {
+			c.acquired.settle(c.lost)
+			s.release(c)
+		}
+	}
+	s.startQueued()
+}

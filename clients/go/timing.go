@@ -1,0 +1,63 @@
+package distrilock
+
+import "time"
+
+const (
+	// The rates of two hosts' clocks may differ by one part in this many.
+	clockRate = 1000
+	// A shorter silence cannot be told from a busy machine, and heartbeats are not hastened beyond it.
+	silenceMin = 100 * time.Millisecond
+	// This much of a file server's lease has to be left for a heartbeat and a slow answer.
+	certainMin = 2 * time.Second
+	// This many heartbeats fit into the time for which locks are certain.
+	heartbeats = 4
+)
+
+// timing says how long a client relies on its locks without hearing from the daemon. The
+// inequalities are in docs/safety.md.
+type timing struct {
+	silenceMax time.Duration
+	stopWithin time.Duration
+	heartbeat  time.Duration
+	slower     time.Duration // by how much stopWithin exceeds what the daemon assumes
+	tooSlow    error         // set if the lease leaves no time to hold locks; looking still works
+}
+
+var defaultTiming = timing{silenceMax: 20 * time.Second, stopWithin: 10 * time.Second, heartbeat: 5 * time.Second}
+
+// fitTiming fits the times that the program wants to those in the reply to hello.
+func fitTiming(config Config, welcome *message) (timing, error) {
+	t := defaultTiming
+	if config.SilenceMax > 0 {
+		t.silenceMax = config.SilenceMax
+	}
+	if config.StopWithin > 0 {
+		t.stopWithin = least(config.StopWithin, spanMax)
+	}
+	deadAfter, hasDeadAfter := welcome.span("dead_after_ms")
+	stop, hasStop := welcome.span("stop_ms")
+	validMin, hasValidMin := welcome.span("valid_ms_min")
+	if !hasDeadAfter || welcome.err != nil {
+		return t, garbage("the reply to hello lacks its times")
+	}
+	if hasStop && hasValidMin {
+		if config.StopWithin == 0 {
+			t.stopWithin = least(t.stopWithin, stop+validMin/2)
+		}
+		if fitting := stop + validMin - least(certainMin, validMin/2); t.stopWithin > fitting {
+			t.tooSlow = failf(ErrTooSlow, "this program needs %v to stop its work, and the file server's lease allows %v "+
+				"at most; lower Config.StopWithin, or raise the server's lease time", t.stopWithin, fitting)
+		}
+	}
+	if hasStop {
+		t.slower = most(t.stopWithin-stop, 0)
+	}
+	left := deadAfter/(clockRate+1)*(clockRate-1) - t.stopWithin - time.Millisecond
+	if left < silenceMin {
+		return t, failf(ErrTooSlow, "the daemon gives up a silent client after %v, and this program needs %v to stop its "+
+			"work; raise --dead-after of the daemon, or lower Config.StopWithin", deadAfter, t.stopWithin)
+	}
+	t.silenceMax = least(t.silenceMax, left)
+	t.heartbeat = least(t.heartbeat, t.silenceMax/heartbeats)
+	return t, nil
+}
