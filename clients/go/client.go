@@ -153,6 +153,9 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		return nil, err
 	}
 	lock, err := newLock(ctx, parent, extra, a)
+	if closed := c.Err(); errors.Is(closed, ErrClosed) {
+		err = closed // It may have been granted what Close has just released.
+	}
 	if err != nil {
 		extra.end(ErrClosed)
 		return nil, err

@@ -1,0 +1,179 @@
+// Adapter lets clients/conformance drive the Go client; the README there describes the commands.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log"
+	"os"
+	"os/exec"
+	"sync"
+	"time"
+
+	distrilock "example.com/distrilock/clients/go"
+)
+
+type command struct {
+	Do, Server, Token, Lock, Mode string
+	Locks                         []string
+	Slots, Take, Priority         int
+	Fence                         bool
+	Replace                       distrilock.Replacing
+	WaitMS                        *int64 `json:"wait_ms"`
+	TimeoutMS                     int64  `json:"timeout_ms"`
+}
+
+type answer map[string]any
+
+type adapter struct {
+	client *distrilock.Client
+	lock   *distrilock.Lock
+	many   []*distrilock.Lock
+}
+
+func say(a answer) {
+	if err := json.NewEncoder(os.Stdout).Encode(a); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func outcome(success string, err error) answer {
+	var refused *distrilock.RefusedError
+	switch {
+	case err == nil:
+		return answer{"result": success}
+	case errors.Is(err, context.Canceled):
+		return answer{"result": "cancelled"}
+	case errors.Is(err, distrilock.ErrLost):
+		return answer{"result": "lost", "why": err.Error()}
+	case errors.As(err, &refused):
+		return answer{"result": "refused", "error": refused.Word, "why": err.Error()}
+	}
+	return answer{"result": "failed", "why": err.Error()}
+}
+
+func (c command) options() []distrilock.Option {
+	// The scripted daemon expects every request on the connection that it has accepted.
+	options := []distrilock.Option{distrilock.SameConnection(), distrilock.Priority(c.Priority), distrilock.Replace(c.Replace)}
+	add := func(wanted bool, option distrilock.Option) {
+		if wanted {
+			options = append(options, option)
+		}
+	}
+	add(c.Mode == "shared", distrilock.Shared())
+	add(c.Slots != 0, distrilock.Slots(c.Slots))
+	add(c.Take != 0, distrilock.Take(c.Take))
+	add(c.Fence, distrilock.Fence())
+	if c.WaitMS != nil {
+		options = append(options, distrilock.Wait(time.Duration(*c.WaitMS)*time.Millisecond))
+	}
+	return options
+}
+
+func (a *adapter) acquire(ctx context.Context, c command) {
+	if c.Locks == nil {
+		c.Locks = []string{c.Lock}
+	}
+	lock, err := a.client.LockAll(ctx, c.Locks, c.options()...)
+	if err != nil {
+		say(outcome("", err))
+		return
+	}
+	a.lock = lock
+	say(answer{"result": "held", "fence": lock.Fence(), "slots": lock.Slots()})
+	go func() {
+		if <-lock.Context().Done(); errors.Is(lock.Err(), distrilock.ErrLost) {
+			say(answer{"event": "lost"})
+		}
+	}()
+}
+
+// atOnce makes n calls at the same time, and returns one of their errors.
+func atOnce(n int, call func(int) error) (err error) {
+	results := make(chan error)
+	for i := 0; i < n; i++ {
+		go func(i int) { results <- call(i) }(i)
+	}
+	for i := 0; i < n; i++ {
+		if result := <-results; result != nil {
+			err = result
+		}
+	}
+	return err
+}
+
+func (a *adapter) carryOut(ctx context.Context, c command) {
+	var err error
+	switch c.Do {
+	case "connect":
+		timeout := time.Duration(c.TimeoutMS) * time.Millisecond
+		a.client, err = distrilock.Config{Server: c.Server, Token: c.Token, ConnectTimeout: timeout}.Connect(ctx)
+		say(outcome("connected", err))
+	case "acquire":
+		a.acquire(ctx, c)
+	case "release":
+		say(outcome("released", a.lock.Release()))
+	case "check":
+		say(outcome("held", a.lock.Err()))
+	case "verify":
+		say(outcome("held", a.lock.Verify(ctx)))
+	case "acquire_each":
+		a.many = make([]*distrilock.Lock, len(c.Locks))
+		say(outcome("held", atOnce(len(a.many), func(i int) (err error) {
+			a.many[i], err = a.client.TryLock(ctx, c.Locks[i])
+			return err
+		})))
+	case "check_each":
+		lost := []string{}
+		for _, lock := range a.many {
+			if lock.Err() != nil {
+				lost = append(lost, lock.Name())
+			}
+		}
+		say(answer{"result": "checked", "lost": lost})
+	case "release_each":
+		say(outcome("released", atOnce(len(a.many), func(i int) error {
+			if err := a.many[i].Release(); !errors.Is(err, distrilock.ErrLost) {
+				return err
+			}
+			return nil
+		})))
+	case "spawn":
+		child := exec.Command("sleep", "60")
+		if err := child.Start(); err != nil {
+			log.Fatal(err)
+		}
+		say(answer{"result": "spawned", "pid": child.Process.Pid})
+	default:
+		log.Fatalf("%q is not a command", c.Do)
+	}
+}
+
+func main() {
+	// A Go program cannot fork without starting another program.
+	say(answer{"can": []string{
+		"cancel", "exit", "fence", "many", "priority", "replace", "several", "shared", "slots", "spawn", "token", "verify",
+	}})
+	var a adapter
+	var turn sync.Mutex
+	cancelLatest := func() {}
+	for input := json.NewDecoder(os.Stdin); ; {
+		c := command{WaitMS: new(int64)} // Absent means 0, and null means no limit.
+		if input.Decode(&c) != nil || c.Do == "exit" {
+			return
+		}
+		if c.Do == "cancel" {
+			cancelLatest()
+			continue
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		cancelLatest = cancel
+		turn.Lock()
+		go func() {
+			defer turn.Unlock()
+			defer cancel()
+			a.carryOut(ctx, c)
+		}()
+	}
+}

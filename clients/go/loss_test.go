@@ -1,0 +1,106 @@
+package distrilock
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+)
+
+func TestHoldersAndWaitersLiveThroughARestart(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), connected(t, Config{Server: d.unix})
+	lock := must(a.Lock(background, "x"))
+	waiter := queue(b, "x")
+	d.leave()
+	meanwhile := later(func() (*Lock, error) { return a.Lock(background, "y") })
+	is(t, lock.Err(), nil)
+	d.run()
+	must(meanwhile())
+	is(t, lock.Verify(background), nil)
+	is(t, errorOf(d.client(t).TryLock(background, "x")), ErrBusy)
+	is(t, lock.Release(), nil)
+	is(t, must(waiter()).Verify(background), nil)
+}
+
+func TestTheDaemonDies(t *testing.T) {
+	d := daemonFor(t)
+	client := d.client(t)
+	err := client.Do(background, "x", func(ctx context.Context) error {
+		waiter := queue(client, "x")
+		d.stop()
+		is(t, errorOf(waiter()), ErrDisconnected)
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	is(t, err, ErrLost, ErrDisconnected)
+	equal(t, errors.Is(err, context.Canceled), false)
+	<-client.Done()
+	is(t, errorOf(client.Lock(background, "x")), ErrDisconnected)
+}
+
+func TestALockFileIsDeleted(t *testing.T) {
+	d := daemonFor(t)
+	client := d.client(t)
+	is(t, client.Do(background, "x", func(ctx context.Context) error {
+		check(os.Remove(d.folder + "/locks/x.lck"))
+		is(t, FromContext(ctx).Verify(ctx), ErrLost)
+		is(t, ctx.Err(), context.Canceled)
+		return io.EOF
+	}), ErrLost, io.EOF)
+	is(t, must(client.Lock(background, "x")).Verify(background), nil)
+}
+
+func TestAnAdministratorRevokesTheLock(t *testing.T) {
+	d := daemonFor(t)
+	client := d.client(t)
+	kick := exec.Command(program("distrilock"), "kick", "--server", d.unix, "--reason", "maintenance", "x")
+	kick.Stderr = os.Stderr
+	err := client.Do(background, "x", func(ctx context.Context) error {
+		check(kick.Start())
+		<-ctx.Done()
+		return nil
+	})
+	is(t, err, ErrLost, ErrRevoked)
+	says(t, err, "maintenance")
+	is(t, errorOf(client.Lock(background, "y")), ErrRevoked)
+	check(kick.Wait())
+}
+
+// The clock leaps beyond the deadline, as after a sleep of the host, and no timer has fired.
+func TestTheHostHasSlept(t *testing.T) {
+	d := daemonFor(t)
+	client, other := d.client(t), d.client(t)
+	lock := must(client.Lock(background, "x"))
+	client.main.with(func(s *session) {
+		awake := s.deadline + time.Second
+		client.main.clock = func() moment { return awake }
+	})
+	is(t, lock.Context().Err(), context.Canceled)
+	equal(t, lock.Err().(*LostError).TimeLeft, 9*time.Second)
+	is(t, errorOf(other.TryLock(background, "x")), ErrBusy)
+	is(t, lock.Release(), ErrLost)
+	must(other.Lock(background, "x"))
+}
+
+func TestCloseEndsLocksAndWaitsEvenIfTheDaemonIsFrozen(t *testing.T) {
+	d := daemonFor(t)
+	for _, signal := range []os.Signal{syscall.SIGCONT, syscall.SIGSTOP} {
+		client := d.client(t)
+		lock := must(client.Lock(background, "x"))
+		waiter := queue(client, "x")
+		check(d.process.Process.Signal(signal))
+		check(client.Close())
+		check(client.Close())
+		is(t, lock.Context().Err(), context.Canceled)
+		is(t, lock.Release(), ErrLost, ErrClosed)
+		is(t, errorOf(waiter()), ErrClosed)
+		is(t, errorOf(client.List(background)), ErrClosed, ErrDisconnected)
+	}
+	check(d.process.Process.Signal(syscall.SIGCONT))
+	must(d.client(t).Lock(background, "x"))
+}
