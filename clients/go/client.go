@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 )
 
 // Client is a connection to a daemon, for any number of locks and goroutines. It lives through a
@@ -143,10 +144,15 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		return nil, err
 	}
 	if a.sameConnection || a.replace == "" {
+		began := time.Now()
 		lock, err := newLock(ctx, parent, c.main, a)
-		if a.sameConnection || !errors.Is(err, ErrAlreadyHeld) {
+		// The daemon takes a connection for one thread of work, so it sees cycles among goroutines
+		// that have nothing to do with each other. Only the context shows that work holds a lock.
+		independent := errors.Is(err, ErrDeadlock) && FromContext(ctx) == nil
+		if a.sameConnection || !independent && !errors.Is(err, ErrAlreadyHeld) {
 			return lock, err
 		}
+		a = a.after(time.Since(began))
 	}
 	extra, err := c.openExtra(ctx)
 	if err != nil {

@@ -74,6 +74,23 @@ func TestWorkThatWouldWaitForItselfIsRefused(t *testing.T) {
 	is(t, errorOf(client.Lock(background, "gpu", Slots(3))), ErrMismatch)
 }
 
+func TestACycleOfConnectionsIsADeadlockOnlyForNestedWork(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	x, y := must(a.Lock(background, "x")), must(b.Lock(background, "y"))
+	forY := queue(a, "y")
+	is(t, errorOf(b.Lock(y.Context(), "x")), ErrDeadlock)
+	forX := queue(b, "x", Wait(patience))
+	eventually("the wait moves to another connection", func() bool {
+		waiters := must(a.List(background))[0].Waiters
+		return len(waiters) == 1 && waiters[0].Session != b.Daemon().Session
+	})
+	check(x.Release())
+	must(forX())
+	check(y.Release())
+	must(forY())
+}
+
 func TestACancellationThatRacesTheGrantLeavesNothing(t *testing.T) {
 	d := daemonFor(t)
 	a, b := d.client(t), d.client(t)

@@ -38,8 +38,9 @@ func certificate(name string) string { return must(filepath.Abs("../python/tests
 func startDaemon(flags ...string) *testDaemon {
 	d := &testDaemon{folder: must(os.MkdirTemp("", "distrilock-go"))}
 	check(os.Mkdir(d.folder+"/locks", 0o700))
+	key := written(d.folder+"/key", string(must(os.ReadFile(certificate("server.pem"))))) // a private copy
 	d.flags = append(flags, "-d", d.folder+"/locks", "--log", "error", "--audit", "off", "--tls-cert",
-		certificate("server.pem"), "--tls-key", certificate("server.pem"), "--tls-client-ca", certificate("ca.pem"))
+		key, "--tls-key", key, "--tls-client-ca", certificate("ca.pem"))
 	d.notify = must(net.ListenUnixgram("unixgram", &net.UnixAddr{Name: d.folder + "/notify"}))
 	d.tcp, d.tls = "tcp://"+d.listen("tcp", "tcp", "127.0.0.1:0"), "tls://"+d.listen("tls", "tcp", "127.0.0.1:0")
 	d.unix = "unix:" + d.listen("tcp", "unix", d.folder+"/a socket")

@@ -58,7 +58,7 @@ func TestALockFileIsDeleted(t *testing.T) {
 func TestAnAdministratorRevokesTheLock(t *testing.T) {
 	d := daemonFor(t)
 	client := d.client(t)
-	kick := exec.Command(program("distrilock"), "kick", "--server", d.unix, "--reason", "maintenance", "x")
+	kick := exec.Command(program("distrilock"), "kick", "--server", d.unix, "--reason", "maintenance", "--after", "60", "x")
 	kick.Stderr = os.Stderr
 	err := client.Do(background, "x", func(ctx context.Context) error {
 		check(kick.Start())

@@ -46,7 +46,7 @@ func Replace(which Replacing) Option { return func(a *asked) { a.replace = which
 
 // SameConnection keeps the request from opening another connection. It fails with [ErrAlreadyHeld]
 // if the client's connection holds the name or waits for it. If it is replaced, all locks of that
-// connection are revoked.
+// connection are revoked. Every cycle of connections that it closes is an [ErrDeadlock].
 func SameConnection() Option { return func(a *asked) { a.sameConnection = true } }
 
 // Wanted is a name for [Client.LockEach]. If only Name is set, the options of the call apply.
@@ -150,6 +150,15 @@ func (a *asked) add(w Wanted) error {
 }
 
 func (a *asked) waits() bool { return a.wait == nil || *a.wait > 0 }
+
+// after returns the same request with what is left of its wait.
+func (a *asked) after(waited time.Duration) *asked {
+	again := *a
+	if a.wait != nil && a.waits() {
+		Wait(most(*a.wait-waited, time.Millisecond))(&again)
+	}
+	return &again
+}
 
 func (w Wanted) members() object {
 	members := object{"lock": w.Name}

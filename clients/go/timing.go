@@ -5,7 +5,7 @@ import "time"
 const (
 	// The rates of two hosts' clocks may differ by one part in this many.
 	clockRate = 1000
-	// A shorter silence cannot be told from a busy machine, and heartbeats are not hastened beyond it.
+	// A shorter silence cannot be told from a busy machine.
 	silenceMin = 100 * time.Millisecond
 	// This much of a file server's lease has to be left for a heartbeat and a slow answer.
 	certainMin = 2 * time.Second
