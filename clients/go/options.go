@@ -26,8 +26,8 @@ func Take(n int) Option { return func(a *asked) { a.take = &n } }
 // Fence asks for a fencing token; see [Lock.Fence].
 func Fence() Option { return func(a *asked) { a.fence = true } }
 
-// Priority, from -100 to 100, goes before waiters with a lower one. It never takes a lock from its
-// holder. Every waiter rises by one in 10 minutes.
+// Priority goes before waiters with a lower n, which is from -100 to 100. It never takes a lock
+// from its holder. Every waiter rises by one in 10 minutes.
 func Priority(n int) Option { return func(a *asked) { a.priority = n } }
 
 // Replacing says which older requests [Replace] replaces.

@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"errors"
 	"fmt"
 	"time"
 )
@@ -26,7 +27,7 @@ type session struct {
 	earliest  moment // no lock expires by its storage before this
 	nextPing  moment
 	pinging   bool
-	stoppedBy moment // until then, the program may be stopping its work after a silence
+	stoppedBy moment // until then, the program may be stopping its work after the end
 
 	revoked *LostError
 	closed  error // set once bye is sent
@@ -136,6 +137,9 @@ func (s *session) disconnected(why error) error {
 func (s *session) end(why error, timeLeft time.Duration) {
 	if s.ended != nil {
 		return
+	}
+	if errors.Is(why, errGarbage) { // The daemon may still be keeping the locks.
+		s.stoppedBy = s.now + s.timing.stopWithin
 	}
 	if s.ended = s.closed; s.ended == nil {
 		s.ended = s.disconnected(why)

@@ -127,6 +127,17 @@ func TestASlowProgramStopsEarlier(t *testing.T) {
 	is(t, c.err(), ErrLost)
 }
 
+func TestAfterNonsenseTheConnectionStaysForTheTimeToStop(t *testing.T) {
+	s := newSession("db1", defaultTiming)
+	c := s.acquire(must(newAsked([]Wanted{{Name: "a"}}, nil)), func(error) {})
+	s.receive(parsed(`{"id":2,"ok":true,"lock":"a"}`))
+	s.receive(parsed(`{"id":99,"ok":true}`))
+	is(t, c.err(), ErrLost)
+	equal(t, s.over(), false)
+	s.advance(defaultTiming.stopWithin)
+	equal(t, s.over(), true)
+}
+
 func TestClocksGo(t *testing.T) {
 	equal(t, hasBoottime, true)
 	for _, clock := range []func() moment{newClock(), portableClock()} {
