@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// Go's timers stand still while the host sleeps, so a busy connection reads its clock this often.
+	// Go's timers stand still while the host sleeps, so the clock is read this often.
 	napMax = 200 * time.Millisecond
 	// A daemon that does not answer bye delays the end of the program by no more than this.
 	byeWithin = 2 * time.Second

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// testDaemon is the real daemon under a stand-in for the service manager, which owns its sockets and
-// keeps the descriptors that it stores for its next process.
+// testDaemon is the real daemon under a stand-in for the service manager, which owns its sockets
+// and keeps the descriptors that it stores for its next process.
 type testDaemon struct {
 	folder, tcp, unix, tls string
 

@@ -26,7 +26,7 @@ type dialer struct {
 }
 
 func (d *dialer) dial(ctx context.Context, to server) (*connection, error) {
-	// The attempt has no deadline of its own, so that ctx has always ended before it fails for that.
+	// The deadline of ctx is hidden, or the dialer might fail for it before ctx reports it.
 	attempt, cancel := withDone(valuesOnly{ctx}, ctx.Done())
 	defer cancel()
 	attempt, expire := context.WithTimeout(attempt, d.config.ConnectTimeout)

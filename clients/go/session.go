@@ -36,7 +36,7 @@ type session struct {
 
 type pending struct {
 	sent moment
-	// answered gets the reply and until when it makes locks certain, or nil if the session has ended.
+	// answered gets the reply and until when it makes locks certain, or nil after the end.
 	answered func(reply *message, validUntil moment)
 }
 
