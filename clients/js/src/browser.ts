@@ -1,0 +1,22 @@
+// The package in browsers.
+
+import { parseServers } from "./address.js";
+import { CONNECT_RULES, type ConnectOptions } from "./connect.js";
+import { entry } from "./entry.js";
+import { WebSocketLink } from "./websocket.js";
+
+export * from "./exports.js";
+export type { ConnectOptions };
+
+const functions = entry<ConnectOptions>(CONNECT_RULES, (options) => ({
+  servers: parseServers(options.server ?? []),
+  options,
+  dial: (server) => new WebSocketLink(server),
+}));
+
+/** Connects to the first server that answers: `connect(options)` or `connect(server, options)`. */
+export const connect = functions.connect;
+/** Like `Client.lock`, on a connection of its own, so tasks of one program exclude each other. */
+export const lock = functions.lock;
+/** Like `Client.run`, on a connection of its own, so tasks of one program exclude each other. */
+export const run = functions.run;

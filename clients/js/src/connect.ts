@@ -1,0 +1,163 @@
+// Connecting: one server after another, until one answers the hello.
+
+import type { Server } from "./address.js";
+import { Connection } from "./connection.js";
+import { ConnectError, DeniedError, DistrilockError } from "./errors.js";
+import type { Link, Report } from "./link.js";
+import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options.js";
+import { Session } from "./session.js";
+import { SILENCE_MS_MIN, Timing } from "./timing.js";
+import { view, type Welcome } from "./views.js";
+import { decode, type Message, messageOf, refused } from "./wire.js";
+
+export interface ConnectOptions {
+  /** One address, or several to try in turn. Default in Node: that of the command `distrilock`. */
+  server?: string | readonly string[] | undefined;
+  /** What others see of this program when they ask who holds a lock. Cut to 128 bytes. */
+  name?: string | undefined;
+  /** Shown beside the name. Cut to 256 bytes. */
+  note?: string | undefined;
+  /** A credential for the daemon. */
+  token?: string | undefined;
+  /** Allows sending the token to another host without TLS. */
+  tokenInClear?: boolean | undefined;
+  /** How long each server has to answer. Default: 10,000. */
+  connectTimeoutMs?: number | undefined;
+  /** After this much silence of the daemon, the locks count as lost. Default: 20,000. */
+  silenceMaxMs?: number | undefined;
+  /** How long the program needs to stop its work. Default: up to 10,000, as fits the daemon. */
+  stopWithinMs?: number | undefined;
+  /** Ends the attempt to connect. */
+  signal?: AbortSignal | undefined;
+}
+
+const DAY_MS = 86_400_000;
+export const CONNECT_RULES: Rules<ConnectOptions> = {
+  server: ["a string or an array of strings", (value) => [value].flat().every(TEXT[1])],
+  name: TEXT,
+  note: TEXT,
+  token: TEXT,
+  tokenInClear: FLAG,
+  connectTimeoutMs: milliseconds(1, DAY_MS),
+  silenceMaxMs: milliseconds(SILENCE_MS_MIN, DAY_MS),
+  stopWithinMs: milliseconds(0, DAY_MS),
+  signal: SIGNAL,
+};
+
+/** The timeout is counted in this many parts, and a blocked event loop uses up only one. */
+const TIMEOUT_PARTS = 10;
+
+/** How a platform reaches daemons. */
+export interface Route {
+  servers: Server[];
+  options: ConnectOptions;
+  /** What the hello says of the process. */
+  process?: Message;
+  dial(server: Server): Link;
+  /** Whether to try the next server after a failure with this system error. Default: yes. */
+  movesOn?: (code: string | undefined) => boolean;
+}
+
+/** A connection whose hello was answered. */
+export interface Opened {
+  connection: Connection;
+  welcome: Welcome;
+  /** The way to the same daemon. */
+  route: Route;
+}
+
+/** Makes a text fit into a hello. */
+export function fitting(text: string | undefined, bytesMax: number): string | undefined {
+  const clean = (text ?? "").replace(/[\p{Cc}\p{Cs}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, " ");
+  return clean.slice(0, new TextEncoder().encodeInto(clean, new Uint8Array(bytesMax)).read) || undefined;
+}
+
+export function checkToken(token: string, source: string): string {
+  if (/^[!-~]{1,256}$/.test(token)) return token;
+  throw new ConnectError(`${source} does not contain a token: one line of 1 to 256 visible ASCII characters`);
+}
+
+export async function open(route: Route, signal: AbortSignal | undefined): Promise<Opened> {
+  const { token } = route.options;
+  if (token !== undefined) checkToken(token, "the option token");
+  const failures: string[] = [];
+  let Kind: typeof DistrilockError = ConnectError;
+  for (const server of route.servers) {
+    signal?.throwIfAborted();
+    try {
+      return await attempt(route, server, signal);
+    } catch (error) {
+      signal?.throwIfAborted();
+      if (error instanceof DeniedError) Kind = DeniedError;
+      const why = messageOf(error).replace(`${server.text}: `, "");
+      // A server may send back whatever it gets.
+      failures.push(`${server.text}: ${token ? why.replaceAll(token, "[token]") : why}`);
+      if (route.movesOn?.(error instanceof DistrilockError ? error.code : undefined) === false) break;
+    }
+  }
+  throw new Kind(failures.join("\n"));
+}
+
+async function attempt(route: Route, server: Server, signal: AbortSignal | undefined): Promise<Opened> {
+  const { connectTimeoutMs = 10_000, silenceMaxMs, stopWithinMs } = route.options;
+  const link = route.dial(server);
+  let parts = 0;
+  const timer = setInterval(() => {
+    parts++;
+    link.onReady();
+  }, connectTimeoutMs / TIMEOUT_PARTS);
+  const stopListening = onAbort(signal, () => link.onReady());
+  const next = async (): Promise<Report> => {
+    for (;;) {
+      signal?.throwIfAborted();
+      if (parts >= TIMEOUT_PARTS) throw new Error(`no answer within ${connectTimeoutMs} ms; check the address`);
+      const report = link.take();
+      if (report?.kind === "closed") throw Object.assign(new ConnectError(report.why), { code: report.code });
+      if (report) return report;
+      await new Promise<void>((resolve) => {
+        link.onReady = resolve;
+      });
+    }
+  };
+  try {
+    const welcome = await greet(route, link, next);
+    if (welcome.ok === false) throw refused(server.text, welcome);
+    if (welcome.ok !== true || welcome.id !== 1 || welcome.version !== 1) {
+      throw new Error("it does not speak version 1 of distrilock's protocol; check the address");
+    }
+    const session = new Session(server.text, new Timing(welcome, silenceMaxMs, stopWithinMs));
+    return {
+      connection: new Connection(link, session),
+      welcome: view(welcome),
+      route: { ...route, servers: [server] },
+    };
+  } catch (error) {
+    link.close();
+    throw error;
+  } finally {
+    clearInterval(timer);
+    stopListening();
+  }
+}
+
+/** Sends the hello, and returns its reply. */
+async function greet({ options, process }: Route, link: Link, next: () => Promise<Report>): Promise<Message> {
+  const { name, note, token, tokenInClear } = options;
+  const opened = await next();
+  if (token && !tokenInClear && !(opened.kind === "opened" && opened.isPrivate)) {
+    throw new Error("the token would be sent in clear; use tls:// or wss://, or allow it with tokenInClear");
+  }
+  const hello = async (more?: Message) => {
+    const said = { name: fitting(name, 128), note: fitting(note, 256), token, ...more };
+    link.send([JSON.stringify({ id: 1, op: "hello", version: 1, ...said })]);
+    for (;;) {
+      const report = await next();
+      if (report.kind !== "line" || !report.line.trim()) continue;
+      const message = report.line.trimStart().startsWith("{") ? decode(report.line) : {};
+      if (message.event === undefined) return message;
+    }
+  };
+  const reply = await hello(process);
+  // Daemons up to 0.2.0 refuse what describes the process.
+  return process && reply.error === "bad_request" ? hello() : reply;
+}

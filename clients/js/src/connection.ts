@@ -1,0 +1,100 @@
+// Drives a session: gives it the link's reports and the time, and carries out what it decides.
+
+import type { Outcome } from "./grant.js";
+import type { Link } from "./link.js";
+import type { Session } from "./session.js";
+
+/** Timers stand still while the host sleeps, so the clock is read this often. */
+const WAKE_MS = 250;
+
+type Timer = ReturnType<typeof setTimeout>;
+
+/** Makes a timer keep no process alive. In browsers it is a number, and has no `unref`. */
+function inBackground(timer: Timer): Timer {
+  timer.unref?.();
+  return timer;
+}
+
+export class Connection {
+  /** Are called once, when the session has ended. */
+  readonly onEnded = new Set<() => void>();
+  readonly #link: Link;
+  #timer: Timer | undefined;
+  #waker: Timer | undefined;
+  #waits = 0;
+
+  constructor(
+    link: Link,
+    readonly session: Session,
+  ) {
+    this.#link = link;
+    link.onReady = () => this.step();
+    link.keepAlive?.(false);
+    this.step();
+  }
+
+  /** Catches up with the link and the clock, and then acts. Returns the time. */
+  step(act?: (session: Session) => void): number {
+    const { session } = this;
+    for (let report = this.#link.take(); report; report = session.ended ? undefined : this.#link.take()) {
+      if (report.kind === "closed") session.end(report.why);
+      else if (report.kind === "pinged") session.pinged(report.id, report.at);
+      else if (report.kind === "line") {
+        session.advance(report.at);
+        session.receive(report.line);
+      }
+    }
+    const now = this.#link.clock.now();
+    session.advance(now);
+    act?.(session);
+    session.tick();
+    // The program's listeners may call back in, so they run when the session is at rest.
+    for (let grant = session.losses.pop(); grant; grant = session.losses.pop()) grant.controller.abort(grant.lost);
+    if (session.outbox.length > 0) this.#link.send(session.outbox.splice(0));
+    if (session.ended) for (const ended of this.onEnded) if (this.onEnded.delete(ended)) ended();
+    this.#schedule();
+    if (session.isOver) this.#link.close();
+    return now;
+  }
+
+  #schedule(): void {
+    const { nextTick, isBusy, timing } = this.session;
+    this.#link.standIn?.(isBusy ? timing.heartbeatWithin(timing.certainMin) : 0);
+    clearTimeout(this.#timer);
+    if (nextTick === undefined) {
+      clearInterval(this.#waker);
+      this.#waker = undefined;
+      return;
+    }
+    // Hidden tabs throttle chains of timers most. Each reply sets this one anew, so it is in no
+    // chain, provided that the waker leaves it alone until something is due.
+    this.#timer = inBackground(
+      setTimeout(() => this.step(), Math.max(Math.ceil(nextTick - this.#link.clock.now()), 1)),
+    );
+    this.#waker ??= inBackground(
+      setInterval(() => {
+        if (this.#link.clock.now() >= (this.session.nextTick ?? Infinity)) this.step();
+      }, WAKE_MS),
+    );
+  }
+
+  /** Acts, and keeps the process alive until the outcome is known. */
+  call<T>(act: (session: Session, outcome: Outcome<T>) => void): Promise<T> {
+    return this.during(new Promise<T>((resolve, reject) => this.step((session) => act(session, { resolve, reject }))));
+  }
+
+  /** Keeps the process alive until a promise has settled. */
+  async during<T>(promise: T | PromiseLike<T>): Promise<T> {
+    if (this.#waits++ === 0) this.#link.keepAlive?.(true);
+    try {
+      return await promise;
+    } finally {
+      if (--this.#waits === 0) this.#link.keepAlive?.(false);
+    }
+  }
+
+  /** Closes the connection without waiting for the daemon. */
+  drop(): void {
+    this.step((session) => session.end("this client was closed"));
+  }
+}

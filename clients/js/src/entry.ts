@@ -1,0 +1,40 @@
+// The package's functions, for a platform that says how daemons are reached.
+
+import { LOCK_RULES, type LockOptions, type Names } from "./asked.js";
+import { Client } from "./client.js";
+import { type ConnectOptions, open, type Route } from "./connect.js";
+import { acquire, optionsAndWork, type RunArguments, workUnder } from "./holding.js";
+import { checkOptions, type Rules } from "./options.js";
+
+export function entry<Options extends ConnectOptions>(
+  rules: Rules<Options>,
+  routeOf: (options: Partial<Options>) => Route,
+) {
+  type Both = Partial<Options> & LockOptions;
+
+  async function alone(names: Names, options: Both = {}) {
+    checkOptions(options, { ...LOCK_RULES, ...rules });
+    const { connection } = await open(routeOf(options), options.signal);
+    const forLock = Object.fromEntries(Object.entries(options).filter(([name]) => name in LOCK_RULES));
+    return { connection, lock: await acquire(connection, names, forLock, true) };
+  }
+
+  return {
+    async connect(server?: string | readonly string[] | Partial<Options>, more: Partial<Options> = {}) {
+      const isAddress = typeof server === "string" || Array.isArray(server);
+      // A URL has no members of its own. As options, it would select the default daemon.
+      if (server instanceof URL) throw new TypeError("give the server as a string");
+      const options = (isAddress ? { ...more, server } : (server ?? more)) as Partial<Options>;
+      checkOptions(options, rules);
+      return new Client(await open(routeOf(options), options.signal));
+    },
+    async lock(names: Names, options?: Both) {
+      return (await alone(names, options)).lock;
+    },
+    async run<T>(names: Names, ...rest: RunArguments<Both, T>) {
+      const [options, work] = optionsAndWork(rest);
+      const { connection, lock } = await alone(names, options);
+      return workUnder(connection, lock, options?.signal, work);
+    },
+  };
+}

@@ -1,0 +1,24 @@
+// What the client needs of a transport. Node and browsers each have their own.
+
+import type { Clock } from "./clock.js";
+
+/** What has happened on a link. Times are those of its clock. */
+export type Report =
+  | { kind: "opened" /** Whether nobody on the way can read it. */; isPrivate: boolean }
+  | { kind: "line"; line: string; at: number }
+  | { kind: "pinged"; id: string; at: number }
+  | { kind: "closed"; why: string; code?: string };
+
+export interface Link {
+  readonly clock: Clock;
+  /** Is called when there is something to take. */
+  onReady: () => void;
+  /** The oldest report that has not been taken. */
+  take(): Report | undefined;
+  send(lines: string[]): void;
+  /** Sends heartbeats at this interval whenever the program sends nothing; 0 stops that. */
+  standIn?(everyMs: number): void;
+  /** Whether the link keeps the process alive. */
+  keepAlive?(keeps: boolean): void;
+  close(): void;
+}

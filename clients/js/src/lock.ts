@@ -1,0 +1,160 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import type { HeldLock } from "./asked.js";
+import type { Connection } from "./connection.js";
+import { type LostError, NotHeldError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
+import type { Message } from "./wire.js";
+
+/** As the age of a stamp, this means that no run is remembered. */
+const AGE_MS_MAX = 2 ** 32 - 1;
+
+/** A run of a job, as `distrilock jobs` shows it. */
+export interface Run {
+  /** Its exit status, 0 to 255. Leave it out to say that the run has begun. */
+  status?: number | undefined;
+  /** How long ago it began. Default: 0. */
+  ageMs?: number | undefined;
+  /** The time between runs. */
+  periodMs?: number | undefined;
+}
+
+/** One or more locks that were acquired together. `await using` releases them. */
+export class Lock implements AsyncDisposable {
+  /** What is held, in the order requested. */
+  readonly locks: readonly HeldLock[];
+  readonly names: readonly string[];
+  /** The slots of the first lock, counted from 0; none unless you asked for slots. */
+  readonly slots: readonly number[];
+  /** The first of those slots. */
+  readonly slot: number | undefined;
+  /** The fencing token of the first lock, if you asked for one. */
+  readonly fence: bigint | undefined;
+
+  readonly #connection: Connection;
+  readonly #grant: Grant;
+  readonly #ownsConnection: boolean;
+  #releasing: Promise<void> | undefined;
+  #stamping: Promise<unknown> = Promise.resolve();
+  readonly #onReleased: (() => void)[] = [];
+
+  /** Use `lock()` or `Client.lock()` to get one. */
+  constructor(connection: Connection, grant: Grant, ownsConnection: boolean) {
+    this.#connection = connection;
+    this.#grant = grant;
+    this.#ownsConnection = ownsConnection;
+    this.locks = grant.locks;
+    this.names = grant.locks.map(({ name }) => name);
+    this.slots = grant.locks[0]?.slots ?? [];
+    this.slot = this.slots[0];
+    this.fence = grant.locks[0]?.fence;
+  }
+
+  /** Aborts with a LostError when the lock is lost. A release does not abort it. */
+  get signal(): AbortSignal {
+    this.#connection.step();
+    return this.#grant.controller.signal;
+  }
+
+  /** Why the lock is lost, if it is. A lost lock stays lost. */
+  get lost(): LostError | undefined {
+    this.#connection.step();
+    return this.#grant.lost;
+  }
+
+  /** Whether the daemon doubts that the storage still keeps the lock. */
+  get isSuspected(): boolean {
+    return !this.lost && this.#grant.suspects.size > 0;
+  }
+
+  /** For how long the lock counts as held if nothing more is heard; 0 if it is not held. */
+  get validForMs(): number {
+    const now = this.#connection.step();
+    if (this.#grant.lost || this.#releasing) return 0;
+    return Math.min(this.#connection.session.deadline, this.#grant.until) - now;
+  }
+
+  /** Throws unless the lock is held. It asks nobody, and works in code that never awaits. */
+  check(): void {
+    const { lost } = this;
+    if (lost) throw lost;
+    if (this.#releasing) throw new NotHeldError(`the lock ${this.names.join(", ")} was released`, this.names[0]);
+  }
+
+  /** Keeps the process alive until the lock is lost, and returns why; nothing if it is released. */
+  async waitLost(): Promise<LostError | undefined> {
+    if (!this.#releasing) {
+      await this.#connection.during(
+        new Promise<void>((resolve) => {
+          this.#onReleased.push(resolve);
+          onAbort(this.signal, () => resolve());
+        }),
+      );
+    }
+    return this.#grant.lost;
+  }
+
+  /** Asks the storage whether the lock is still real. Rejects with a LostError if it is not. */
+  async verify(): Promise<void> {
+    await this.#askEach({ op: "verify" });
+  }
+
+  /**
+   * Returns how many milliseconds ago any host stamped the names, or nothing if none has. With an
+   * age, it stamps them: 0 means now, and Infinity forgets the run. A stamp outlives the lock.
+   */
+  async stamp(ageMs?: number): Promise<number | undefined> {
+    checkOptions({ ageMs }, { ageMs: milliseconds() });
+    const replies = await this.#stamp({ age_ms: ageMs && Math.min(Math.round(ageMs), AGE_MS_MAX) });
+    const ages = replies.map((reply) => reply.age_ms).filter((age) => typeof age === "number");
+    return ages.length > 0 ? Math.min(...ages) : undefined;
+  }
+
+  /** Stamps the names with a run, and shows others that it has begun or how it has ended. */
+  async record(run: Run = {}): Promise<void> {
+    checkOptions(run, {
+      status: integer(0, 255),
+      ageMs: milliseconds(0, AGE_MS_MAX - 1),
+      periodMs: milliseconds(1, AGE_MS_MAX),
+    });
+    const { status = null, ageMs = 0, periodMs } = run;
+    await this.#stamp({ status, age_ms: Math.round(ageMs), period_ms: periodMs && Math.round(periodMs) });
+  }
+
+  /** The daemon takes one request for a stamp at a time. */
+  #stamp(members: Message): Promise<Message[]> {
+    const replies = this.#stamping.then(() => this.#askEach({ op: "stamp", ...members }));
+    this.#stamping = replies.catch(() => {});
+    return replies;
+  }
+
+  async #askEach(request: Message): Promise<Message[]> {
+    this.check();
+    const ask = (lock: string) =>
+      this.#connection.call<Message>((session, outcome) => session.ask({ ...request, lock }, outcome, this.#grant));
+    const replies = await Promise.all(this.names.map(ask));
+    if (this.#grant.lost) throw this.#grant.lost;
+    return replies;
+  }
+
+  /**
+   * Releases the lock, and waits until the daemon has done so. Rejects with a LostError if it was
+   * lost before. Either way it is no longer held, and further calls only wait for the first.
+   */
+  async release(): Promise<void> {
+    if (this.#releasing) return this.#releasing.catch(() => {});
+    this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
+    for (const released of this.#onReleased) released();
+    try {
+      await this.#releasing;
+    } finally {
+      if (this.#ownsConnection) this.#connection.drop();
+    }
+  }
+
+  /** Releases the lock. A loss that the block has already thrown arrives in a SuppressedError. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
+}

@@ -1,0 +1,96 @@
+// Which daemon to ask, and with which credentials: options first, then variables, then files.
+
+import { lstatSync, statSync } from "node:fs";
+import { hostname, userInfo } from "node:os";
+import { basename, isAbsolute, join } from "node:path";
+import { parseServer, parseServers, type Server, unquoted } from "../address.js";
+import { CONNECT_RULES, checkToken, fitting, type ConnectOptions as Portable, type Route } from "../connect.js";
+import { type Rules, TEXT } from "../options.js";
+import { tlsOptions } from "./certificates.js";
+import { type Config, readConfig } from "./config.js";
+import { orNothing, readText, within } from "./files.js";
+import { SocketLink } from "./socket.js";
+
+export interface ConnectOptions extends Portable {
+  /** The path of a file that contains the token. */
+  tokenFile?: string | undefined;
+  /** The authorities of the server's certificate: a path, or PEM text. Default: the system's. */
+  ca?: string | undefined;
+  /** This client's certificate: a path, or PEM text. */
+  cert?: string | undefined;
+  /** Its key, unless `cert` contains it: a path, or PEM text. */
+  key?: string | undefined;
+}
+
+export const RULES: Rules<ConnectOptions> = { ...CONNECT_RULES, tokenFile: TEXT, ca: TEXT, cert: TEXT, key: TEXT };
+
+/**
+ * Only after these errors is this host's next address tried. A daemon that listens and does not
+ * answer is still the one to ask: another might use another lock directory.
+ */
+const UNUSABLE = ["EACCES", "ECONNREFUSED", "ELOOP", "ENAMETOOLONG", "ENOENT", "ENOTDIR", "EPERM", "EPROTOTYPE"];
+
+type Variables = Record<string, string | undefined>;
+
+export function routeOf(options: ConnectOptions, env: Variables = process.env): Route {
+  const config = readConfig(env);
+  const variable = unquoted(env.DISTRILOCK_SERVER ?? "");
+  let servers = config.servers;
+  if (options.server !== undefined) servers = parseServers(options.server);
+  else if (variable) servers = within("$DISTRILOCK_SERVER", () => parseServers(variable));
+  if (options.key && !options.cert) throw new TypeError("key needs cert");
+  const ca = options.ca || env.DISTRILOCK_CA || config.ca;
+  // A key belongs to its certificate.
+  const own = [options, { cert: env.DISTRILOCK_CERT, key: env.DISTRILOCK_KEY }, config].find(({ cert }) => cert);
+  const user = orNothing(() => userInfo().username);
+  return {
+    servers: servers ?? ofThisHost(env),
+    movesOn: (code) => servers !== undefined || UNUSABLE.includes(code ?? ""),
+    options: {
+      ...options,
+      name: options.name || `${user ?? "somebody"}@${hostname()}`,
+      token: tokenOf(options, env, config),
+    },
+    process: {
+      host: fitting(hostname(), 64),
+      user: fitting(user, 64),
+      command: fitting(command(), 256),
+      pid: process.pid,
+    },
+    dial: (server) =>
+      new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, own?.cert, own?.key) : undefined),
+  };
+}
+
+/** The script's name. Arguments may be secrets, and with `node -e` the first takes its place. */
+function command(): string {
+  const script = process.argv[1] ?? "";
+  return isAbsolute(script) ? basename(script) : "node";
+}
+
+function tokenOf({ token, tokenFile }: ConnectOptions, env: Variables, config: Config): string | undefined {
+  if (token !== undefined && tokenFile !== undefined) throw new TypeError("give either token or tokenFile");
+  if (token !== undefined) return token.trim();
+  // `distrilock run --fence` sets the variable to the fence, as release 0.2 did.
+  const variable = env.DISTRILOCK_TOKEN === env.DISTRILOCK_FENCE ? "" : unquoted(env.DISTRILOCK_TOKEN ?? "");
+  if (variable && !tokenFile) return checkToken(variable, "$DISTRILOCK_TOKEN");
+  const path = tokenFile || env.DISTRILOCK_TOKEN_FILE || config.token_file;
+  return path ? checkToken(unquoted(within(path, () => readText(path))), path) : undefined;
+}
+
+function ofThisHost(env: Variables): Server[] {
+  const sockets = ["/run/distrilock/distrilock.sock", ownSocket(env.XDG_RUNTIME_DIR ?? "")];
+  const present = sockets.filter((path) => path && orNothing(() => statSync(path)));
+  return [...present.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer);
+}
+
+/** The socket of a daemon that this user started by hand, if nobody else can write its folder. */
+function ownSocket(runtime: string): string | undefined {
+  const user = process.geteuid?.();
+  // After su, the variable may still be that of the previous user.
+  const hasRuntime = isAbsolute(runtime) && orNothing(() => statSync(runtime).uid) === user;
+  const folder = hasRuntime ? join(runtime, "distrilock") : `/tmp/distrilock-${user}`;
+  const found = orNothing(() => lstatSync(folder));
+  if (!found?.isDirectory() || found.uid !== user || found.mode & 0o077) return undefined;
+  return join(folder, `distrilock-${orNothing(() => statSync("/proc/self/ns/net").ino) ?? 0}.sock`);
+}

@@ -1,0 +1,115 @@
+// The link of Node: the program's end of a socket that thread.cts owns. Its reports can be taken
+// without the event loop, so even code that never awaits learns of a loss.
+
+import { uptime } from "node:os";
+import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import { isLoopback, type Server } from "../address.js";
+import { Clock } from "../clock.js";
+import type { Link, Report } from "../link.js";
+import { LINE_BYTES_MAX, shown } from "../wire.js";
+import type { TlsOptions } from "./certificates.js";
+import type { Dial, Notice } from "./thread.cjs";
+import { source } from "./thread-source.js";
+
+const REMEDIES: [code: RegExp, remedy: string][] = [
+  [/ECONNREFUSED|ENOENT/, "start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"],
+  [/EACCES/, "join the socket's group, or use TCP"],
+  [/ENOTFOUND|EAI_AGAIN/, "check the host's name"],
+  [/CERTIFICATE_REQUIRED/, "it serves only clients with a certificate; name yours with cert and key"],
+  [/ALERT/, "it does not accept this client's certificate; the daemon's log says why"],
+  [/ALTNAME/, "connect to a name that is in the certificate"],
+  [/EXPIRED|NOT_YET_VALID/, "renew the certificate, or check this host's clock"],
+  [/UNABLE_TO|SELF_SIGNED/, "name the certificate's authority with ca or $DISTRILOCK_CA"],
+  [/MISMATCH/, "name the key that belongs to the certificate"],
+  [/ERR_SSL/, "check the address: the usual ports are 40800 for tcp:// and 40802 for tls://"],
+];
+
+/** One thread serves all links, and keeps no process alive. */
+let thread: Worker | undefined;
+let threadFailure = "it was stopped";
+
+function startThread(): Worker {
+  // The program's flags would load its preloads and loaders once more.
+  const worker = new Worker(source, { eval: true, execArgv: [], env: {} });
+  worker.on("error", (error) => {
+    threadFailure = error.message;
+  });
+  worker.on("exit", () => {
+    thread = undefined;
+  });
+  worker.unref();
+  return worker;
+}
+
+export class SocketLink implements Link {
+  // On Linux, the uptime is CLOCK_BOOTTIME.
+  readonly clock = new Clock(
+    () => Number(process.hrtime.bigint()) / 1e6,
+    Date.now,
+    () => uptime() * 1000,
+  );
+  onReady = () => {};
+  readonly #channel: MessagePort;
+  readonly #notices: Notice[] = [];
+  readonly #isTcp: boolean;
+  #heartbeatMs = 0;
+  /** The sleep that was known when there was last nothing to take. */
+  #sleptBefore = 0;
+
+  constructor({ transport, host, port }: Server, tls: TlsOptions | undefined) {
+    if (transport.startsWith("ws")) throw new Error("WebSocket is for browsers; in Node, use tcp://, tls:// or unix:");
+    this.#isTcp = transport === "tcp";
+    thread ??= startThread();
+    const { port1, port2: channel } = new MessageChannel();
+    const address = transport === "unix" ? { path: host } : { host, port };
+    thread.postMessage({ channel, address, tls, lineBytesMax: LINE_BYTES_MAX } satisfies Dial, [channel]);
+    const note = (notice: Notice) => {
+      this.#notices.push(notice);
+      this.onReady();
+    };
+    this.#channel = port1;
+    port1.on("message", note);
+    port1.on("close", () => note({ kind: "closed", why: `the connection's thread ended: ${threadFailure}` }));
+  }
+
+  take(): Report | undefined {
+    this.clock.now();
+    const notice: Notice | undefined = this.#notices.shift() ?? receiveMessageOnPort(this.#channel)?.message;
+    // The thread's clock does not count sleep. If the host slept meanwhile, a heartbeat counts as
+    // sent before that, and a line as received after it.
+    switch (notice?.kind) {
+      case "pinged":
+        return { ...notice, at: notice.at + this.#sleptBefore };
+      case "line":
+        this.clock.now();
+        return { ...notice, at: notice.at + this.clock.slept };
+      case "opened":
+        return { kind: "opened", isPrivate: !this.#isTcp || isLoopback(notice.peer) };
+      case "closed": {
+        const remedy = REMEDIES.find(([code]) => code.test(notice.code ?? ""));
+        return { ...notice, why: shown(notice.why.trim()) + (remedy ? `; ${remedy[1]}` : "") };
+      }
+      default:
+        this.#sleptBefore = this.clock.slept;
+        return undefined;
+    }
+  }
+
+  send(lines: string[]): void {
+    this.#channel.postMessage(`${lines.join("\n")}\n`);
+  }
+
+  standIn(everyMs: number): void {
+    if (everyMs !== this.#heartbeatMs) this.#channel.postMessage(everyMs);
+    this.#heartbeatMs = everyMs;
+  }
+
+  keepAlive(keeps: boolean): void {
+    if (keeps) this.#channel.ref();
+    else this.#channel.unref();
+  }
+
+  close(): void {
+    this.#channel.close();
+  }
+}

@@ -1,0 +1,86 @@
+// The thread that owns all sockets, so that heartbeats go on while the program's event loop is
+// blocked. It decides nothing: it reports what it sent and received, and when. It runs from a
+// string, so it can import only Node's modules.
+
+import { connect, isIP, type Socket } from "node:net";
+import { type MessagePort, parentPort } from "node:worker_threads";
+
+export interface Dial {
+  channel: MessagePort;
+  address: { path: string } | { host: string; port: number };
+  tls: { ca?: string[]; cert?: string; key?: string } | undefined;
+  lineBytesMax: number;
+}
+
+/** Text to send, or the time between heartbeats (0 for none). */
+export type Order = string | number;
+
+/** Times are those of `process.hrtime`, in milliseconds. */
+export type Notice =
+  | { kind: "opened"; peer: string }
+  | { kind: "line"; line: string; at: number }
+  | { kind: "pinged"; id: string; at: number }
+  | { kind: "closed"; why: string; code?: string };
+
+/** The program's own heartbeat may be this much of its interval late before the thread steps in. */
+const GRACE = 1.25;
+
+const now = () => Number(process.hrtime.bigint()) / 1e6;
+
+function dial({ address, tls }: Dial): Socket {
+  if (!tls || !("host" in address)) return connect(address);
+  const servername = isIP(address.host) ? undefined : address.host;
+  // Loading TLS takes time, which most programs need not spend.
+  const secure: typeof import("node:tls") = require("node:tls");
+  return secure.connect({ ...address, ...tls, servername, rejectUnauthorized: true, minVersion: "TLSv1.2" });
+}
+
+function failure(error: NodeJS.ErrnoException & { reason?: string }): Notice {
+  return { kind: "closed", why: error.reason || error.message || String(error.code), code: error.code };
+}
+
+function carry(socket: Socket, { channel, tls, lineBytesMax }: Dial): void {
+  const tell = (notice: Notice) => channel.postMessage(notice);
+  let input: Buffer = Buffer.alloc(0);
+  let heartbeat: NodeJS.Timeout | undefined;
+  let pings = 0;
+  const ping = () => {
+    if (!socket.writable) return;
+    const id = `heartbeat-${++pings}`;
+    tell({ kind: "pinged", id, at: now() });
+    socket.write(`${JSON.stringify({ id, op: "ping" })}\n`);
+  };
+  socket.setNoDelay(true);
+  socket.on(tls ? "secureConnect" : "connect", () => tell({ kind: "opened", peer: socket.remoteAddress ?? "" }));
+  socket.on("error", (error) => tell(failure(error)));
+  socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection" }));
+  socket.on("data", (bytes) => {
+    input = Buffer.concat([input, bytes]);
+    for (let end = input.indexOf("\n"); end >= 0 && end <= lineBytesMax; end = input.indexOf("\n")) {
+      tell({ kind: "line", line: input.toString("utf8", 0, end), at: now() });
+      input = input.subarray(end + 1);
+    }
+    if (input.length > lineBytesMax) socket.destroy(new Error("the daemon broke the protocol: an overlong line"));
+  });
+  channel.on("message", (order: Order) => {
+    if (typeof order === "string") {
+      socket.write(order);
+      heartbeat?.refresh();
+    } else {
+      clearInterval(heartbeat);
+      heartbeat = order > 0 ? setInterval(ping, order * GRACE) : undefined;
+    }
+  });
+  channel.on("close", () => {
+    clearInterval(heartbeat);
+    socket.destroy();
+  });
+}
+
+parentPort?.on("message", (order: Dial) => {
+  try {
+    carry(dial(order), order);
+  } catch (error) {
+    order.channel.postMessage(failure(error as Error));
+  }
+});

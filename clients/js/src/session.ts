@@ -1,0 +1,380 @@
+// A session as its client knows it: what was requested, what is held, and until when.
+//
+// It has no socket and no clock, and runs none of the program's code: `advance` sets the time,
+// requests go into `outbox`, and lost grants into `losses`. Deadlines count from when the last
+// answered request was *sent*, since the daemon cannot have received it earlier.
+
+import {
+  AlreadyHeldError,
+  DisconnectedError,
+  type DistrilockError,
+  LostError,
+  RevokedError,
+  TooSlowError,
+} from "./errors.js";
+import { Grant, type Outcome, type Ticket } from "./grant.js";
+import type { Timing } from "./timing.js";
+import { decode, type Message, messageOf, refused, shown, whole } from "./wire.js";
+
+/** Takes a reply, and until when it makes locks certain. */
+type Replied = (reply: Message, validUntil: number | undefined) => void;
+
+interface Pending {
+  sent: number;
+  replied?: Replied;
+  ended?: (why: DisconnectedError) => void;
+}
+
+const CLOSED = "this client was closed";
+
+export class Session {
+  readonly outbox: string[] = [];
+  readonly losses: Grant[] = [];
+  /** When everything is lost if nothing more is heard. It applies only while `isBusy`. */
+  deadline = -Infinity;
+  ended: DisconnectedError | undefined;
+  /** Takes the events `locks`. */
+  watcher: ((event: Message) => void) | undefined;
+
+  #now = -Infinity;
+  /** The hello had id 1. */
+  #lastId = 1;
+  readonly #pending = new Map<unknown, Pending>();
+  readonly #held = new Set<Grant>();
+  /** A name is in use until the daemon has confirmed its release, or the end of its wait. */
+  readonly #names = new Map<string, "acquiring" | Grant | "leaving">();
+  /** Acquires that somebody waits for, and those of them that wait for a name to leave. */
+  readonly #tickets = new Set<Ticket>();
+  readonly #deferred = new Set<Ticket>();
+  /** No grant ends before this, so most steps need not look at each. */
+  #earliest = Infinity;
+  #nextPing = Infinity;
+  #isPinging = false;
+  #isLeaving = false;
+  #revoked: RevokedError | undefined;
+  #stoppedBy = -Infinity;
+
+  constructor(
+    readonly server: string,
+    readonly timing: Timing,
+  ) {}
+
+  /** Whether something is at stake. An idle session needs no heartbeats. */
+  get isBusy(): boolean {
+    return !this.ended && (this.#pending.size > 0 || this.#held.size > 0 || this.watcher !== undefined);
+  }
+
+  /**
+   * Whether to close the connection. After the deadline it stays open while the program stops: a
+   * daemon that was only slow would free the locks as soon as it ends.
+   */
+  get isOver(): boolean {
+    return this.ended !== undefined && (this.#held.size === 0 || this.#now >= this.#stoppedBy);
+  }
+
+  /** When there is something to do if nothing more is heard. */
+  get nextTick(): number | undefined {
+    if (this.ended) return this.isOver ? undefined : this.#stoppedBy;
+    return this.isBusy
+      ? Math.min(this.deadline, this.#earliest, this.#isPinging ? Infinity : this.#nextPing)
+      : undefined;
+  }
+
+  /** Ends what is over by now. It comes before every input, so a late answer revives nothing. */
+  advance(now: number): void {
+    this.#now = Math.max(this.#now, now);
+    const { stopWithin, silenceMax } = this.timing;
+    const left = (since: number) => Math.max(since + stopWithin - this.#now, 0);
+    if (this.isBusy && this.#now >= this.deadline) {
+      this.#stoppedBy = this.#now + stopWithin;
+      this.end(
+        `no answer for ${Math.round(silenceMax)} ms: the daemon is silent, or this program was paused`,
+        left(this.deadline),
+      );
+    }
+    if (this.#now < this.#earliest) return;
+    for (const grant of this.#held) {
+      if (grant.lost || this.#now < grant.until) continue;
+      const text = `${this.server}: the storage did not confirm the lock in time`;
+      this.#lose(grant, new LostError(text, grant.locks[0]?.name, left(grant.until)));
+    }
+    this.#findEarliest();
+  }
+
+  /** Sends the heartbeat if it is due. */
+  tick(): void {
+    if (!this.isBusy || this.#isPinging || this.#isLeaving || this.#now < this.#nextPing) return;
+    this.#isPinging = true;
+    this.#nextPing = this.#now + this.timing.heartbeat;
+    this.#send({ op: "ping" }, (_, validUntil) => {
+      this.#isPinging = false;
+      this.#confirm(validUntil);
+    });
+  }
+
+  /** Notes a heartbeat that the link has sent while the program was busy. */
+  pinged(id: string, sent: number): void {
+    this.#expect(id, { sent, replied: (_, validUntil) => this.#confirm(validUntil) });
+  }
+
+  #confirm(validUntil: number | undefined): void {
+    if (validUntil !== undefined) {
+      for (const grant of this.#held) grant.provenUntil = Math.max(grant.provenUntil ?? -Infinity, validUntil);
+    }
+    this.#findEarliest();
+    this.#hasten();
+  }
+
+  #findEarliest(): void {
+    this.#earliest = Infinity;
+    for (const grant of this.#held) if (!grant.lost) this.#earliest = Math.min(this.#earliest, grant.until);
+  }
+
+  #hasten(): void {
+    this.#nextPing = Math.min(this.#nextPing, this.#now + this.timing.heartbeatWithin(this.#earliest - this.#now));
+  }
+
+  #lose(grant: Grant, why: LostError): void {
+    if (grant.lost) return;
+    grant.lost = why;
+    this.losses.push(grant);
+  }
+
+  #loseAll(why: string, timeLeft = 0): void {
+    const lost = new LostError(`${this.server}: all locks of the connection are lost: ${why}`, undefined, timeLeft);
+    for (const grant of this.#held) this.#lose(grant, lost);
+  }
+
+  /** Ends the session: its locks are lost, and its requests fail. */
+  end(why: string, timeLeft = 0): void {
+    if (this.ended) return;
+    this.ended = this.#disconnected(why);
+    this.#loseAll(why, timeLeft);
+    for (const { ended } of this.#pending.values()) ended?.(this.ended);
+    for (const ticket of this.#tickets) {
+      if (ticket.grant) this.#held.delete(ticket.grant);
+      this.#refuse(ticket, this.ended);
+    }
+    this.#pending.clear();
+    this.outbox.length = 0;
+  }
+
+  #disconnected(why: string): DisconnectedError {
+    return new DisconnectedError(`${this.server}: ${why}; connect again`);
+  }
+
+  #unusable(): DisconnectedError | undefined {
+    return this.ended ?? (this.#isLeaving ? this.#disconnected(CLOSED) : undefined);
+  }
+
+  /** Says goodbye. That releases everything, so nothing counts as held from now on. */
+  bye(done: () => void): void {
+    this.#stoppedBy = -Infinity;
+    if (this.#unusable()) {
+      done();
+      return;
+    }
+    this.#isLeaving = true;
+    this.#loseAll(CLOSED);
+    for (const ticket of this.#tickets) this.#refuse(ticket, this.#disconnected(CLOSED));
+    this.#send(
+      { op: "bye" },
+      () => {
+        this.end(CLOSED);
+        done();
+      },
+      done,
+    );
+  }
+
+  #expect(id: number | string, pending: Pending): void {
+    if (!this.isBusy) {
+      this.deadline = pending.sent + this.timing.silenceMax;
+      this.#nextPing = pending.sent + this.timing.heartbeat;
+    }
+    this.#pending.set(id, pending);
+  }
+
+  #send(request: Message, replied?: Replied, ended?: Pending["ended"]): number {
+    const id = ++this.#lastId;
+    this.#expect(id, { sent: this.#now, replied, ended });
+    this.outbox.push(JSON.stringify({ id, ...request }));
+    return id;
+  }
+
+  /** Asks something. If it is about a grant, the refusal may reveal that the grant is lost. */
+  ask(request: Message, outcome: Outcome<Message>, grant?: Grant): void {
+    const why = grant?.lost ?? this.#unusable();
+    if (why) {
+      outcome.reject(why);
+      return;
+    }
+    const replied: Replied = (reply) => {
+      const error = reply.ok ? undefined : this.#failure(reply, shown(request.lock) || undefined);
+      if (grant && this.#held.has(grant) && error instanceof LostError) this.#lose(grant, error);
+      if (grant?.lost || error) outcome.reject(grant?.lost ?? error);
+      else outcome.resolve(reply);
+    };
+    this.#send(request, replied, (ended) => outcome.reject(grant?.lost ?? ended));
+  }
+
+  /** A lock that this client took for held, and that the daemon does not, is lost. */
+  #failure(reply: Message, lock: string | undefined): DistrilockError {
+    const error = refused(this.server, reply, lock);
+    return error.code === "not_held" ? new LostError(error.message, error.lock) : error;
+  }
+
+  acquire(ticket: Ticket): void {
+    const { names, request } = ticket.asked;
+    const why = this.#unusable() ?? this.#revoked ?? this.#obstacle(names);
+    this.#tickets.add(ticket);
+    if (why) this.#refuse(ticket, why);
+    else if (names.some((name) => this.#names.has(name))) this.#deferred.add(ticket);
+    else {
+      this.#deferred.delete(ticket);
+      for (const name of names) this.#names.set(name, "acquiring");
+      ticket.request = this.#send(request, (reply, validUntil) => this.#acquired(ticket, reply, validUntil));
+    }
+  }
+
+  #obstacle(names: string[]): DistrilockError | undefined {
+    const { stopWithin, stopMax } = this.timing;
+    if (stopWithin > stopMax) {
+      const text = `this program needs ${stopWithin} ms to stop, and the file server's lease allows ${stopMax} ms`;
+      return new TooSlowError(`${this.server}: ${text}; lower stopWithinMs, or raise the server's lease time`);
+    }
+    const taken = names.find((name) => (this.#names.get(name) ?? "leaving") !== "leaving");
+    if (taken === undefined) return undefined;
+    const remedy = "to make tasks wait for each other, use the package's lock() or run(), which connect for each call";
+    return new AlreadyHeldError(`this client already holds the lock ${taken}, or is acquiring it; ${remedy}`, taken);
+  }
+
+  #refuse(ticket: Ticket, why: unknown): void {
+    this.#tickets.delete(ticket);
+    this.#deferred.delete(ticket);
+    ticket.reject(why);
+  }
+
+  #acquired(ticket: Ticket, reply: Message, validUntil: number | undefined): void {
+    const { asked } = ticket;
+    if (!reply.ok) {
+      this.#refuse(ticket, refused(this.server, reply, asked.names[0]));
+      this.#free(asked.names);
+      return;
+    }
+    const grant = new Grant(asked.read(reply));
+    ticket.grant = grant;
+    this.#held.add(grant);
+    for (const name of asked.names) this.#names.set(name, grant);
+    if (!this.#tickets.has(ticket)) this.release(grant);
+    else if (asked.waits && validUntil !== undefined) {
+      // It counts from when the request was sent, perhaps long ago. One more heartbeat renews it.
+      this.#send({ op: "ping" }, (_, renewed) => this.#deliver(ticket, grant, renewed ?? validUntil));
+    } else this.#deliver(ticket, grant, validUntil);
+  }
+
+  #deliver(ticket: Ticket, grant: Grant, validUntil: number | undefined): void {
+    if (validUntil !== undefined) grant.provenUntil = Math.max(grant.provenUntil ?? -Infinity, validUntil);
+    this.#earliest = Math.min(this.#earliest, grant.until);
+    this.advance(this.#now);
+    this.#hasten();
+    if (grant.lost) this.abandon(ticket, grant.lost);
+    else if (this.#tickets.delete(ticket)) ticket.resolve(grant);
+  }
+
+  /** Ends a wait. A grant that is on its way, or that the program has not taken, is released. */
+  abandon(ticket: Ticket, why: unknown): void {
+    const isAsking = this.#tickets.has(ticket) && ticket.request !== undefined;
+    this.#refuse(ticket, why);
+    if (ticket.grant) this.release(ticket.grant);
+    else if (isAsking) {
+      for (const name of ticket.asked.names) this.#names.set(name, "leaving");
+      if (ticket.asked.waits) this.#send({ op: "cancel", request: ticket.request });
+    }
+  }
+
+  /** Releases a grant. The outcome is an error if it was lost before. */
+  release(grant: Grant, outcome?: Outcome<void>): void {
+    const names = [...grant.names];
+    // A revoked lock that is released in time was held until then.
+    const isKept = grant.lost instanceof RevokedError && !this.#unusable() && this.#now < grant.until;
+    const finish = () => (grant.lost ? outcome?.reject(grant.lost) : outcome?.resolve());
+    if (grant.lost && !isKept) finish();
+    if (!this.#held.has(grant) || this.#unusable() || names.length === 0) finish();
+    else {
+      for (const name of names) this.#names.set(name, "leaving");
+      const replied: Replied = (reply) => {
+        if (reply.ok) outcome?.resolve();
+        else outcome?.reject(grant.lost ?? this.#failure(reply, names[0]));
+        // If one of several was lost meanwhile, the daemon has released none.
+        if (reply.ok || names.length === 1) this.#free(names);
+        else for (const lock of names) this.#send({ op: "release", lock }, () => this.#free([lock]));
+      };
+      this.#send({ op: "release", ...(names.length === 1 ? { lock: names[0] } : { locks: names }) }, replied, finish);
+    }
+    this.#held.delete(grant);
+  }
+
+  #free(names: string[]): void {
+    for (const name of names) this.#names.delete(name);
+    for (const ticket of [...this.#deferred]) {
+      if (ticket.asked.names.some((name) => names.includes(name))) this.acquire(ticket);
+    }
+  }
+
+  /** Takes a message of the daemon. After one that makes no sense, none can be relied on. */
+  receive(line: string): void {
+    if (this.ended || !line.trim()) return;
+    try {
+      this.#understand(decode(line));
+    } catch (error) {
+      this.end(`the daemon broke the protocol: ${messageOf(error)}`);
+    }
+  }
+
+  #understand(message: Message): void {
+    const { event, id, ok, valid_ms } = message;
+    if (typeof event === "string" && id === undefined && ok === undefined) this.#event(message);
+    else if (event !== undefined || typeof ok !== "boolean") throw new Error("neither a reply nor an event");
+    else if (id === undefined && !ok) this.end(`the daemon closed the connection: ${shown(message.message)}`);
+    else {
+      const pending = this.#pending.get(id);
+      if (!pending) throw new Error("a reply to no request");
+      const validUntil = valid_ms === undefined ? undefined : pending.sent + this.timing.valid(valid_ms);
+      this.#pending.delete(id);
+      this.deadline = Math.max(this.deadline, pending.sent + this.timing.silenceMax);
+      pending.replied?.(message, validUntil);
+    }
+  }
+
+  #event(message: Message): void {
+    const { event } = message;
+    if (event === "revoke") this.#revoke(message);
+    if (event === "locks") this.watcher?.(message);
+    const lock = shown(message.lock);
+    const grant = this.#names.get(lock);
+    if (!(grant instanceof Grant)) return;
+    // After `revoke`, `lost` is for older clients: the daemon keeps the lock until it is released.
+    if (event === "lost" && !this.#revoked) {
+      grant.names.delete(lock);
+      const reason = shown(message.reason, "the daemon gives no reason");
+      this.#lose(grant, new LostError(`${this.server}: the lock ${lock} is lost: ${reason}`, lock));
+      this.#free([lock]);
+    } else if (event === "suspect") {
+      grant.suspects.set(lock, this.#now + this.timing.valid(message.valid_ms));
+      this.#earliest = Math.min(this.#earliest, grant.until);
+      this.advance(this.#now);
+    } else if (event === "held") grant.suspects.delete(lock);
+  }
+
+  #revoke(message: Message): void {
+    const after = whole(message.after_ms ?? 0, "after_ms");
+    const by = shown(message.by, "the daemon");
+    const text =
+      `${this.server}: the locks of this client are revoked by ${by}: ${shown(message.reason, "no reason is given")}; ` +
+      `stop the work and release them within ${after} ms`;
+    this.#revoked = new RevokedError(text, after, by, message.replaced === true);
+    for (const grant of this.#held) this.#lose(grant, this.#revoked);
+    for (const ticket of this.#tickets) this.abandon(ticket, this.#revoked);
+  }
+}

@@ -1,0 +1,56 @@
+// How long a client relies on its locks without hearing from the daemon. The inequalities are in
+// docs/safety.md. All times are in milliseconds.
+
+import { type Message, whole } from "./wire.js";
+
+/** The rates of two hosts' clocks may differ by one part in this many. */
+const CLOCK_RATE = 1000;
+/** A shorter silence cannot be told from a busy machine. */
+export const SILENCE_MS_MIN = 100;
+const HEARTBEAT_MS_MIN = 100;
+/** So many heartbeats fit into the tolerated silence, and into the time that is certain. */
+const HEARTBEATS = 4;
+/** A lease has to leave this much for a heartbeat and a slow answer, or half of itself. */
+const CERTAIN_MS_MIN = 2000;
+const STOP_MS_DEFAULT = 10_000;
+
+/** The program's times, fitted to those in the daemon's reply to hello. */
+export class Timing {
+  readonly silenceMax: number;
+  readonly stopWithin: number;
+  readonly heartbeat: number;
+  /** The least time for which a working storage makes locks certain. */
+  readonly certainMin: number;
+  /** The longest stop time that the storage allows. */
+  readonly stopMax: number;
+  /** How much longer the program takes to stop than the daemon assumes. */
+  readonly #slower: number;
+
+  constructor(welcome: Message, silenceMax = 20_000, stopWithin?: number) {
+    const optional = (name: string) => (welcome[name] === undefined ? Infinity : whole(welcome[name], name));
+    const deadAfter = whole(welcome.dead_after_ms, "dead_after_ms");
+    const [stop, validMin] = [optional("stop_ms"), optional("valid_ms_min")];
+    this.stopWithin = stopWithin ?? Math.min(STOP_MS_DEFAULT, stop + validMin / 2);
+    this.stopMax = stop + validMin - Math.min(CERTAIN_MS_MIN, validMin / 2);
+    this.#slower = Math.max(this.stopWithin - stop, 0);
+    this.certainMin = validMin - this.#slower;
+    this.silenceMax = Math.min((deadAfter * (CLOCK_RATE - 1)) / (CLOCK_RATE + 1) - this.stopWithin - 1, silenceMax);
+    this.heartbeat = this.silenceMax / HEARTBEATS;
+    if (this.silenceMax < SILENCE_MS_MIN) {
+      throw new Error(
+        `the daemon gives up a silent client after ${deadAfter} ms, and this one needs ${this.stopWithin} ms to stop ` +
+          "its work, which leaves no time to notice; raise --dead-after of the daemon, or lower stopWithinMs",
+      );
+    }
+  }
+
+  /** For how long a lock counts as held if the daemon says `valid_ms`. */
+  valid(validMs: unknown): number {
+    return Math.max(whole(validMs, "valid_ms") - this.#slower, 0);
+  }
+
+  /** The time between heartbeats while locks are certain for this long. */
+  heartbeatWithin(certain: number): number {
+    return Math.min(this.heartbeat, Math.max(certain / HEARTBEATS, HEARTBEAT_MS_MIN));
+  }
+}

@@ -1,0 +1,49 @@
+// The link of browsers.
+
+import { isLoopback, type Server } from "./address.js";
+import { Clock } from "./clock.js";
+import type { Link, Report } from "./link.js";
+import { LINE_BYTES_MAX, shown } from "./wire.js";
+
+export class WebSocketLink implements Link {
+  readonly clock = new Clock(() => performance.now(), Date.now);
+  onReady = () => {};
+  readonly #socket: WebSocket;
+  readonly #reports: Report[] = [];
+
+  constructor({ transport, host, text }: Server) {
+    if (transport !== "ws" && transport !== "wss") throw new Error("a browser needs ws://HOST:PORT or wss://HOST:PORT");
+    // Browsers hide from a page why a handshake failed.
+    let why = "no connection; check the address, the certificate, and the daemon's --allow-origin and --allow-host";
+    this.#socket = new WebSocket(text);
+    this.#socket.onopen = () => {
+      why = "the connection ended";
+      this.#report({ kind: "opened", isPrivate: transport === "wss" || host === "localhost" || isLoopback(host) });
+    };
+    this.#socket.onmessage = ({ data }) => {
+      if (typeof data === "string" && data.length <= LINE_BYTES_MAX)
+        this.#report({ kind: "line", line: data, at: this.clock.now() });
+      else this.#report({ kind: "closed", why: "the daemon broke the protocol: a binary or overlong message" });
+    };
+    this.#socket.onerror = () => this.#report({ kind: "closed", why });
+    this.#socket.onclose = ({ reason }) =>
+      this.#report({ kind: "closed", why: reason ? `${why}: ${shown(reason)}` : why });
+  }
+
+  #report(report: Report): void {
+    this.#reports.push(report);
+    this.onReady();
+  }
+
+  take(): Report | undefined {
+    return this.#reports.shift();
+  }
+
+  send(lines: string[]): void {
+    for (const line of lines) this.#socket.send(line);
+  }
+
+  close(): void {
+    this.#socket.close();
+  }
+}

@@ -1,0 +1,64 @@
+// The daemon's messages. What makes no sense throws, and the caller ends the session.
+
+import * as errors from "./errors.js";
+
+export const LINE_BYTES_MAX = 65_536;
+const TEXT_CHARS_MAX = 1000;
+
+export type Message = Record<string, unknown>;
+
+const REFUSALS = new Map<string, [kind: typeof errors.DistrilockError, remedy?: string]>([
+  ["busy", [errors.BusyError]],
+  ["timeout", [errors.LockTimeoutError]],
+  ["replaced", [errors.ReplacedError]],
+  ["not_held", [errors.NotHeldError]],
+  ["bad_name", [errors.BadNameError]],
+  ["bad_request", [errors.BadRequestError, "check the options; if they are right, upgrade the daemon"]],
+  ["unknown_op", [errors.RefusedError, "upgrade the daemon"]],
+  ["limit", [errors.LimitError]],
+  ["mismatch", [errors.MismatchError, "everyone who uses the name has to agree on it"]],
+  ["deadlock", [errors.DeadlockError, "release what this client holds, and start again"]],
+  ["storage", [errors.StorageError, "see the daemon's log: journalctl -u distrilock"]],
+  ["closing", [errors.ClosingError, "connect again"]],
+  ["denied", [errors.DeniedError, "give a token that allows it, or ask the daemon's administrator"]],
+  ["lost", [errors.LostError]],
+]);
+
+export function isObject(value: unknown): value is Message {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/** Reads a message. Fences become decimal strings, since JSON.parse rounds beyond 2^53. */
+export function decode(line: string): Message {
+  try {
+    // Inside a string, the quote before the colon would be escaped, so this finds only members.
+    const message: unknown = JSON.parse(line.replace(/"fence"\s*:\s*(\d+)(?=\s*[,}])/g, '"fence":"$1"'));
+    if (isObject(message)) return message;
+  } catch {
+    // The parser's message quotes the line, in which a server may have repeated the token.
+  }
+  throw new Error("a message that is not a JSON object");
+}
+
+export function whole(value: unknown, what: string): number {
+  if (typeof value !== "number" || !Number.isInteger(value) || value < 0)
+    throw new Error(`${what} is not a whole number`);
+  return value;
+}
+
+/** Somebody else's text, fit for a message: shortened, and without control characters. */
+export function shown(text: unknown, otherwise = ""): string {
+  return typeof text === "string" && text ? text.slice(0, TEXT_CHARS_MAX).replace(/\p{C}/gu, "\ufffd") : otherwise;
+}
+
+export function messageOf(error: unknown): string {
+  return isObject(error) && typeof error.message === "string" ? error.message : String(error);
+}
+
+/** The error that a reply with `"ok":false` means. */
+export function refused(server: string, reply: Message, lock?: string): errors.DistrilockError {
+  const code = shown(reply.error, "refused");
+  const [Kind, remedy] = REFUSALS.get(code) ?? [errors.RefusedError];
+  const text = `${server}: ${shown(reply.message, "the daemon refuses")}${remedy ? `; ${remedy}` : ""} (${code})`;
+  return Object.assign(new Kind(text, shown(reply.lock) || lock), { code });
+}
