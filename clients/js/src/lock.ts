@@ -10,7 +10,7 @@ import type { Message } from "./wire.js";
 /** As the age of a stamp, this means that no run is remembered. */
 const AGE_MS_MAX = 2 ** 32 - 1;
 
-/** A run of a job, as `distrilock jobs` shows it. */
+/** A run of a job, for others to see. */
 export interface Run {
   /** Its exit status, 0 to 255. Leave it out to say that the run has begun. */
   status?: number | undefined;

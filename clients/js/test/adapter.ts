@@ -1,0 +1,82 @@
+// The adapter for clients/conformance.
+
+import { spawn } from "node:child_process";
+import { createInterface } from "node:readline";
+import { type Client, connect, type Lock, type LockOptions, LostError, RefusedError } from "../dist/node/index.js";
+
+interface Command extends LockOptions {
+  do: keyof typeof commands | "cancel" | "exit";
+  server: string;
+  token?: string;
+  timeout_ms?: number;
+  lock?: string;
+  locks: string[];
+  mode?: string;
+  wait_ms?: number | null;
+}
+
+let client: Client;
+let held: Lock;
+let many: Lock[] = [];
+let waiting = new AbortController();
+
+const say = (message: object) => console.log(JSON.stringify(message).replace(/"fence":"(\d+)"/, '"fence":$1'));
+
+const commands = {
+  async connect({ server, token, timeout_ms }: Command): Promise<void> {
+    client = await connect({ server, token, connectTimeoutMs: timeout_ms });
+    say({ result: "connected" });
+  },
+  async acquire({ lock, locks, mode, wait_ms = 0, slots, take, fence, priority, replace }: Command): Promise<void> {
+    waiting = new AbortController();
+    const options = { shared: mode === "shared", waitMs: wait_ms ?? Infinity, slots, take, fence, priority, replace };
+    held = await client.lock(lock ?? locks, { ...options, signal: waiting.signal });
+    say({ result: "held", slots: held.slots, fence: held.fence?.toString() });
+    const { signal } = held;
+    if (signal.aborted) say({ event: "lost" });
+    else signal.addEventListener("abort", () => say({ event: "lost" }));
+  },
+  async release() {
+    await held.release();
+    say({ result: "released" });
+  },
+  async check() {
+    held.check();
+    say({ result: "held" });
+  },
+  async verify() {
+    await held.verify();
+    say({ result: "held" });
+  },
+  async acquire_each({ locks }: Command): Promise<void> {
+    many = await Promise.all(locks.map((name) => client.lock(name, { waitMs: 0 })));
+    say({ result: "held" });
+  },
+  async check_each() {
+    say({ result: "checked", lost: many.flatMap((each) => (each.lost ? each.names : [])) });
+  },
+  async release_each() {
+    await Promise.all(
+      many.map((each) => each.release().catch((error) => error instanceof LostError || Promise.reject(error))),
+    );
+    say({ result: "released" });
+  },
+  async spawn() {
+    say({ result: "spawned", pid: spawn("sleep", ["60"], { stdio: "ignore" }).pid });
+  },
+};
+
+function failed(error: unknown): void {
+  console.error(error);
+  if (error === waiting.signal.reason) say({ result: "cancelled" });
+  else if (error instanceof RefusedError) say({ result: "refused", error: error.code });
+  else say({ result: error instanceof LostError ? "lost" : "failed" });
+}
+
+say({ can: "cancel exit fence many priority replace several shared slots spawn token verify".split(" ") });
+createInterface(process.stdin).on("line", (line) => {
+  const command: Command = JSON.parse(line);
+  if (command.do === "cancel") waiting.abort();
+  else if (command.do === "exit") process.stdin.destroy();
+  else commands[command.do](command).catch(failed);
+});

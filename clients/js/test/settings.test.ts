@@ -1,0 +1,141 @@
+// Addresses, variables, client.toml, tokens and TLS.
+
+import assert from "node:assert/strict";
+import { createHash, createPrivateKey, X509Certificate } from "node:crypto";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { parseServers } from "../dist/address.js";
+import { open } from "../dist/connect.js";
+import type { Link } from "../dist/link.js";
+import { read } from "../dist/node/certificates.js";
+import { readConfig } from "../dist/node/config.js";
+import { ConnectError, connect, DeniedError, lock } from "../dist/node/index.js";
+import { routeOf } from "../dist/node/route.js";
+import { daemon, scratch, TLS } from "./support.js";
+
+function file(content: string | Buffer): string {
+  const path = join(scratch(), "file");
+  writeFileSync(path, content);
+  return path;
+}
+
+function configured(text: string) {
+  const HOME = scratch();
+  mkdirSync(join(HOME, ".config/distrilock"), { recursive: true });
+  writeFileSync(join(HOME, ".config/distrilock/client.toml"), text);
+  return { HOME };
+}
+
+test("addresses are read as people write them", () => {
+  assert.deepEqual(
+    parseServers(' "db1, TLS://db2/;[::1]:7 ws://db3/, unix:///a b" ').map(({ text }) => text),
+    ["tcp://db1:40800", "tls://db2:40802", "tcp://[::1]:7", "ws://db3:40801/distrilock", "unix:/a b"],
+  );
+  for (const text of ["", "http://db1", "db1:0", "db1:70000", "::1", "/a", "unix:", "db1/x"])
+    assert.throws(() => parseServers(text), ConnectError, text);
+});
+
+test("client.toml is read as people save it, or its mistake is named", () => {
+  const env = configured(`\ufeff# Joe's\r\nserver = [\r\n "db1", # "db9"\r\n 'db2',\r\n]\r\n\tcert='~/a#b' # mine`);
+  const host = file('server = "db3"\nca = "ca.pem"\ncert = "c"\nkey = "k"\n');
+  assert.deepEqual(readConfig(env, host), {
+    servers: parseServers("db1 db2"),
+    cert: join(env.HOME, "a#b"),
+    key: undefined,
+    ca: join(host, "../ca.pem"),
+  });
+  for (const text of [
+    "server = db1",
+    "server = “db1”",
+    'sever = "db1"',
+    "[client]",
+    'ca = "b"',
+    "server = []",
+    'key = ["a"]',
+  ]) {
+    assert.throws(() => readConfig({}, file(`ca = "a"\n${text}`)), /file: line 2: /, text);
+  }
+  assert.throws(() => readConfig({}, file(Buffer.from('ca = "a"', "utf16le"))), /UTF-16/);
+  assert.throws(() => readConfig({}, file(Buffer.from('\nca = "ä"', "latin1"))), /line 2 is not UTF-8/);
+});
+
+test("options go before variables, and variables before files", () => {
+  const files = configured(`server = "file"\ntoken_file = "${file("\ufefffile\r\n")}"`);
+  const variables = { ...files, DISTRILOCK_SERVER: "'variable'", DISTRILOCK_TOKEN: "7" };
+  const chosen = ({ servers, options }: ReturnType<typeof routeOf>) => `${servers[0]?.host} ${options.token}`;
+  assert.equal(chosen(routeOf({}, { ...files, DISTRILOCK_SERVER: "" })), "file file");
+  assert.equal(chosen(routeOf({}, variables)), "variable 7");
+  assert.equal(chosen(routeOf({}, { ...variables, DISTRILOCK_FENCE: "7" })), "variable file");
+  assert.equal(chosen(routeOf({ server: "option", token: "option" }, variables)), "option option");
+});
+
+test("a token opens what the rules allow", async (t) => {
+  const token = "a-token-of-the-tests";
+  const hash = createHash("sha256").update(token).digest("hex");
+  const { a, server } = await daemon(
+    t,
+    "--access",
+    file(`[tokens]\nci = ["sha256:${hash}"]\n[[rule]]\nwho = ["token:ci"]\nmay = ["lock"]\n`),
+  );
+  await assert.rejects(a.lock("x"), DeniedError);
+  await assert.rejects(connect(server, { token: "another-token" }), DeniedError);
+  await (await lock("x", { server, tokenFile: file(`${token}\n`) })).verify();
+});
+
+test("a token is not sent where others could read it", async () => {
+  const link: Partial<Link> = {
+    take: () => ({ kind: "opened", isPrivate: false }),
+    send: () => assert.fail("sent"),
+    close() {},
+  };
+  await assert.rejects(
+    open({ servers: parseServers("db1"), options: { token: "secret" }, dial: () => link as Link }, undefined),
+    /in clear/,
+  );
+});
+
+test("TLS checks both ends", async (t) => {
+  const [ca, own, cert] = [join(TLS, "ca.pem"), file(readFileSync(join(TLS, "server.pem"))), join(TLS, "client.pem")];
+  const { other, server } = await daemon(
+    t,
+    "--tls",
+    "127.0.0.1:0",
+    "--tls-cert",
+    own,
+    "--tls-key",
+    own,
+    "--tls-client-ca",
+    ca,
+  );
+  const text = readFileSync(cert, "utf8");
+  const der = {
+    cert: file(new X509Certificate(text).raw),
+    key: file(createPrivateKey(text).export({ format: "der", type: "pkcs8" })),
+  };
+  for (const form of [{ cert }, { cert: text }, der]) {
+    await using client = await connect(other, { ca, ...form });
+    assert.match(client.welcome.identity ?? "", /^cert:/);
+    await client.run("x", (_, held) => held.verify());
+  }
+  await assert.rejects(connect(other, { cert }), /name the certificate's authority/);
+  await assert.rejects(connect(other, { ca }), /only clients with a certificate/);
+  await assert.rejects(connect(other, { ca, cert, key: own }), /name the key that belongs/);
+  await assert.rejects(connect(server.replace("tcp", "tls"), { ca }), ConnectError);
+  await assert.rejects(connect(other.replace("tls", "tcp")), /tls/i);
+});
+
+test("certificate files count whole or are refused, as in the other clients", () => {
+  const { parts, cases } = JSON.parse(readFileSync(join(TLS, "forms.json"), "utf8"));
+  for (const { name, file: template, newline = "\n", encoding, has } of cases) {
+    const text = template.replace(/\{(\w+)\}/g, (_: string, part: string) => parts[part]).replaceAll("\n", newline);
+    const bytes = Buffer.from(text, encoding?.startsWith("utf-16") ? "utf16le" : "utf8");
+    const path = file(encoding === "utf-16-be" ? bytes.swap16() : bytes);
+    const letters = () =>
+      read(path, "certificate")
+        .map((block) => atob(block.split("-----")[2] ?? "").at(-1))
+        .join("");
+    if (has) assert.equal(letters(), has, name);
+    else assert.throws(letters, ConnectError, name);
+  }
+});
