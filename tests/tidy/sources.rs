@@ -13,6 +13,9 @@ const RUST_FOLDERS: [&str; 6] = ["src", "crates", "tests", "benches", "examples"
 /// Where scripts, units and settings are.
 const OTHER_FOLDERS: [&str; 6] = ["clients", "debian", "packaging", "src/command/verbs/complete", "systemd", "tests"];
 
+/// Folders that tools fill. They hold no sources of the project.
+const GENERATED: [&str; 3] = ["clients/js/build", "clients/js/dist", "clients/js/node_modules"];
+
 /// A source of a crate, up to its tests.
 pub(crate) struct Source {
     /// Its place in the project.
@@ -112,6 +115,9 @@ pub(crate) fn files_under(folder: &str) -> Vec<String> {
     for entry in entries {
         let entry = entry.expect("a folder of the project can be read");
         let path = format!("{folder}/{}", entry.file_name().to_str().expect("names of the project are text"));
+        if GENERATED.contains(&path.as_str()) {
+            continue;
+        }
         if entry.path().is_dir() {
             found.extend(files_under(&path));
         } else {

@@ -112,7 +112,13 @@ async function attempt(route: Route, server: Server, signal: AbortSignal | undef
       signal?.throwIfAborted();
       if (parts >= TIMEOUT_PARTS) throw new Error(`no answer within ${connectTimeoutMs} ms; check the address`);
       const report = link.take();
-      if (report?.kind === "closed") throw Object.assign(new ConnectError(report.why), { code: report.code });
+      if (report?.kind === "closed") {
+        const remedy =
+          report.code === "EOF" || report.code === "ECONNRESET"
+            ? "; check whether the port is for tcp:// or tls://"
+            : "";
+        throw Object.assign(new ConnectError(report.why + remedy), { code: report.code });
+      }
       if (report) return report;
       await new Promise<void>((resolve) => {
         link.onReady = resolve;

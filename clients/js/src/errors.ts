@@ -49,6 +49,16 @@ export class LockTimeoutError extends BusyError {
   override code = "timeout";
 }
 
+/** The daemon has cancelled the wait. An aborted wait rejects with its signal's reason instead. */
+export class WaitCancelledError extends RefusedError {
+  override code = "cancelled";
+}
+
+/** The daemon is older than what it was asked for. */
+export class UnknownOpError extends RefusedError {
+  override code = "unknown_op";
+}
+
 /** A newer request has replaced this one while it waited. Do not ask again. */
 export class ReplacedError extends RefusedError {
   override code = "replaced";

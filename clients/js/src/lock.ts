@@ -9,6 +9,8 @@ import type { Message } from "./wire.js";
 
 /** As the age of a stamp, this means that no run is remembered. */
 const AGE_MS_MAX = 2 ** 32 - 1;
+/** The daemon dates a forgotten run to 1970. No real run is fifty years old. */
+const FORGOTTEN_MS_MIN = 50 * 365 * 86_400_000;
 
 /** A run of a job, for others to see. */
 export interface Run {
@@ -108,7 +110,8 @@ export class Lock implements AsyncDisposable {
     checkOptions({ ageMs }, { ageMs: milliseconds() });
     const replies = await this.#stamp({ age_ms: ageMs && Math.min(Math.round(ageMs), AGE_MS_MAX) });
     const ages = replies.map((reply) => reply.age_ms).filter((age) => typeof age === "number");
-    return ages.length > 0 ? Math.min(...ages) : undefined;
+    const youngest = Math.min(...ages);
+    return youngest === AGE_MS_MAX || youngest >= FORGOTTEN_MS_MIN ? undefined : youngest;
   }
 
   /** Stamps the names with a run, and shows others that it has begun or how it has ended. */

@@ -10,8 +10,8 @@ import { daemon, PACKAGE, PROGRAMS, queued, scratch, script, start } from "./sup
 
 test("a lock and a wait survive restarts with a hand-over", async (t) => {
   const args = [join(PACKAGE, "test/manager.py"), join(PROGRAMS, "distrilockd"), "-d", scratch()];
-  // The end of its input ends it, and its daemon.
-  const manager = start(t, "python3", args, { killSignal: 0 });
+  // It is not killed: at the end of its input, it ends its daemon and itself.
+  const manager = start(t, "python3", args, { killSignal: "SIGCONT" });
   const server = `127.0.0.1:${await manager.line()}`;
   const client = await connect(server);
   const held = await client.lock("x");

@@ -129,7 +129,7 @@ test("stamps and runs outlive the lock", async (t) => {
   const { a, b } = await daemon(t);
   await a.run("x", async (_, lock) => {
     assert.deepEqual(await Promise.all([lock.stamp(), lock.stamp(5000)]), [undefined, 5000]);
-    await lock.stamp(Infinity);
+    assert.equal(await lock.stamp(Infinity), undefined);
     assert.equal(await lock.stamp(), undefined);
     await lock.record({ periodMs: 60_000 });
     await lock.record({ status: 3, periodMs: 60_000 });

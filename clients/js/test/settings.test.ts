@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createHash, createPrivateKey, X509Certificate } from "node:crypto";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { chmodSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { parseServers } from "../dist/address.js";
@@ -11,7 +11,7 @@ import type { Link } from "../dist/link.js";
 import { read } from "../dist/node/certificates.js";
 import { readConfig } from "../dist/node/config.js";
 import { ConnectError, connect, DeniedError, lock } from "../dist/node/index.js";
-import { routeOf } from "../dist/node/route.js";
+import { ofThisHost, routeOf } from "../dist/node/route.js";
 import { daemon, scratch, TLS } from "./support.js";
 
 function file(content: string | Buffer): string {
@@ -68,6 +68,18 @@ test("options go before variables, and variables before files", () => {
   assert.equal(chosen(routeOf({}, variables)), "variable 7");
   assert.equal(chosen(routeOf({}, { ...variables, DISTRILOCK_FENCE: "7" })), "variable file");
   assert.equal(chosen(routeOf({ server: "option", token: "option" }, variables)), "option option");
+});
+
+test("the socket of a daemon started by hand counts only in a private folder", () => {
+  const XDG_RUNTIME_DIR = scratch();
+  const folder = join(XDG_RUNTIME_DIR, "distrilock");
+  const socket = join(folder, `distrilock-${statSync("/proc/self/ns/net").ino}.sock`);
+  mkdirSync(folder);
+  writeFileSync(socket, "");
+  const hosts = () => ofThisHost({ XDG_RUNTIME_DIR }).map(({ host }) => host);
+  assert.deepEqual(hosts().slice(-2), [socket, "127.0.0.1"]);
+  chmodSync(folder, 0o777);
+  assert(!hosts().includes(socket));
 });
 
 test("a token opens what the rules allow", async (t) => {

@@ -78,7 +78,8 @@ function tokenOf({ token, tokenFile }: ConnectOptions, env: Variables, config: C
   return path ? checkToken(unquoted(within(path, () => readText(path))), path) : undefined;
 }
 
-function ofThisHost(env: Variables): Server[] {
+/** The addresses to try if nothing names a server. */
+export function ofThisHost(env: Variables): Server[] {
   const sockets = ["/run/distrilock/distrilock.sock", ownSocket(env.XDG_RUNTIME_DIR ?? "")];
   const present = sockets.filter((path) => path && orNothing(() => statSync(path)));
   return [...present.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer);

@@ -53,7 +53,7 @@ function carry(socket: Socket, { channel, tls, lineBytesMax }: Dial): void {
   socket.setNoDelay(true);
   socket.on(tls ? "secureConnect" : "connect", () => tell({ kind: "opened", peer: socket.remoteAddress ?? "" }));
   socket.on("error", (error) => tell(failure(error)));
-  socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection" }));
+  socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection", code: "EOF" }));
   socket.on("data", (bytes) => {
     input = Buffer.concat([input, bytes]);
     for (let end = input.indexOf("\n"); end >= 0 && end <= lineBytesMax; end = input.indexOf("\n")) {
