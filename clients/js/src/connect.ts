@@ -158,6 +158,7 @@ async function greet({ options, process }: Route, link: Link, next: () => Promis
     link.send([JSON.stringify({ id: 1, op: "hello", version: 1, ...said })]);
     for (;;) {
       const report = await next();
+      if (report.kind === "unreadable") return {};
       if (report.kind !== "line" || !report.line.trim()) continue;
       const message = report.line.trimStart().startsWith("{") ? decode(report.line) : {};
       if (message.event === undefined) return message;

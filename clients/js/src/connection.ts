@@ -39,7 +39,10 @@ export class Connection {
     for (let report = this.#link.take(); report; report = session.ended ? undefined : this.#link.take()) {
       if (report.kind === "closed") session.end(report.why);
       else if (report.kind === "pinged") session.pinged(report.id, report.at);
-      else if (report.kind === "line") {
+      else if (report.kind === "unreadable") {
+        session.advance(this.#link.clock.now());
+        session.distrust("an overlong or binary message");
+      } else if (report.kind === "line") {
         session.advance(report.at);
         session.receive(report.line);
       }

@@ -7,6 +7,7 @@ export type Report =
   | { kind: "opened" /** Whether nobody on the way can read it. */; isPrivate: boolean }
   | { kind: "line"; line: string; at: number }
   | { kind: "pinged"; id: string; at: number }
+  | { kind: "unreadable" }
   | { kind: "closed"; why: string; code?: string };
 
 export interface Link {

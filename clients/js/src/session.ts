@@ -328,8 +328,15 @@ export class Session {
     try {
       this.#understand(decode(line));
     } catch (error) {
-      this.end(`the daemon broke the protocol: ${messageOf(error)}`);
+      this.distrust(messageOf(error));
     }
+  }
+
+  /** Ends the session after nonsense. The daemon may still keep the locks while the work stops. */
+  distrust(what: string): void {
+    if (this.ended) return;
+    this.#stoppedBy = this.#now + this.timing.stopWithin;
+    this.end(`the daemon broke the protocol: ${what}`);
   }
 
   #understand(message: Message): void {

@@ -23,7 +23,7 @@ export class WebSocketLink implements Link {
     this.#socket.onmessage = ({ data }) => {
       if (typeof data === "string" && data.length <= LINE_BYTES_MAX)
         this.#report({ kind: "line", line: data, at: this.clock.now() });
-      else this.#report({ kind: "closed", why: "the daemon broke the protocol: a binary or overlong message" });
+      else this.#report({ kind: "unreadable" });
     };
     this.#socket.onerror = () => this.#report({ kind: "closed", why });
     this.#socket.onclose = ({ reason }) =>

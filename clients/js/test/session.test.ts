@@ -116,7 +116,7 @@ function staged({ hasUptime = true, timing = new Timing(WELCOME) } = {}) {
     link.onReady();
     return held;
   };
-  return { host, granted };
+  return { host, granted, reports };
 }
 
 test("a fence beyond 2^53 is exact", async () => {
@@ -164,4 +164,15 @@ test("a program that stops slowly has less time, or none", async () => {
   assert.equal((await slow(5000).granted({}, ',"valid_ms":9000')).validForMs, 6000);
   await assert.rejects(slow(9000).granted(), TooSlowError);
   assert.throws(() => slow(45_000), /lower stopWithinMs/);
+});
+
+test("after nonsense, the connection stays open until the work has stopped", async () => {
+  for (const report of [{ kind: "unreadable" }, { kind: "line", line: "teapot", at: 0 }] as const) {
+    const { host, granted, reports } = staged();
+    const held = await granted();
+    reports.push(report);
+    assert.deepEqual([held.signal.aborted, host.isClosed], [true, false]);
+    await assert.rejects(held.release(), /broke the protocol/);
+    assert(host.isClosed);
+  }
 });

@@ -83,6 +83,8 @@ export class SocketLink implements Link {
       case "line":
         this.clock.now();
         return { ...notice, at: notice.at + this.clock.slept };
+      case "unreadable":
+        return notice;
       case "opened":
         return { kind: "opened", isPrivate: !this.#isTcp || isLoopback(notice.peer) };
       case "closed": {

@@ -20,6 +20,7 @@ export type Notice =
   | { kind: "opened"; peer: string }
   | { kind: "line"; line: string; at: number }
   | { kind: "pinged"; id: string; at: number }
+  | { kind: "unreadable" }
   | { kind: "closed"; why: string; code?: string };
 
 /** The program's own heartbeat may be this much of its interval late before the thread steps in. */
@@ -55,12 +56,14 @@ function carry(socket: Socket, { channel, tls, lineBytesMax }: Dial): void {
   socket.on("error", (error) => tell(failure(error)));
   socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection", code: "EOF" }));
   socket.on("data", (bytes) => {
+    // After an overlong line, the rest is discarded. Closing would free the locks too early.
+    if (input.length > lineBytesMax) return;
     input = Buffer.concat([input, bytes]);
     for (let end = input.indexOf("\n"); end >= 0 && end <= lineBytesMax; end = input.indexOf("\n")) {
       tell({ kind: "line", line: input.toString("utf8", 0, end), at: now() });
       input = input.subarray(end + 1);
     }
-    if (input.length > lineBytesMax) socket.destroy(new Error("the daemon broke the protocol: an overlong line"));
+    if (input.length > lineBytesMax) tell({ kind: "unreadable" });
   });
   channel.on("message", (order: Order) => {
     if (typeof order === "string") {
