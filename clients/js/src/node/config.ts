@@ -44,7 +44,7 @@ function parse(commented: string, folder: string, home: string | undefined): Con
   for (const { 1: name, 2: value, index } of text.matchAll(STATEMENT)) {
     within(`line ${lineAt(text, index)}`, () => {
       if (!name || !value)
-        throw new Error('write NAME = "TEXT" or NAME = ["TEXT", "TEXT"], with straight quotes and without escapes');
+        throw new Error('write NAME = "TEXT" or NAME = ["TEXT", "TEXT"], with plain quotes and spaces, and no escapes');
       const texts = [...value.matchAll(new RegExp(STRING, "g"))].map(([quoted]) => quoted.slice(1, -1));
       const setting = name === "server" ? "servers" : PATHS.find((each) => each === name);
       const [path] = texts;
