@@ -115,7 +115,7 @@ func (c *Client) LockEach(ctx context.Context, wanted []Wanted, options ...Optio
 // of work is cancelled when ctx is, or when the lock is lost; [FromContext] finds the lock in it.
 //
 // Do returns the error of work. If the lock was lost, the error is also of the kind [ErrLost], even
-// if work has returned nil.
+// if work has returned nil, and it is context.Canceled only if ctx has ended too.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context) error, options ...Option) (err error) {
 	lock, err := c.acquire(ctx, ctx, []Wanted{{Name: name}}, options)
 	if err != nil {
@@ -125,8 +125,9 @@ func (c *Client) Do(ctx context.Context, name string, work func(context.Context)
 		switch released := lock.Release(); {
 		case released == nil || errors.Is(err, released):
 		case err == nil, err == context.Canceled && ctx.Err() == nil:
-			// Programs take context.Canceled for an orderly shutdown, which a loss is not.
 			err = released
+		case ctx.Err() == nil:
+			err = failf(released, "%v; the work returned: %v", released, notCanceled{err})
 		default:
 			err = failf(released, "%v; the work returned: %v", released, err)
 		}
@@ -143,22 +144,22 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 	if err := refuseNested(ctx, c.Daemon(), a); err != nil {
 		return nil, err
 	}
+	began := time.Now()
 	if a.sameConnection || a.replace == "" {
-		began := time.Now()
 		lock, err := newLock(ctx, parent, c.main, a)
-		// The daemon takes a connection for one thread of work, so it sees cycles among goroutines
-		// that have nothing to do with each other. Only the context shows that work holds a lock.
-		independent := errors.Is(err, ErrDeadlock) && FromContext(ctx) == nil
-		if a.sameConnection || !independent && !errors.Is(err, ErrAlreadyHeld) {
+		if a.sameConnection || !errors.Is(err, ErrAlreadyHeld) && !c.falseDeadlock(ctx, err) {
 			return lock, err
 		}
-		a = a.after(time.Since(began))
 	}
 	extra, err := c.openExtra(ctx)
 	if err != nil {
 		return nil, err
 	}
-	lock, err := newLock(ctx, parent, extra, a)
+	lock, err := newLock(ctx, parent, extra, a.after(time.Since(began)))
+	// A request with Replace is not repeated: it might replace a newer one.
+	for a.replace == "" && c.falseDeadlock(ctx, err) {
+		lock, err = newLock(ctx, parent, extra, a.after(time.Since(began)))
+	}
 	if closed := c.Err(); errors.Is(closed, ErrClosed) {
 		err = closed // It may have been granted what Close has just released.
 	}
@@ -168,6 +169,23 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 	}
 	lock.ownsConnection = true
 	return lock, nil
+}
+
+// falseDeadlock reports whether err is about a cycle that the work is not part of. The daemon takes
+// a connection for one thread of work, so it sees cycles among unrelated goroutines. In a real one,
+// somebody waits for a lock from whose context ctx descends.
+func (c *Client) falseDeadlock(ctx context.Context, err error) bool {
+	if !errors.Is(err, ErrDeadlock) {
+		return false
+	}
+	for lock := FromContext(ctx); lock != nil; lock = FromContext(lock.ctx) {
+		for _, name := range lock.claim.asked.names {
+			if info, err := c.Peek(ctx, name); err != nil || info.WaitersTotal > 0 {
+				return ctx.Err() != nil // The next attempt then returns that.
+			}
+		}
+	}
+	return true
 }
 
 // openExtra opens another connection to the same daemon, which Close closes too.

@@ -212,3 +212,58 @@ func TestBadRequestsLeaveTheClientUsable(t *testing.T) {
 	}
 	must(client.Lock(background, strings.Repeat("a", 251), nil))
 }
+
+func TestAnAbandonedStampDoesNotFailTheNextOne(t *testing.T) {
+	d := daemonFor(t)
+	lock := must(d.client(t).Lock(background, "job"))
+	d.leave()
+	ctx, cancel := context.WithCancel(background)
+	first := later(func() (*Lock, error) { return nil, lock.SetStamp(ctx, time.Hour) })
+	eventually("it is sent", func() (sent bool) {
+		lock.connection.with(func(s *session) { sent = len(s.pending) > 0 })
+		return sent
+	})
+	cancel()
+	is(t, errorOf(first()), context.Canceled)
+	second := later(func() (*Lock, error) { return nil, lock.SetStamp(background, 5*time.Hour) })
+	d.run()
+	is(t, errorOf(second()), nil)
+	age, _, err := lock.Stamp(background)
+	check(err)
+	equal(t, age.Round(time.Hour), 5*time.Hour)
+}
+
+func TestACycleBesideTheLocksOfTheWorkIsNoDeadlock(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	x, y := must(a.Lock(background, "x")), must(b.Lock(background, "y"))
+	forY := queue(a, "y")
+	outer := must(b.Lock(background, "outer"))
+	forX := later(func() (*Lock, error) {
+		defer outer.Release()
+		return b.Lock(outer.Context(), "x")
+	})
+	eventually("the wait ends, or moves to another connection", func() bool {
+		b.mutex.Lock()
+		defer b.mutex.Unlock()
+		return len(b.extras) > 0 || outer.Err() != nil
+	})
+	check(x.Release())
+	is(t, errorOf(forX()), nil)
+	check(y.Release())
+	must(forY())
+}
+
+// On its own connection, LockAll has x and waits for y. The first one has y and waits for x.
+func TestLockAllBetweenIndependentGoroutinesIsNoDeadlock(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	x, y := must(b.Lock(background, "x")), must(a.Lock(background, "y"))
+	forX := queue(a, "x")
+	forBoth := later(func() (*Lock, error) { return a.LockAll(background, []string{"x", "y"}, Priority(5)) })
+	eventually("both wait", func() bool { return must(b.Peek(background, "x")).WaitersTotal == 2 })
+	check(x.Release())
+	check(must(forX()).Release())
+	check(y.Release())
+	is(t, errorOf(forBoth()), nil)
+}

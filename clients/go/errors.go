@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -121,6 +122,13 @@ func (f *failure) As(target any) bool {
 	}
 	return false
 }
+
+// notCanceled is an error without the kind context.Canceled. Programs take that for an orderly
+// shutdown, which a loss is not.
+type notCanceled struct{ error }
+
+func (e notCanceled) Is(kind error) bool { return kind != context.Canceled && errors.Is(e.error, kind) }
+func (e notCanceled) As(target any) bool { return errors.As(e.error, target) }
 
 // printable replaces the characters that a terminal or a log would act on.
 func printable(text string) string {

@@ -104,3 +104,17 @@ func TestCloseEndsLocksAndWaitsEvenIfTheDaemonIsFrozen(t *testing.T) {
 	check(d.process.Process.Signal(syscall.SIGCONT))
 	must(d.client(t).Lock(background, "x"))
 }
+
+// Most libraries wrap the error of their context.
+func TestALossDoesNotLookLikeAShutdown(t *testing.T) {
+	d := daemonFor(t)
+	err := d.client(t).Do(background, "x", func(ctx context.Context) error {
+		d.stop()
+		<-ctx.Done()
+		return &os.PathError{Op: "upload", Path: "report", Err: ctx.Err()}
+	})
+	is(t, err, ErrLost)
+	says(t, err, "upload report")
+	equal(t, errors.As(err, new(*os.PathError)), true)
+	equal(t, errors.Is(err, context.Canceled), false)
+}

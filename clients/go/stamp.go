@@ -62,15 +62,32 @@ func (l *Lock) setStamp(ctx context.Context, age time.Duration, request object) 
 }
 
 func (l *Lock) stamp(ctx context.Context, request object) (time.Duration, bool, error) {
-	select {
-	case l.stamping <- struct{}{}:
-		defer func() { <-l.stamping }()
-	case <-ctx.Done(): // askAbout sends nothing then, and returns the reason.
-	}
 	request["op"], request["lock"] = "stamp", l.Name()
-	age, err := askAbout(ctx, l, request, func(m *message) *uint64 { return member[*uint64](m, "age_ms") })
-	if err != nil || age == nil {
-		return 0, false, err
+	var age *uint64
+	answer := newResult()
+	// The turn lasts until the daemon replies, even if the caller has stopped waiting.
+	go func() {
+		select {
+		case l.stamping <- struct{}{}:
+			defer func() { <-l.stamping }()
+		case <-ctx.Done():
+		}
+		if ctx.Err() == nil {
+			var err error
+			age, err = askAbout(valuesOnly{ctx}, l, request, func(m *message) *uint64 { return member[*uint64](m, "age_ms") })
+			answer.settle(err)
+		}
+	}()
+	select {
+	case <-answer.done:
+	case <-ctx.Done():
+		if gone := l.Err(); gone != nil {
+			return 0, false, gone
+		}
+		return 0, false, ctx.Err()
+	}
+	if answer.err != nil || age == nil {
+		return 0, false, answer.err
 	}
 	return fromMS(*age), true, nil
 }
