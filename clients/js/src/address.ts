@@ -32,10 +32,9 @@ export function parseServer(text: string): Server {
   const port = Number(digits ?? PORTS[transport]);
   const hasPath = transport.startsWith("ws");
   if (!host || port < 1 || port > 65_535 || (path !== "/" && !hasPath)) {
-    // A password may stand before an @.
-    throw new ConnectError(
-      `"${shown(text.slice(0, 200).replace(/[^/]*@/, "...@"))}" is not a server address; ${FORMS}`,
-    );
+    // A password may stand before an @, and a token in a query.
+    const harmless = text.replace(/^(\w+:\/\/)?.*@/s, "$1...@").replace(/([?#]).*/s, "$1...");
+    throw new ConnectError(`"${shown(harmless.slice(0, 200))}" is not a server address; ${FORMS}`);
   }
   const tail = hasPath ? path.replace(/^\/(distrilock\/)?$/, "/distrilock") : "";
   return { transport, host: host.replace(/^\[|\]$/g, ""), port, text: `${transport}://${host}:${port}${tail}` };

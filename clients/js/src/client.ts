@@ -1,4 +1,4 @@
-import { type LockOptions, lockName, type Names } from "./asked.js";
+import { LOCK_RULES, type LockOptions, lockName, type Names } from "./asked.js";
 import type { Opened, Route } from "./connect.js";
 import type { Connection } from "./connection.js";
 import { BusyError, type DisconnectedError, DistrilockError } from "./errors.js";
@@ -48,6 +48,7 @@ export class Client implements AsyncDisposable {
 
   /** Like `lock`, but `waitMs` defaults to 0, and the result is null if the lock is busy. */
   async tryLock(names: Names, options: LockOptions = {}): Promise<Lock | null> {
+    checkOptions(options, LOCK_RULES);
     try {
       return await this.lock(names, { ...options, waitMs: options.waitMs ?? 0 });
     } catch (error) {

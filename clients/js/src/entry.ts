@@ -24,6 +24,10 @@ export function entry<Options extends ConnectOptions>(
       const isAddress = typeof server === "string" || Array.isArray(server);
       // A URL has no members of its own. As options, it would select the default daemon.
       if (server instanceof URL) throw new TypeError("give the server as a string");
+      checkOptions(more, rules);
+      if (server && !isAddress && Object.keys(more).length > 0) {
+        throw new TypeError("give all options in one object: connect(options) or connect(server, options)");
+      }
       const options = (isAddress ? { ...more, server } : (server ?? more)) as Partial<Options>;
       checkOptions(options, rules);
       return new Client(await open(routeOf(options), options.signal));

@@ -17,6 +17,9 @@ export function optionsAndWork<Options, T>(rest: RunArguments<Options, T>): [Opt
   if (typeof rest.at(-1) !== "function") {
     throw new TypeError("the last argument must be the work, as in run(name, options, async (signal) => {})");
   }
+  if (Object.prototype.toString.call(rest.at(-1)).includes("Generator")) {
+    throw new TypeError("a generator would run only after the release; iterate over it inside the work");
+  }
   return rest.length === 1 ? [undefined, rest[0]] : rest;
 }
 

@@ -39,7 +39,9 @@ export class Lock implements AsyncDisposable {
   readonly #ownsConnection: boolean;
   #releasing: Promise<void> | undefined;
   #stamping: Promise<unknown> = Promise.resolve();
-  readonly #onReleased: (() => void)[] = [];
+  /** All calls of `waitLost` share it, since a loop may race each of its steps against one. */
+  #over: Promise<LostError | undefined> | undefined;
+  #onReleased: (() => void) | undefined;
 
   /** Use `lock()` or `Client.lock()` to get one. */
   constructor(connection: Connection, grant: Grant, ownsConnection: boolean) {
@@ -85,11 +87,16 @@ export class Lock implements AsyncDisposable {
   }
 
   /** Keeps the process alive until the lock is lost, and returns why; nothing if it is released. */
-  async waitLost(): Promise<LostError | undefined> {
+  waitLost(): Promise<LostError | undefined> {
+    this.#over ??= this.#waitOver();
+    return this.#over;
+  }
+
+  async #waitOver(): Promise<LostError | undefined> {
     if (!this.#releasing) {
       await this.#connection.during(
         new Promise<void>((resolve) => {
-          this.#onReleased.push(resolve);
+          this.#onReleased = resolve;
           onAbort(this.signal, () => resolve());
         }),
       );
@@ -143,12 +150,13 @@ export class Lock implements AsyncDisposable {
 
   /**
    * Releases the lock, and waits until the daemon has done so. Rejects with a LostError if it was
-   * lost before. Either way it is no longer held, and further calls only wait for the first.
+   * lost before, unless it is revoked and this is in time. Either way it is no longer held, and
+   * further calls only wait for the first.
    */
   async release(): Promise<void> {
     if (this.#releasing) return this.#releasing.catch(() => {});
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
-    for (const released of this.#onReleased) released();
+    this.#onReleased?.();
     try {
       await this.#releasing;
     } finally {

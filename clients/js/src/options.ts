@@ -25,6 +25,8 @@ export function checkOptions(options: unknown, rules: Record<string, Rule>): voi
   const known = () => Object.keys(rules).join(", ");
   if (!isObject(options) || "aborted" in options)
     throw new TypeError(`the options must be an object with any of: ${known()}`);
+  // A promise has no members of its own, so it would select every default, even the daemon.
+  if ("then" in options) throw new TypeError("an argument is a promise; await it first");
   for (const [name, value] of Object.entries(options)) {
     const rule = Object.hasOwn(rules, name) ? rules[name] : undefined;
     if (!rule) throw new TypeError(`there is no option ${shown(name)}; use any of: ${known()}`);

@@ -17,7 +17,7 @@ import {
   RevokedError,
   run,
 } from "../dist/node/index.js";
-import { daemon, queued } from "./support.js";
+import { daemon, queued, script } from "./support.js";
 
 test("a lock excludes others until its scope ends", async (t) => {
   const { a, b } = await daemon(t);
@@ -175,4 +175,36 @@ test("mistakes are named, and any text may describe a client", async (t) => {
   await (await connect(server, { name: "€".repeat(99), note: 'a\n"fence":1}' })).lock("x");
   const [holder] = (await a.peek("x")).holders;
   assert.deepEqual([holder?.name, holder?.note], ["€".repeat(42), 'a "fence":1}']);
+});
+
+test("an argument that would be ignored is refused", async (t) => {
+  const { a, server } = await daemon(t);
+  for (const options of [5000, () => {}, AbortSignal.abort(), Promise.resolve({})]) {
+    await assert.rejects(a.tryLock("x", options as object), TypeError);
+    await assert.rejects(connect(server, options as object), TypeError);
+  }
+  await assert.rejects(connect({ server }, { stopWithinMs: 1 }), /one object/);
+  assert.deepEqual(await a.list(), []);
+});
+
+test("a promise of an address does not select the default daemon", async (t) => {
+  const { server } = await daemon(t);
+  const program = script(t, server, `console.log(await connect(Promise.resolve("${server}")).catch(String));`);
+  assert.match(await program.line(), /TypeError.*await/);
+});
+
+test("a generator is refused as work, since it would run without the lock", async (t) => {
+  const { a } = await daemon(t);
+  for (const work of [function* () {}, async function* () {}]) {
+    await assert.rejects(a.run<unknown>("x", work), /generator/);
+  }
+});
+
+test("a loop that races against waitLost adds only one listener", async (t) => {
+  const { a } = await daemon(t);
+  const held = await a.lock("x");
+  for (let round = 0; round < 20; round++) await Promise.race([held.waitLost(), turn()]);
+  assert.equal(getEventListeners(held.signal, "abort").length, 1);
+  await a.close();
+  assert.equal((await held.waitLost())?.code, "lost");
 });

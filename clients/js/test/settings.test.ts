@@ -151,3 +151,10 @@ test("certificate files count whole or are refused, as in the other clients", ()
     else assert.throws(letters, ConnectError, name);
   }
 });
+
+test("a credential in a wrong address is not repeated", () => {
+  const long = "secret".repeat(40);
+  for (const text of ["tls://joe:secret/x@db1", `tls://${long}@db1`, "tls://db1?token=secret"]) {
+    assert.throws(() => parseServers(text), { message: /^"tls:\/\/(\.{3}@db1|db1\?\.{3})" is not/ });
+  }
+});
