@@ -16,5 +16,6 @@ mod manager;
 mod programs;
 mod queue;
 mod recorded;
+mod rules;
 #[path = "../support/mod.rs"]
 mod support;
