@@ -222,8 +222,7 @@ pub enum OnSilence {
 pub enum Audit {
     /// Nothing.
     Off,
-    /// Locks that were held or waited for at least
-    /// [`HISTORY_FROM_MS`](limits::HISTORY_FROM_MS), and losses.
+    /// Locks that were held or waited for at least a second, and losses.
     Locks,
     /// Every grant and every release, and the ends of sessions.
     All,

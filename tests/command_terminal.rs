@@ -45,6 +45,19 @@ fn a_wait_fits_the_terminal() {
     keyboard.shows(PROMPT, 2);
 }
 
+/// A dumb terminal learns of a wait, and of locks, without an escape sequence.
+#[test]
+fn a_dumb_terminal() {
+    let daemon = Daemon::start();
+    let mut holder = holder(&daemon.tcp(), "x");
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("${D/xterm/dumb} ls; ${D/xterm/dumb} run x true\n");
+    keyboard.shows("held by backup@db1", 1);
+    holder.release("x");
+    keyboard.shows(PROMPT, 2);
+    assert!(!keyboard.screen().contains('\x1b'), "{:?}", keyboard.screen());
+}
+
 /// Somebody types `lock`, and nothing seems to happen: it says how to release the lock, and that is
 /// true. In a script that reads what it prints, it says nothing.
 #[test]

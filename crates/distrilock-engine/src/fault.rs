@@ -253,7 +253,7 @@ fn system_remedy(errno: i32) -> &'static str {
         (ErrorKind::StorageFull, _) => "free space, or inodes, on the lock directory's file system",
         (ErrorKind::QuotaExceeded, _) => {
             "the file system's quota is used up: on some file servers that is one of locks and open files, so hold fewer \
-             locks on this host (docs/nfs.md); otherwise free space or inodes"
+             locks on this host (docs/nfs.md); otherwise raise the quota of the daemon's user"
         }
         (ErrorKind::FileTooLarge, _) => "raise the limit of file sizes (LimitFSIZE= of the service, or ulimit -f)",
         (_, EMFILE | ENFILE) => "raise the limit of open files (LimitNOFILE= of the service)",
@@ -327,5 +327,14 @@ mod tests {
         }
         let waited = Fault { cause: Cause::FenceBusy, path: "n".into() };
         assert!(!waited.remedy().contains("delete"), "a fence that waited has nothing to do with a deletion");
+    }
+
+    /// A file server that has no locks left is not said to be full.
+    #[test]
+    fn limits_of_file_servers() {
+        const EDQUOT: i32 = 122;
+        for remedy in [EDQUOT, ENOLCK].map(system_remedy) {
+            assert!(remedy.contains("hold fewer locks") && !remedy.contains("space"), "{remedy}");
+        }
     }
 }

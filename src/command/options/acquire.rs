@@ -6,9 +6,10 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser};
 
 use super::headings::{NO_HEADING, OF_LOCK};
+use super::lease::SlotLease;
 use super::names::Names;
 use super::usage_error::UsageError;
-use super::values::{self, SlotLease, ValueError};
+use super::values::{self, ValueError};
 use crate::command::status;
 use distrilock_client::Replace;
 use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, LOCKS_PER_REQUEST_MAX};

@@ -9,6 +9,7 @@ mod complete;
 mod headings;
 mod hold;
 pub(super) mod hosts;
+mod lease;
 mod look;
 pub(super) mod names;
 pub(super) mod paths;

@@ -147,7 +147,7 @@ pub(crate) fn is_chosen(patterns: &[NamePattern], name: &str) -> bool {
 /// becomes `__`; each byte that cannot be in a lock name, and `_` itself, becomes `_` and two
 /// hexadecimal digits. Different files have different names, and a file has the same name in every
 /// directory, by every way that leads to it, and on every host where it has the same place.
-fn name_of_path(path: &Path) -> Result<LockName, ValueError> {
+pub(super) fn name_of_path(path: &Path) -> Result<LockName, ValueError> {
     let shown = || path.to_string_lossy().chars().take(80).collect();
     let resolved = resolve(path).map_err(|error| ValueError::Path { shown: shown(), why: error.to_string() })?;
     let name = encoded(resolved.as_os_str().as_bytes());

@@ -1,4 +1,4 @@
-//! The values of options: times, leases, signals. Each type can only be built valid. `names` has
+//! The values of options: times, numbers, signals. Each type can only be built valid. `names` has
 //! those of locks, and `hosts` those of hosts.
 
 use std::str::FromStr;
@@ -106,29 +106,6 @@ pub(crate) fn peer(text: &str) -> Result<String, ValueError> {
     }
 }
 
-/// Some of the slots of a name, as `--lease` asks for them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SlotLease {
-    pub(crate) name: LockName,
-    pub(crate) take: u16,
-    pub(crate) slots: u16,
-}
-
-impl FromStr for SlotLease {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        let (name, numbers) = text.split_once('=').ok_or(ValueError::Lease)?;
-        let (take, slots) = numbers.split_once(':').ok_or(ValueError::Lease)?;
-        let number = |text: &str| text.parse::<u16>().ok().filter(|number| (1..=SLOTS_MAX).contains(number));
-        let (take, slots) = (number(take).ok_or(ValueError::Lease)?, number(slots).ok_or(ValueError::Lease)?);
-        if take > slots {
-            return Err(ValueError::Lease);
-        }
-        Ok(Self { name: LockName::parse(name.as_bytes())?, take, slots })
-    }
-}
-
 /// Parses a signal: its name, with or without SIG, or its number.
 pub(crate) fn signal(text: &str) -> Result<Signal, ValueError> {
     if let Ok(number) = text.parse::<i32>() {
@@ -176,17 +153,6 @@ pub(crate) fn pid(text: &str) -> Result<Pid, HumanValueError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// A lease needs both numbers, in range and in order.
-    #[test]
-    fn leases() {
-        let lease: SlotLease = "cpu=2:8".parse().unwrap();
-        assert_eq!((lease.name.as_str(), lease.take, lease.slots), ("cpu", 2, 8));
-        for bad in ["cpu", "cpu=2", "cpu=0:4", "cpu=5:4", "cpu=1:1025", "cpu=1:x", "cpu=-1:4"] {
-            assert_eq!(bad.parse::<SlotLease>(), Err(ValueError::Lease), "{bad}");
-        }
-        assert!(matches!("a b=1:2".parse::<SlotLease>(), Err(ValueError::Name(_))));
-    }
 
     /// Signals have the names that kill(1) knows.
     #[test]

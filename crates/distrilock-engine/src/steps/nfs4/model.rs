@@ -94,6 +94,8 @@ struct World {
     killed: bool,
     /// Nobody wants the name any more.
     unwanted: bool,
+    /// Whether the hosts take the steps of NFS, or those of CephFS.
+    locks_twice: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,7 +117,15 @@ enum Action {
 impl World {
     fn new(hosts: usize, mishaps: u8) -> Self {
         let hosts = vec![Host::default(); hosts];
-        Self { server: Server::default(), hosts, orphan: None, mishaps, killed: false, unwanted: false }
+        Self {
+            server: Server::default(),
+            hosts,
+            orphan: None,
+            mishaps,
+            killed: false,
+            unwanted: false,
+            locks_twice: true,
+        }
     }
 
     /// Every host has used the name, and still has its file open.
@@ -254,7 +264,7 @@ impl World {
             locked: file.and_then(|file| file.locked),
             lost: file.is_some_and(|file| file.lost),
             deletes: true,
-            locks_twice: true,
+            locks_twice: self.locks_twice,
         };
         host.under_way = Some(Steps::begin(op, start));
     }
@@ -461,6 +471,12 @@ fn two_hosts_with_mishaps() {
 #[test]
 fn shared_and_exclusive() {
     assert!(explored(World::new(2, 1), &[Mode::Shared, Mode::Exclusive]) > 1000);
+}
+
+/// The same with the steps of CephFS, where a host that is evicted loses its locks.
+#[test]
+fn on_cephfs() {
+    assert!(explored(World { locks_twice: false, ..World::new(2, 1) }, &[Mode::Shared, Mode::Exclusive]) > 1000);
 }
 
 /// Two hosts, then three, have used a name and leave it: the file goes.

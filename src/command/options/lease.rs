@@ -1,0 +1,50 @@
+//! [`SlotLease`]: the value of `--lease`.
+
+use std::path::Path;
+use std::str::FromStr;
+
+use super::names::name_of_path;
+use super::values::ValueError;
+use distrilock_protocol::limits::SLOTS_MAX;
+use distrilock_protocol::name::LockName;
+
+/// Some of the slots of a name, as `--lease` asks for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SlotLease {
+    pub(crate) name: LockName,
+    pub(crate) take: u16,
+    pub(crate) slots: u16,
+}
+
+impl FromStr for SlotLease {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let (name, numbers) = text.rsplit_once('=').ok_or(ValueError::Lease)?;
+        let (take, slots) = numbers.split_once(':').ok_or(ValueError::Lease)?;
+        let number = |text: &str| text.parse::<u16>().ok().filter(|number| (1..=SLOTS_MAX).contains(number));
+        let (take, slots) = (number(take).ok_or(ValueError::Lease)?, number(slots).ok_or(ValueError::Lease)?);
+        if take > slots {
+            return Err(ValueError::Lease);
+        }
+        let name = if name.contains('/') { name_of_path(Path::new(name))? } else { LockName::parse(name.as_bytes())? };
+        Ok(Self { name, take, slots })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A lease needs both numbers, in range and in order.
+    #[test]
+    fn leases() {
+        let lease: SlotLease = "cpu=2:8".parse().unwrap();
+        assert_eq!((lease.name.as_str(), lease.take, lease.slots), ("cpu", 2, 8));
+        assert_eq!("/a=b=1:2".parse::<SlotLease>().unwrap().name.as_str(), "__a_3db");
+        for bad in ["cpu", "cpu=2", "cpu=0:4", "cpu=5:4", "cpu=1:1025", "cpu=1:x", "cpu=-1:4"] {
+            assert_eq!(bad.parse::<SlotLease>(), Err(ValueError::Lease), "{bad}");
+        }
+        assert!(matches!("a b=1:2".parse::<SlotLease>(), Err(ValueError::Name(_))));
+    }
+}
