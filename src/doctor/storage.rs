@@ -67,7 +67,7 @@ fn rented(source: &str) -> Option<&'static str> {
     let known = [
         (".efs.", ".amazonaws.com", "Amazon EFS: at most about 250 names at a time on this host"),
         (".nas.", ".aliyuncs.com", "Alibaba Cloud NAS: at most about 250 names at a time on this host"),
-        (".file.", ".core.windows.net", "Azure Files"),
+        (".file.", ".core.windows.net", "Azure Files: no delegations to turn off, and no known limit on names"),
     ];
     let (_, _, found) = known.into_iter().find(|(kind, end, _)| server.contains(kind) && server.ends_with(end))?;
     Some(found)
@@ -214,7 +214,7 @@ mod tests {
         for (source, word) in [
             ("fs-0123456789abcdef0.efs.eu-central-1.amazonaws.com:/", Some("EFS")),
             ("0123-abc.eu-central-1.nas.aliyuncs.com:/locks", Some("Alibaba")),
-            ("account.file.core.windows.net:/account/share", Some("Azure")),
+            ("account.file.core.windows.net:/account/share", Some("Azure Files: no delegations")),
             ("files.efs.example.com:/locks", None),
             ("fs-0123.fsx.eu-central-1.amazonaws.com:/vol", None),
             ("192.0.2.1:/locks", None),
