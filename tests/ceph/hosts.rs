@@ -84,6 +84,16 @@ impl Server {
         mount(&self.way, host, &format!("/{folder}"));
     }
 
+    /// Delays what a host sends, so that it can be cut off during a certain call.
+    pub(crate) fn slow(&self, host: &Host) {
+        // Only the emulated machine is sure to have netem. A low rate spares the first calls.
+        let discipline = match self.way {
+            Way::Fuse(_) => "tbf rate 24kbit burst 1600 limit 100000",
+            Way::Kernel | Way::Heads => "netem delay 300ms",
+        };
+        sh(&format!("tc -n {} qdisc replace dev eth0 root {discipline}", host.network()));
+    }
+
     /// Does something to the cluster: one of the lines that [`Cluster::obey`] knows.
     #[track_caller]
     pub(crate) fn tell(&self, line: &str) -> String {

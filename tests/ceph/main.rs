@@ -38,6 +38,7 @@ mod report;
 mod scenarios;
 #[path = "../support/mod.rs"]
 mod support;
+mod unlink;
 #[path = "../nfs/witness.rs"]
 #[allow(dead_code, reason = "the NFS lab uses all of it")]
 mod witness;
@@ -52,7 +53,7 @@ use std::time::Instant;
 
 use hosts::{Server, Way};
 use report::{Read, Report};
-use scenarios::{GRANTS, SCENARIOS, Scenario};
+use scenarios::{BY_NAME_WITH_FUSE, GRANTS, SCENARIOS, Scenario};
 use tempfile::TempDir;
 
 /// Where the programs under test are, in the lab's own /run.
@@ -163,9 +164,11 @@ fn play(way: Way, grants: Option<u64>, words: &[String]) -> bool {
     chosen(name, words).map(|scenario| perform(&server, scenario)).sum::<u32>() == 0
 }
 
-/// The scenarios of a way that words select; all of them without words.
+/// The scenarios of a way that words select; without words, its usual ones.
 fn chosen(way: &str, words: &[String]) -> impl Iterator<Item = &'static Scenario> {
-    let matches = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
+    let is_usual = move |name: &str| way != FUSE || !BY_NAME_WITH_FUSE.contains(&name);
+    let matches =
+        move |name: &str| (words.is_empty() && is_usual(name)) || words.iter().any(|word| name.contains(word.as_str()));
     SCENARIOS.iter().filter(move |scenario| scenario.ways.contains(&way) && matches(scenario.name))
 }
 

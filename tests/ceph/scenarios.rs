@@ -2,6 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -45,42 +47,71 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "split", ways: &[HEADS], run: parted_heads },
     Scenario { name: "eviction", ways: ITSELF, run: eviction },
     Scenario { name: "cut", ways: ALL, run: cut },
+    Scenario { name: "takeover", ways: ITSELF, run: takeover },
+    Scenario { name: "unlink", ways: ITSELF, run: crate::unlink::in_flight },
 ];
+
+/// These take most of a minute each, so the quick set with ceph-fuse leaves them out.
+pub(crate) const BY_NAME_WITH_FUSE: [&str; 2] = ["takeover", "unlink"];
 
 /// The variable with the number of grants that hosts fight for.
 pub(crate) const GRANTS: &str = "DISTRILOCK_CEPH_GRANTS";
 
 const GRANTS_USUALLY: u64 = 2000;
 
-/// Two sessions on each of three hosts fight for three names, so that many grants move from host to
-/// host. On an emulated machine, which has time for it, what serves fails meanwhile, and again when
-/// the other one has taken over.
+/// Two sessions on each of three hosts fight for three names, and a third of the grants move from
+/// host to host. On an emulated machine, which has time for it, what serves fails meanwhile, and
+/// again when the other one has taken over.
 fn contention(server: &Server, report: &Report) {
     let grants = server.grants.unwrap_or(GRANTS_USUALLY);
     let hosts = server.hosts("contention", ["ca", "cb", "cc"]);
     let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
     let (witness, start) = (Witness::default(), Instant::now());
     let patience = Duration::from_secs(1800);
-    let moved_min = grants / 3;
-    let enough = || witness.grants() >= grants && witness.changes() >= moved_min;
-    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > patience;
-    thread::scope(|scope| {
-        for fighter in fighters(&hosts, &nodes, &["one", "two", "three"], 2) {
-            let (witness, stop) = (&witness, &stop);
-            scope.spawn(move || fighter.fight(witness, stop).expect("its daemon lives"));
+    let fighters = fighters(&hosts, &nodes, &["one", "two", "three"], 2);
+    // Each session may be granted one more lock after the end.
+    let late = fighters.len() as u64;
+    let moved_enough = || 3 * witness.changes() >= witness.grants() + late;
+    let (over, turn) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = || {
+        let enough = witness.grants() >= grants && moved_enough();
+        over.fetch_or(enough || !witness.overlaps().is_empty() || start.elapsed() > patience, SeqCst);
+        over.load(SeqCst)
+    };
+    // The faster the machine, the more often a host takes a name again before another one has
+    // polled. While too few grants have moved, the hosts ask in turn, which moves more.
+    let may_ask =
+        |host: usize| moved_enough() || turn.compare_exchange(host, (host + 1) % hosts.len(), SeqCst, SeqCst).is_ok();
+    let stop_or_ask = |host: usize| {
+        while !stop() && !may_ask(host) {
+            thread::sleep(Duration::from_micros(500));
         }
-        let failures = if matches!(server.way, Way::Fuse(_)) { 0 } else { 3 };
-        for n in 1..=failures {
-            while witness.grants() < grants * n / 4 && !stop() {
+        stop()
+    };
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for (n, fighter) in fighters.iter().enumerate() {
+            let (witness, stop) = (&witness, move || stop_or_ask(n / 2));
+            threads.push(scope.spawn(move || fighter.fight(witness, &stop).expect("its daemon lives")));
+        }
+        let await_grants = |count: u64| {
+            while witness.grants() < count && !stop() {
+                // Nobody waits for the turn of a session that has failed.
+                over.fetch_or(threads.iter().any(thread::ScopedJoinHandle::is_finished), SeqCst);
                 thread::sleep(Duration::from_millis(20));
             }
+        };
+        let failures = if matches!(server.way, Way::Fuse(_)) { 0 } else { 3 };
+        for n in 1..=failures {
+            await_grants(grants * n / 4);
             server.down();
             server.up();
         }
+        await_grants(u64::MAX);
     });
     witness.report(report, grants, start);
-    let changes = witness.changes();
-    report.check("the hosts take turns", changes >= moved_min, format!("{changes} grants from host to host"));
+    let (moved, all) = (witness.changes(), witness.grants());
+    report.check("a third of the grants move from host to host", 3 * moved >= all, format!("{moved} of {all}"));
 }
 
 /// Shared locks, slots and fences of two hosts go together as on one.
@@ -223,7 +254,20 @@ fn eviction(server: &Server, report: &Report) {
 
 /// A host is cut off for so long that its locks go.
 fn cut(server: &Server, report: &Report) {
-    let [a, b] = server.hosts("cut", ["pa", "pb"]);
+    cut_while(server, report, "cut", || {});
+}
+
+/// The metadata server fails while a host is cut off. The one that takes over knows only the locks
+/// of the hosts that report to it within `mds_reconnect_timeout`.
+fn takeover(server: &Server, report: &Report) {
+    cut_while(server, report, "takeover", || {
+        server.down();
+        server.up();
+    });
+}
+
+fn cut_while(server: &Server, report: &Report, folder: &str, meanwhile: impl FnOnce()) {
+    let [a, b] = server.hosts(folder, ["pa", "pb"]);
     let (left, right) = (a.daemon(report, &[]), b.daemon(report, &[]));
     let mut holder = left.session();
     holder.acquire("kept");
@@ -231,12 +275,13 @@ fn cut(server: &Server, report: &Report) {
     let told = told(holder);
     a.cut();
     let cut = Instant::now();
+    meanwhile();
     let (_rival, told, granted) = passed_on(cut, told, rival);
     let detail = format!("told after {told:.1?}, the rival granted after {granted:.1?}");
     report.check("the holder is told before the rival is granted", told < granted, detail);
     a.heal();
-    begins_anew(server, report, &a, "cut", left);
-    report.check("the rival's lock is real", server.has_lock("cut", "kept"), "");
+    begins_anew(server, report, &a, folder, left);
+    report.check("the rival's lock is real", server.has_lock(folder, "kept"), "");
 }
 
 /// The NFS server that has the address cannot reach the cluster any more: the other one takes over.
