@@ -207,7 +207,25 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::rented;
+    use super::*;
+
+    /// A mount whose calls fail while the network is down gets a warning with the remedy.
+    #[test]
+    fn fatal_network_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        for (errors, warns) in [("ENETDOWN:ENETUNREACH", true), ("none", false)] {
+            let (options, place) = (vec![format!("fatal_neterrors={errors}")], directory.path().into());
+            let mut findings = Vec::new();
+            nfs4(
+                directory.path(),
+                &Nfs4 { minor: 2, source: "files:/".into(), place, options, lease_seconds: None },
+                &mut findings,
+            );
+            let has_remedy =
+                |finding: &Finding| finding.remedy.as_deref() == Some("mount it with fatal_neterrors=none");
+            assert_eq!(findings.iter().any(has_remedy), warns, "{errors}");
+        }
+    }
 
     #[test]
     fn rented_servers_are_known_by_their_names() {
