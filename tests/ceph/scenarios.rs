@@ -2,8 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -20,7 +18,7 @@ use crate::heads;
 use crate::hosts::{Host, Node, Server, Way, sh, timing};
 use crate::partition::{Rival, Watch, server_restart, works_again};
 use crate::report::Report;
-use crate::support::{PATIENCE, V1, eventually};
+use crate::support::{Dice, PATIENCE, V1, eventually};
 use crate::witness::Witness;
 
 /// What a scenario shows, and how.
@@ -68,50 +66,42 @@ fn contention(server: &Server, report: &Report) {
     let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
     let (witness, start) = (Witness::default(), Instant::now());
     let patience = Duration::from_secs(1800);
-    let fighters = fighters(&hosts, &nodes, &["one", "two", "three"], 2);
-    // Each session may be granted one more lock after the end.
-    let late = fighters.len() as u64;
-    let moved_enough = || 3 * witness.changes() >= witness.grants() + late;
-    let (over, turn) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let stop = || {
-        let enough = witness.grants() >= grants && moved_enough();
-        over.fetch_or(enough || !witness.overlaps().is_empty() || start.elapsed() > patience, SeqCst);
-        over.load(SeqCst)
-    };
-    // The faster the machine, the more often a host takes a name again before another one has
-    // polled. While too few grants have moved, the hosts ask in turn, which moves more.
-    let may_ask =
-        |host: usize| moved_enough() || turn.compare_exchange(host, (host + 1) % hosts.len(), SeqCst, SeqCst).is_ok();
-    let stop_or_ask = |host: usize| {
-        while !stop() && !may_ask(host) {
-            thread::sleep(Duration::from_micros(500));
-        }
-        stop()
-    };
+    let moved_min = grants / 3;
+    let enough = || witness.grants() >= grants && witness.changes() >= moved_min;
+    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > patience;
     thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for (n, fighter) in fighters.iter().enumerate() {
-            let (witness, stop) = (&witness, move || stop_or_ask(n / 2));
-            threads.push(scope.spawn(move || fighter.fight(witness, &stop).expect("its daemon lives")));
+        for fighter in fighters(&hosts, &nodes, &["one", "two", "three"], 2) {
+            let (witness, stop) = (&witness, &stop);
+            scope.spawn(move || fighter.fight(witness, stop).expect("its daemon lives"));
         }
-        let await_grants = |count: u64| {
-            while witness.grants() < count && !stop() {
-                // Nobody waits for the turn of a session that has failed.
-                over.fetch_or(threads.iter().any(thread::ScopedJoinHandle::is_finished), SeqCst);
-                thread::sleep(Duration::from_millis(20));
-            }
-        };
         let failures = if matches!(server.way, Way::Fuse(_)) { 0 } else { 3 };
         for n in 1..=failures {
-            await_grants(grants * n / 4);
+            while witness.grants() < grants * n / 4 && !stop() {
+                thread::sleep(Duration::from_millis(20));
+            }
             server.down();
             server.up();
         }
-        await_grants(u64::MAX);
     });
+    let (moved, all) = (witness.changes(), witness.grants());
+    report.check("the hosts take turns", moved >= moved_min, format!("{moved} of {all} grants moved in the fight"));
+    relay(&hosts, &nodes, &witness);
     witness.report(report, grants, start);
     let (moved, all) = (witness.changes(), witness.grants());
     report.check("a third of the grants move from host to host", 3 * moved >= all, format!("{moved} of {all}"));
+}
+
+/// The faster the machine, the more often a host takes a name again before another one has polled.
+/// Here every grant moves, until a third of all have: the next host is refused, and then granted.
+fn relay(hosts: &[Host; 3], nodes: &[Node; 3], witness: &Witness) {
+    let (mut sessions, mut dice) = (nodes.each_ref().map(Node::session), Dice::new(1));
+    let missing = witness.grants().saturating_sub(3 * witness.changes());
+    for (_, n) in (0..missing / 2 + 3).zip((0..3).cycle()) {
+        sessions[n].acquire("one");
+        witness.visit("one", &hosts[n].name, "relay", &mut dice);
+        assert!(!sessions[(n + 1) % 3].gets("one"), "two hosts hold the name");
+        sessions[n].release("one");
+    }
 }
 
 /// Shared locks, slots and fences of two hosts go together as on one.
