@@ -266,7 +266,7 @@ pub const CHECKUP_EVERY_MS: u64 = 1000;
 
 /// How long somebody who asks waits for the storage at most, in milliseconds: well below the 10 s
 /// after which monitoring systems give up.
-pub const CHECKUP_WAIT_MS_MAX: u64 = if cfg!(test) { 20 } else { 2000 };
+pub const CHECKUP_WAIT_MS_MAX: u64 = 2000;
 
 /// Jobs on one page of `/api/v1/jobs`.
 pub const JOBS_PER_PAGE_MAX: usize = 1024;

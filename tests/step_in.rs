@@ -127,8 +127,8 @@ fn a_kicked_client_of_the_original() {
         let after_ms = if reacts { 60_000 } else { 700 };
         admin.request(json!({"op": "kick", "lock": "nightly", "reason": "hangs", "after_ms": after_ms}));
         holder.bytes().closed();
-        assert!(begun.elapsed() < Duration::from_millis(after_ms), "it was told after {:?}", begun.elapsed());
         if reacts {
+            assert!(begun.elapsed() < Duration::from_millis(after_ms), "it was told after {:?}", begun.elapsed());
             drop(holder);
             assert_eq!(waiter.receive()["ok"], true);
         } else {

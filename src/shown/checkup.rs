@@ -19,6 +19,7 @@ pub struct Checkup {
     locks: Arc<Locks>,
     state: Mutex<State>,
     done: Notify,
+    patience: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +44,12 @@ pub struct Health {
 impl Checkup {
     /// Of the directory of these locks.
     pub(crate) fn new(locks: Arc<Locks>) -> Self {
-        Self { locks, state: Mutex::default(), done: Notify::new() }
+        Self {
+            locks,
+            state: Mutex::default(),
+            done: Notify::new(),
+            patience: Duration::from_millis(CHECKUP_WAIT_MS_MAX),
+        }
     }
 
     /// Finds out whether the storage answers. A finding is good for a second, however many ask.
@@ -65,7 +71,7 @@ impl Checkup {
             }
             begun
         };
-        let in_time = timeout(Duration::from_millis(CHECKUP_WAIT_MS_MAX), ended).await.is_ok();
+        let in_time = timeout(self.patience, ended).await.is_ok();
         let state = locked(state);
         match &state.last {
             Some((_, health)) if in_time => health.clone(),
@@ -107,13 +113,16 @@ impl Checkup {
 mod tests {
     use super::*;
 
+    const PATIENCE: Duration = Duration::from_secs(60);
+
     /// The storage does not answer: everybody who asks is told so in time, by one thread at most,
     /// and learns of it when the storage answers again.
     #[test]
     fn a_storage_that_hangs() {
         let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let checkup = Arc::new(Checkup::new(Locks::of_directory(directory.path(), runtime.handle())));
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let mut checkup = Arc::new(Checkup { patience: Duration::from_millis(20), ..Checkup::new(locks) });
         // The thread that hangs.
         locked(&checkup.state).began = Some(Instant::now());
         for _ in 0..3 {
@@ -121,6 +130,7 @@ mod tests {
             assert!(why.contains("not answered"), "{why}");
         }
         assert!(!directory.path().join(".distrilock").exists(), "nobody else tries");
+        Arc::get_mut(&mut checkup).unwrap().patience = PATIENCE;
         let answers = async {
             tokio::task::yield_now().await;
             checkup.end(Health { storage: Ok(Duration::ZERO), descriptors: Some(7) });
@@ -135,7 +145,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let gone = directory.path().join("gone");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let checkup = Arc::new(Checkup::new(Locks::of_directory(&gone, runtime.handle())));
+        let locks = Locks::of_directory(&gone, runtime.handle());
+        let checkup = Arc::new(Checkup { patience: PATIENCE, ..Checkup::new(locks) });
         let health = runtime.block_on(checkup.health());
         let why = health.storage.unwrap_err();
         assert!(why.contains("gone/.distrilock: No such file"), "{why}");
