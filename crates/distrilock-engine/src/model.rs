@@ -767,12 +767,27 @@ const STATES_MAX: usize = 6_000_000;
 /// Represents a state, since there are too many states to keep. Among some millions, no two will
 /// have the same 128 bits.
 fn digest<S: Hash>(state: &S) -> u128 {
-    let half = |salt: u8| {
+    let mut bytes = Gathered(Vec::with_capacity(1024));
+    state.hash(&mut bytes);
+    let high = bytes.finish();
+    bytes.0.insert(0, 1);
+    u128::from(high) << 64 | u128::from(bytes.finish())
+}
+
+/// Hashes all bytes at the end, which is much faster than field by field.
+struct Gathered(Vec<u8>);
+
+impl Hasher for Gathered {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (salt, state).hash(&mut hasher);
-        u128::from(hasher.finish())
-    };
-    half(0) << 64 | half(1)
+        hasher.write(&self.0);
+        hasher.finish()
+    }
 }
 
 /// Visits every state that can be reached, and returns how many there are.
