@@ -165,7 +165,8 @@ fn holding() {
     lock.says("\"held\":true");
     nix::unistd::write(&lines, b"verify\nwhat?\n").unwrap();
     lock.says("bad_request");
-    for (options, error) in [(&["try", "--json"][..], "busy"), (&["lock", "--json", "-w", "0.1"], "timeout")] {
+    // Connecting takes longer than this wait.
+    for (options, error) in [(&["try", "--json"][..], "busy"), (&["lock", "--json", "-w", "0.001"], "timeout")] {
         let run = ended(command(&server, &[options, &["b"]].concat()));
         let refused = describes(&run.out).remove(0);
         assert_eq!((run.code(), &refused["held"], &refused["error"]), (1, &json!(false), &json!(error)), "{refused}");

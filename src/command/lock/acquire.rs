@@ -328,11 +328,13 @@ fn without_waiting(acquire: Acquire, options: &AcquireOptions) -> Acquire {
 
 fn waiting_for(acquire: Acquire, options: &AcquireOptions, limit: &TimeLimit) -> Acquire {
     let acquire = without_waiting(acquire, options);
-    // A request that replaces others has to wait, even if connecting has used up its time.
-    let (acquire, least) = match options.replace {
-        Some(whom) => (acquire.replace(whom), Duration::from_millis(1)),
-        None => (acquire, Duration::ZERO),
+    let acquire = match options.replace {
+        Some(whom) => acquire.replace(whom),
+        None => acquire,
     };
+    // A wait stays one even if connecting has used up its time: a try replaces nobody, and is
+    // refused with the advice to wait.
+    let least = Duration::from_millis(1);
     match options.wait {
         _ if options.briefly => acquire.wait_at_most(limit.left().unwrap_or_default()),
         _ if !options.waits() => acquire,
