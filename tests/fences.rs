@@ -70,7 +70,8 @@ fn threads(daemon: &Daemon, name: &str) -> usize {
 fn nobody_waits_for_the_fences_of_others() {
     const CLIENTS: usize = 4;
     const REQUESTS: usize = 64;
-    let daemon = setup().flag("--threads", "1").start();
+    // The last requests wait behind all others, and must not be refused for that.
+    let daemon = setup().flag("--threads", "1").flag("--storage-timeout", "300").start();
     let mut other = V1::connect(&daemon.tcp());
     other.acquire("plain");
     other.release("plain");
@@ -93,7 +94,8 @@ fn nobody_waits_for_the_fences_of_others() {
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
     for client in &mut clients {
         for _ in 0..REQUESTS {
-            assert!(refused(&client.receive()).contains(".distrilock/fence"));
+            let why = refused(&client.receive());
+            assert!(why.contains(".distrilock/fence"), "{why}");
         }
     }
     drop(locked);

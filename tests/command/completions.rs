@@ -6,7 +6,19 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::support::{DISTRILOCK, Daemon, V1, command, ended};
+use super::support::{DISTRILOCK, Daemon, V1, comes_true, command, ended};
+
+/// Presses the tabulator until this is offered: names are left out if the daemon does not answer at
+/// once.
+#[track_caller]
+fn offers(expected: &[&str], line: &str, press: impl Fn() -> Vec<String>) {
+    let mut offered = Vec::new();
+    comes_true(|| {
+        offered = press();
+        offered == expected
+    });
+    assert_eq!(offered, expected, "{line}");
+}
 
 /// What bash would offer for this line, whose last word is at the cursor. The words are as bash
 /// splits them.
@@ -53,11 +65,11 @@ fn bash_completes() {
         ("d doctor ", &["d", "doctor", ""], &["compopt -o dirnames"]),
         ("d compl", &["d", "compl"], &["completions"]),
     ] {
-        assert_eq!(offered(&server, line, words), expected, "{line}");
+        offers(expected, line, || offered(&server, line, words));
     }
     let named = format!("d --server {server} peek ni");
     let words = ["d", "--server", &server, "peek", "ni"];
-    assert_eq!(offered("unix:/nonexistent", &named, &words).len(), 2);
+    offers(&["night.2", "nightly"], &named, || offered("unix:/nonexistent", &named, &words));
 }
 
 /// What fish or zsh would offer for the last of these words after the program's name.
@@ -107,7 +119,7 @@ fn fish_and_zsh_complete() {
             (&["hist"], &["history"]),
             (&["ls", "--sort", ""], &["age", "name", "waiters"]),
         ] {
-            assert_eq!(offered_by(shell, &server, words), expected, "{shell}: {words:?}");
+            offers(expected, &format!("{shell}: {words:?}"), || offered_by(shell, &server, words));
         }
     }
     assert_eq!(offered_by("zsh", &server, &["run", "x", "make", "te"]), ["make te at 2"]);

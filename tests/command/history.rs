@@ -164,7 +164,7 @@ fn no_journal() {
     let folder = journalctl("head -c 5000000 /dev/zero");
     let run = ended(history(folder.path(), &[]));
     assert_eq!((run.code(), run.out.lines().count(), run.err.as_str()), (0, 1, ""));
-    let folder = journalctl(&format!("for n in $(seq 2000); do cat {RECORDED}; done"));
+    let folder = journalctl(&format!("yes \"$(cat {RECORDED})\" | head -n 16000"));
     let mut shell = Command::new("bash");
     shell.args(["-c", "$D history -u distrilock | head -n 1; echo ${PIPESTATUS[0]}"]).env("D", DISTRILOCK);
     shell.env("PATH", format!("{}:/usr/bin:/bin", folder.path().display()));

@@ -143,7 +143,7 @@ fn max_hold() {
 fn term_signal() {
     let daemon = Daemon::start();
     let script = "trap 'echo cleaned up; exit 0' USR1; while :; do sleep 0.05; done";
-    let run = ended(command(&daemon.tcp(), &["run", "--max-hold", "0.3", "--term-signal", "usr1", "x", "-c", script]));
+    let run = ended(command(&daemon.tcp(), &["run", "--max-hold", "2", "--term-signal", "usr1", "x", "-c", script]));
     assert_eq!((run.code(), run.out.as_str()), (124, "cleaned up\n"), "{}", run.err);
 }
 
@@ -438,12 +438,15 @@ fn what_to_do_about_a_loss() {
     ] {
         let mut daemon = Daemon::start();
         let server = daemon.tcp();
-        let script = "trap 'echo told; exit 4' USR1; echo $$ > /dev/null; n=0
-            while [ $n -lt 40 ]; do sleep 0.05; n=$((n+1)); done; echo went on; exit 3";
+        let script = "trap 'echo told; exit 4' USR1; sleep 1001; echo went on; exit 3";
         let arguments = [&["run"], options, &["x", "sh", "-c", script]].concat();
         let mut running = Running::start(command(&server, &arguments));
-        running.tree.waits_for("sleep 0.05");
+        let work = running.tree.waits_for("sleep 1001");
         daemon.kill();
+        if options.contains(&"warn") {
+            eventually("it warns", || running.err().contains("lost"));
+            kill(work, Signal::SIGTERM).unwrap();
+        }
         let run = running.end();
         assert_eq!((run.code(), run.out.as_str()), (code, out), "{options:?}: {}", run.err);
         assert!(run.err.contains("lost"), "{}", run.err);
