@@ -50,7 +50,7 @@ const TOGETHER: usize = 2;
 const KILLS: u64 = 24;
 
 /// No configuration has fewer grants than this, unless fewer are requested for all.
-const GRANTS_MIN: u64 = 750;
+const GRANTS_MIN: u64 = 1250;
 
 fn main() {
     if let Ok(order) = env::var(FIGHTER) {
