@@ -428,7 +428,8 @@ async fn what_cannot_be_asked() -> Outcome {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acquires_are_dropped_at_any_moment() -> Outcome {
     const TASKS: usize = 24;
-    const ROUNDS: usize = 1000;
+    const ROUNDS: u64 = 1000;
+    const GRANTS_MIN: usize = 21;
     const NAMES: usize = 3;
     let (_daemon, servers, _folder) = every_front();
     let holders: Arc<[AtomicUsize; NAMES]> = Arc::default();
@@ -442,11 +443,13 @@ async fn acquires_are_dropped_at_any_moment() -> Outcome {
         let (holders, granted) = (Arc::clone(&holders), Arc::clone(&granted));
         tasks.push(tokio::spawn(async move {
             let mut dice = Dice::new(task as u64 + 1);
-            for _ in 0..ROUNDS {
+            // On a slow machine, they go on with more and more patience until some were granted.
+            let goes_on = |round: &u64| *round < ROUNDS || granted.load(Ordering::SeqCst) < GRANTS_MIN;
+            for round in (0..).take_while(goes_on) {
                 let name = usize::try_from(dice.below(NAMES as u64)).expect("it is small");
                 let acquire = client.lock(format!("n{name}"));
                 let acquire = if dice.below(4) == 0 { acquire } else { acquire.wait() };
-                let patience = Duration::from_micros(dice.below(6000));
+                let patience = Duration::from_micros(dice.below(6000 * round.saturating_sub(ROUNDS).max(1)));
                 let result = tokio::select! {
                     biased;
                     () = sleep(patience) => continue,
@@ -477,7 +480,6 @@ async fn acquires_are_dropped_at_any_moment() -> Outcome {
     for task in tasks {
         due("the end of a task", task).await?;
     }
-    assert!(granted.load(Ordering::SeqCst) > 20, "only {granted:?} grants: this test tests nothing");
     let watch = Client::connect(&servers).await?;
     due("nothing is held, and nobody waits", async {
         while !watch.list().await.expect("a list").is_empty() {
