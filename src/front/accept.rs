@@ -39,6 +39,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// The same for HTTP: a health check may have to wait for two pauses, and has little patience.
+const HTTP_PAUSE_MAX: Duration = Duration::from_millis(200);
+
 /// A listener, and what its connections begin with.
 #[derive(Debug)]
 pub struct Entrance {
@@ -59,6 +62,7 @@ pub async fn accept(shared: Arc<Shared>, threads: Arc<SessionThreads>, entrance:
         transport: entrance.transport,
         threads,
     };
+    let pause_max = if door.transport == Transport::WebSocket { HTTP_PAUSE_MAX } else { PAUSE_MAX };
     let mut pause = PAUSE_MIN;
     loop {
         let found = match entrance.listening.accept().await {
@@ -98,8 +102,10 @@ pub async fn accept(shared: Arc<Shared>, threads: Arc<SessionThreads>, entrance:
                     shared.told.log.accept_failed(&error)
                 }
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-                door.site.places_in_reserve.give_up_silent();
+                pause = (pause * 2).min(pause_max);
+                if entrance.listening.has_caller() {
+                    door.site.places_in_reserve.give_up_silent();
+                }
                 door.spare.refill();
             }
         }

@@ -47,6 +47,16 @@ impl Listening {
         }
     }
 
+    /// Whether a connection waits to be accepted. Without a free descriptor, accepting does not
+    /// tell: it fails either way.
+    pub(super) fn has_caller(&self) -> bool {
+        let listener = match self {
+            Self::Tcp(listener) => listener.as_fd(),
+            Self::Unix(listener) => listener.as_fd(),
+        };
+        poll(&mut [PollFd::new(listener, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
+    }
+
     /// Accepts the next connection. Returns it with its peer, for logs; it belongs to no runtime
     /// yet.
     pub(super) async fn accept(&self) -> io::Result<(Accepted, String)> {

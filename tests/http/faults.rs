@@ -1,7 +1,7 @@
 //! What can go wrong with the pages: clients that do not read or do not stop, requests that two
 //! readers might divide differently, and pages of other sites. Locks are granted meanwhile.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write, read_to_string};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -96,6 +96,14 @@ fn health_without_descriptors() {
     let refused = replies.find(|reply| reply["ok"] == false).expect("there are fewer descriptors");
     assert_eq!(refused["error"], "storage", "{refused}");
     all_is_told();
+    // A client that is slow to ask keeps the last descriptor, since nobody else wants it.
+    let mut slow = connect(&daemon.ws());
+    let patience = slow.read_timeout().expect("a socket");
+    slow.set_read_timeout(Some(Duration::from_millis(500))).expect("a socket");
+    assert_eq!(slow.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+    slow.set_read_timeout(patience).expect("a socket");
+    slow.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("the daemon reads");
+    assert!(read_to_string(slow).expect("a response").starts_with("HTTP/1.1 200"));
     // What was kept for those who asked is not used for locks.
     for n in 100..600 {
         let reply = holder.request(json!({"op": "acquire", "lock": format!("n{n}")}));
