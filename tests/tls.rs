@@ -66,8 +66,8 @@ fn sessions_over_every_transport() {
         let mut holder = Secure::connect(&tls_of(&daemon), &config).unwrap();
         assert_eq!(holder.stream.conn.protocol_version(), Some(version.version));
         assert!(holder.gets("job") && !plain.gets("job"));
-        // More than a record, in both directions.
-        let note = "n".repeat(200);
+        // More than a record, in both directions. The last round's locks may not all be free yet.
+        let note = format!("{:?}-{}", version.version, "n".repeat(200));
         for number in 0..200 {
             assert!(holder.gets(&format!("{note}-{number}")));
         }
