@@ -202,8 +202,11 @@ fn take(daemon: &Daemon) {
     eventually("all locks", || browser.is("document.getElementById('count').textContent.startsWith('23 locks')"));
     eventually("all daemons", || browser.is("document.getElementById('node').options.length === 4"));
     shows(&browser, "detail", "3 requests waiting, 2 on other hosts");
-    // The chart begins at the left.
-    eventually("a full chart", || browser.is("document.querySelector('.line').getAttribute('d').startsWith('M0 ')"));
+    // The chart grows to the left by one of 90 samples at a time, however slow the machine is.
+    for left in (0..90).step_by(10).rev() {
+        let has_reached = format!("parseInt(document.querySelector('.line').getAttribute('d').slice(1)) <= {left}");
+        eventually("a longer chart", || browser.is(&has_reached));
+    }
     let save = |name: &str| {
         let picture = browser.picture();
         assert!(picture.len() > 20_000, "{name} is empty");
