@@ -12,7 +12,7 @@ use std::thread;
 use command_fds::{CommandFdExt, FdMapping};
 use data_encoding::BASE64;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Uid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -186,9 +186,12 @@ fn chromium(profile: &Path) -> Command {
     let mut command = Command::new("chromium");
     command
         .args(["--headless", "--remote-debugging-pipe"])
-        // Its sandbox does not work for root, who runs the system tests; it only visits this test's
-        // page.
-        .args(["--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--disable-quic", "--no-first-run"])
+        // As root, it does not start with its sandbox.
+        .args(Uid::effective().is_root().then_some("--no-sandbox"))
+        // A first tab and the menus of the address bar would take three quarters of its start.
+        .args(["--no-startup-window", "--disable-extensions"])
+        .arg("--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess")
+        .args(["--disable-gpu", "--disable-dev-shm-usage", "--disable-quic", "--no-first-run"])
         .args(["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-breakpad"])
         .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
         .arg(format!("--user-data-dir={}", profile.display()))
