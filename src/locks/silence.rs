@@ -30,7 +30,7 @@ const SILENT: &str = "the file server does not answer, and may give the lock to 
 const FORGOTTEN: &str = "the file server had forgotten this host, and may give the lock to another one";
 
 /// Listens to the server through the daemon's own file.
-struct Watch {
+struct SilenceWatch {
     locks: Arc<Locks>,
     node: Presence,
     /// Where the daemon's own file is, for the end of the daemon.
@@ -45,9 +45,9 @@ struct Watch {
 
 /// A watch that does not listen yet. Everything that may fail for lack of resources is done.
 pub(crate) struct Prepared {
-    watch: Watch,
+    watch: SilenceWatch,
     /// Its thread waits for it.
-    begin: SyncSender<Watch>,
+    begin: SyncSender<SilenceWatch>,
 }
 
 /// How other daemons of the directory know this one.
@@ -69,9 +69,9 @@ pub(crate) fn prepare(locks: Arc<Locks>, timing: Timing) -> std::io::Result<(Pre
     let (forgets, forgotten) = sync_channel(1);
     let announced = Announced { identity: identity.clone(), place: Arc::clone(&place), forgotten };
     let (begin, watch) = sync_channel(1);
-    let run = move || watch.recv().into_iter().for_each(Watch::run);
+    let run = move || watch.recv().into_iter().for_each(SilenceWatch::run);
     std::thread::Builder::new().name("storage-watch".into()).spawn(run)?;
-    let watch = Watch { locks, node, place, identity, timing, forgotten: forgets, proven: None };
+    let watch = SilenceWatch { locks, node, place, identity, timing, forgotten: forgets, proven: None };
     Ok((Prepared { watch, begin }, announced))
 }
 
@@ -92,7 +92,7 @@ impl Prepared {
     }
 }
 
-impl Watch {
+impl SilenceWatch {
     fn run(mut self) {
         let locks = Arc::clone(&self.locks);
         let network = locks.storage.files.network().expect("only a network file system is watched");

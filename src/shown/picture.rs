@@ -183,7 +183,7 @@ fn aged(lock: &Listed, now_ms: u64) -> Listed {
 
 /// A part of what has changed from one picture to the next.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct PicturePage {
     /// What the client is sent, as JSON, if anything.
     pub(crate) event: Option<Box<[u8]>>,
     /// Up to which name the client has the new picture then; `None`: it has all of it.
@@ -219,7 +219,7 @@ struct Kept {
     has_sent: bool,
     all: bool,
     picked: Weak<Picked>,
-    page: Arc<Page>,
+    page: Arc<PicturePage>,
 }
 
 impl Kept {
@@ -247,7 +247,7 @@ impl Picture {
         place: &PagePlace<'_>,
         may_see: impl Fn(&LockName) -> bool,
         slice: &mut TimeSlice,
-    ) -> Arc<Page> {
+    ) -> Arc<PicturePage> {
         self.pages.find(place).unwrap_or_else(|| {
             let page = Arc::new(self.new_page(place, may_see, slice));
             self.pages.keep(place, &page);
@@ -260,7 +260,12 @@ impl Picture {
         locked(&self.pages.0).retain(Kept::is_fresh);
     }
 
-    fn new_page(&self, place: &PagePlace<'_>, may_see: impl Fn(&LockName) -> bool, slice: &mut TimeSlice) -> Page {
+    fn new_page(
+        &self,
+        place: &PagePlace<'_>,
+        may_see: impl Fn(&LockName) -> bool,
+        slice: &mut TimeSlice,
+    ) -> PicturePage {
         let &PagePlace { shown, after, has_sent, all, .. } = place;
         let nothing = Self::default();
         let before = shown.map_or(&nothing, |shown| &**shown);
@@ -275,20 +280,20 @@ impl Picture {
             let event = Event::Locks(Changes { reset, more: !is_last, ..changes });
             serde_json::to_vec(&event).expect("it is plain text and numbers").into()
         });
-        Page { event, last }
+        PicturePage { event, last }
     }
 }
 
 impl Pages {
     /// The page for a place, if it was made just now.
-    fn find(&self, place: &PagePlace<'_>) -> Option<Arc<Page>> {
+    fn find(&self, place: &PagePlace<'_>) -> Option<Arc<PicturePage>> {
         let pages = locked(&self.0);
         let kept = pages.iter().rev().find(|kept| kept.is_for(place))?;
         kept.is_fresh().then(|| Arc::clone(&kept.page))
     }
 
     /// Keeps a page for others, in the place of the oldest.
-    fn keep(&self, place: &PagePlace<'_>, page: &Arc<Page>) {
+    fn keep(&self, place: &PagePlace<'_>, page: &Arc<PicturePage>) {
         let new = Kept {
             made: Instant::now(),
             shown: weak(place.shown),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::boottime::Alarm;
 use crate::error::DisconnectedError;
-use crate::link::{Link, Turn};
+use crate::link::{Link, LinkState};
 use crate::shared::Shared;
 
 /// Ends the session when the task ends, even if its runtime drops it.
@@ -40,7 +40,7 @@ async fn run(shared: &Arc<Shared>, link: &mut Link, alarm: &Alarm) -> Result<(),
             () = shared.wake.notified() => {}
             rung = alarm.wait_until(next) => rung?,
             turn = link.turn(&mut take) => {
-                if turn? == Turn::Closed {
+                if turn? == LinkState::Closed {
                     return Err(DisconnectedError::Closed);
                 }
             }

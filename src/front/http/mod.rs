@@ -5,7 +5,7 @@
 //! head -> host, origin -> path -> rights -> method -> the page -> response -> FIN
 //! ```
 //!
-//! A new page is a variant of `Page`, its path in `PAGES`, an arm in `Site::may`, which says who
+//! A new page is a variant of `Route`, its path in `ROUTES`, an arm in `Site::may`, which says who
 //! may have it, and one in `Site::answer`. Pages are for GET and HEAD, and `response` adds the
 //! headers that all of them have. They are made on the session threads: what takes long is done in
 //! pieces (`write_batch::breathe`), and what may wait for the storage is left to other threads.
@@ -43,7 +43,7 @@ use format::Format;
 use query::Query;
 use response::{Refusal, Response, refusal};
 use rights::asker;
-use site::Page;
+use site::Route;
 pub(super) use site::Site;
 use socket::Socket;
 
@@ -112,32 +112,32 @@ impl Site {
     /// Answers a request of somebody.
     async fn answer(&self, request: &Request<Incoming>, who: Arc<Identity>, room: Room) -> Result<Response, Refusal> {
         self.admission.check(request, who.is_encrypted)?;
-        let page = Page::at(request.uri().path())?;
-        let who = self.identify(request, page, who)?;
-        self.may(request, &who, page)?;
-        let methods = if page == Page::WebSocket { "GET" } else { "GET, HEAD" };
+        let route = Route::at(request.uri().path())?;
+        let who = self.identify(request, route, who)?;
+        self.may(request, &who, route)?;
+        let methods = if route == Route::WebSocket { "GET" } else { "GET, HEAD" };
         if !methods.split(", ").any(|method| request.method() == method) {
             return Ok(response::not_allowed(request.uri().path(), methods));
         }
         if !request.body().is_end_stream() {
             return Err((StatusCode::BAD_REQUEST, "the request has a body, and nothing here takes one".into()));
         }
-        if page == Page::WebSocket {
+        if route == Route::WebSocket {
             let response = upgrade::negotiate(request, &self.shared)?;
             return if room == Room::Usual { Ok(response) } else { Err(health::no_room()) };
         }
-        let query = Query::of(request.uri(), page.parameters())?;
-        match page {
-            Page::WebSocket => unreachable!("it has been negotiated"),
-            Page::People => Ok(page::page()),
-            Page::Metrics => Ok(metrics::page(self, Format::wanted(request.headers())).await),
-            Page::Alive => Ok(health::alive(room)),
-            Page::Ready => health::ready(self, room).await,
-            Page::Locks => api::locks(self, &who, &query).await,
-            Page::Sessions => api::sessions(self, &query).await,
-            Page::Jobs => api::jobs(self, &who, &query).await,
-            Page::History => api::history(self, &who, &query),
-            Page::Node => Ok(api::node(self, room).await),
+        let query = Query::of(request.uri(), route.parameters())?;
+        match route {
+            Route::WebSocket => unreachable!("it has been negotiated"),
+            Route::People => Ok(page::page()),
+            Route::Metrics => Ok(metrics::page(self, Format::wanted(request.headers())).await),
+            Route::Alive => Ok(health::alive(room)),
+            Route::Ready => health::ready(self, room).await,
+            Route::Locks => api::locks(self, &who, &query).await,
+            Route::Sessions => api::sessions(self, &query).await,
+            Route::Jobs => api::jobs(self, &who, &query).await,
+            Route::History => api::history(self, &who, &query),
+            Route::Node => Ok(api::node(self, room).await),
         }
     }
 }

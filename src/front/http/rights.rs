@@ -6,7 +6,7 @@ use hyper::header::{AUTHORIZATION, HeaderMap};
 use hyper::{Request, StatusCode};
 
 use super::response::Refusal;
-use super::site::{Page, Site};
+use super::site::{Route, Site};
 use crate::access::{Demand, Identity, Right};
 use distrilock_protocol::v1::Token;
 
@@ -36,13 +36,13 @@ impl Site {
     pub(super) fn identify<B>(
         &self,
         request: &Request<B>,
-        page: Page,
+        route: Route,
         who: Arc<Identity>,
     ) -> Result<Arc<Identity>, Refusal> {
         let unknown = |why: String| (StatusCode::UNAUTHORIZED, why);
-        let credentials = match page {
+        let credentials = match route {
             // The same for everybody, also for those who present a token that is no longer valid.
-            Page::People | Page::Alive | Page::Ready => None,
+            Route::People | Route::Alive | Route::Ready => None,
             _ => bearer(request.headers()).map_err(unknown)?,
         };
         let Some(token) = credentials else { return Ok(who) };
@@ -51,14 +51,18 @@ impl Site {
     }
 
     /// Whether somebody may have a page.
-    pub(super) fn may<B>(&self, request: &Request<B>, who: &Identity, page: Page) -> Result<(), Refusal> {
-        match page {
+    pub(super) fn may<B>(&self, request: &Request<B>, who: &Identity, route: Route) -> Result<(), Refusal> {
+        match route {
             // These tell nothing of locks; a session has rights of its own; and each lock on a page
             // is judged alone.
-            Page::People | Page::Alive | Page::Ready | Page::WebSocket | Page::Locks | Page::Jobs | Page::History => {
-                Ok(())
-            }
-            Page::Metrics | Page::Sessions | Page::Node => {
+            Route::People
+            | Route::Alive
+            | Route::Ready
+            | Route::WebSocket
+            | Route::Locks
+            | Route::Jobs
+            | Route::History => Ok(()),
+            Route::Metrics | Route::Sessions | Route::Node => {
                 let demand = Demand { right: Right::Look, lock: None, want: None };
                 self.shared.access.check(who, None, demand).map_err(|why| match bearer(request.headers()) {
                     Ok(None) if request.headers().contains_key(AUTHORIZATION) => {

@@ -1,4 +1,4 @@
-//! [`Site`]: what HTTP requests are answered from, and which [`Page`] a path means.
+//! [`Site`]: what HTTP requests are answered from, and which [`Route`] a path means.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(in crate::front) struct Site {
 
 /// What a path means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Page {
+pub(super) enum Route {
     WebSocket,
     People,
     Metrics,
@@ -44,20 +44,20 @@ pub(super) enum Page {
 }
 
 /// The paths.
-const PAGES: [(&str, Page); 10] = [
-    (upgrade::PATH, Page::WebSocket),
-    ("/", Page::People),
-    ("/metrics", Page::Metrics),
-    ("/healthz", Page::Alive),
-    ("/readyz", Page::Ready),
-    ("/api/v1/locks", Page::Locks),
-    ("/api/v1/sessions", Page::Sessions),
-    ("/api/v1/jobs", Page::Jobs),
-    ("/api/v1/history", Page::History),
-    ("/api/v1/node", Page::Node),
+const ROUTES: [(&str, Route); 10] = [
+    (upgrade::PATH, Route::WebSocket),
+    ("/", Route::People),
+    ("/metrics", Route::Metrics),
+    ("/healthz", Route::Alive),
+    ("/readyz", Route::Ready),
+    ("/api/v1/locks", Route::Locks),
+    ("/api/v1/sessions", Route::Sessions),
+    ("/api/v1/jobs", Route::Jobs),
+    ("/api/v1/history", Route::History),
+    ("/api/v1/node", Route::Node),
 ];
 
-impl Page {
+impl Route {
     /// What may stand behind the question mark.
     pub(super) fn parameters(self) -> &'static [&'static str] {
         match self {
@@ -69,9 +69,9 @@ impl Page {
     }
 
     pub(super) fn at(path: &str) -> Result<Self, Refusal> {
-        let page = PAGES.iter().find(|(known, _)| *known == path);
-        page.map(|(_, page)| *page).ok_or_else(|| {
-            let known = PAGES.map(|(path, _)| path).join(", ");
+        let route = ROUTES.iter().find(|(known, _)| *known == path);
+        route.map(|(_, route)| *route).ok_or_else(|| {
+            let known = ROUTES.map(|(path, _)| path).join(", ");
             (StatusCode::NOT_FOUND, format!("Not found. This port speaks WebSocket and HTTP at {known}"))
         })
     }

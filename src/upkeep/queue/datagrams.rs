@@ -1,8 +1,8 @@
 //! Wake-ups between hosts, by UDP. They are never needed: without them, daemons poll.
 //!
-//! A datagram has the [`Page::id`] of the daemon that it is for, which only those know who can read
-//! the lock directory or the traffic, and may have the key of a name that was released. It causes a
-//! try or a reading, at a bounded rate, and is never answered.
+//! A datagram has the [`QueuePage::id`] of the daemon that it is for, which only those know who can
+//! read the lock directory or the traffic, and may have the key of a name that was released. It
+//! causes a try or a reading, at a bounded rate, and is never answered.
 
 use std::io;
 use std::net::UdpSocket;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use super::page::Page;
+use super::page::QueuePage;
 use crate::locks::{Locks, Source};
 use distrilock_engine::Input;
 
@@ -18,7 +18,7 @@ use distrilock_engine::Input;
 const PAUSE: Duration = Duration::from_micros(500);
 
 /// Tells a daemon that a name was released or, without one, that the queues have changed.
-pub(super) fn send(socket: &UdpSocket, to: &Page, freed: Option<u64>) {
+pub(super) fn send(socket: &UdpSocket, to: &QueuePage, freed: Option<u64>) {
     let Some(address) = to.wake else { return };
     let datagram: Vec<u8> = [to.id].into_iter().chain(freed).flat_map(u64::to_be_bytes).collect();
     if let Err(error) = socket.send_to(&datagram, address) {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 use super::file_clock::FileClock;
-use super::others::{Lines, Others, Standing};
-use super::page::{Page, WrittenHead, json};
+use super::other_daemons::{Lines, OtherDaemons, Standing};
+use super::page::{QueuePage, WrittenHead, json};
 use super::rhythm::{BEAT_MS, KEEP_UP_MS, longest_rest_ms, rest_ms};
 use super::{datagrams, newer};
 use crate::basics::clock::now_ms;
@@ -32,13 +32,13 @@ pub(super) struct Exchange<'a> {
     locks: &'a Arc<Locks>,
     socket: Option<&'a UdpSocket>,
     file: QueueFile,
-    others: Others,
+    others: OtherDaemons,
     lines: Lines,
     standing: Standing,
     /// The first waiters here, as of the last round.
     heads: Vec<(u64, Head)>,
     /// What was written last.
-    page: Page,
+    page: QueuePage,
     clock: FileClock,
     /// What the main thread was given to do at the last writing.
     pulse: Option<JoinHandle<()>>,
@@ -61,12 +61,12 @@ pub(super) fn tell_engine(locks: &Arc<Locks>, rivals: HashMap<u64, Ranks>, read_
 }
 
 impl<'a> Exchange<'a> {
-    pub(super) fn open(locks: &'a Arc<Locks>, socket: Option<&'a UdpSocket>, page: Page) -> io::Result<Self> {
+    pub(super) fn open(locks: &'a Arc<Locks>, socket: Option<&'a UdpSocket>, page: QueuePage) -> io::Result<Self> {
         Ok(Self {
             locks,
             socket,
             file: QueueFile::open(&locks.storage.files)?,
-            others: Others::default(),
+            others: OtherDaemons::default(),
             lines: Lines::default(),
             standing: Standing::default(),
             heads: Vec::new(),
@@ -237,7 +237,7 @@ impl Exchange<'_> {
         }
     }
 
-    fn wake_for_changes(&self, before: &Page) {
+    fn wake_for_changes(&self, before: &QueuePage) {
         self.locks.queue.changed.notify_one();
         let heads = before.heads.iter().chain(&self.page.heads);
         let changed = heads.filter(|head| !before.heads.contains(head) || !self.page.heads.contains(head));

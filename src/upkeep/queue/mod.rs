@@ -11,7 +11,7 @@ mod datagrams;
 mod exchange;
 mod file_clock;
 mod newer;
-mod others;
+mod other_daemons;
 mod page;
 mod rhythm;
 
@@ -27,7 +27,7 @@ use crate::basics::clock::now_ms;
 use crate::locks::Locks;
 use crate::locks::queue::Manner;
 use exchange::{Exchange, tell_engine};
-use page::Page;
+use page::QueuePage;
 
 /// On a local file system, passing a name to another daemon takes a millisecond.
 const LOCAL: Manner = Manner { shown_after_ms: 10, slack_ms: 10 };
@@ -48,7 +48,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(5);
 pub(crate) fn start(locks: Arc<Locks>, socket: Option<UdpSocket>) -> io::Result<()> {
     let is_network = locks.storage.files.network().is_some();
     let mut manner = if is_network { NETWORK } else { LOCAL };
-    let mut blank = Page { id: RandomState::new().hash_one(0), ..Page::default() };
+    let mut blank = QueuePage { id: RandomState::new().hash_one(0), ..QueuePage::default() };
     let socket = socket.map(Arc::new);
     if let Some(socket) = &socket {
         // Nobody wakes a waiter of whom nobody knows.
@@ -65,7 +65,7 @@ pub(crate) fn start(locks: Arc<Locks>, socket: Option<UdpSocket>) -> io::Result<
     thread::Builder::new().name("queue".into()).spawn(serve).map(drop)
 }
 
-fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &Page) {
+fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &QueuePage) {
     let (mut exchange, mut again_ms) = (None::<Exchange<'_>>, None);
     loop {
         let work = locks.queue.begin_round();

@@ -1,4 +1,4 @@
-//! [`Page`]: what a daemon says in the file of the queues. It is a format: daemons of other
+//! [`QueuePage`]: what a daemon says in the file of the queues. It is a format: daemons of other
 //! releases read it, and skip members that they do not know. Times are on the clock of the file
 //! system, or in a local directory on that of the host.
 
@@ -15,7 +15,7 @@ const FIXED_BYTES_MAX: usize = 200;
 /// What a daemon says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Page {
+pub(super) struct QueuePage {
     /// A random number of its process. Wake-ups have to know it.
     pub(super) id: u64,
     /// Counts the writings: while it changes, the daemon does not hang.
@@ -52,7 +52,7 @@ impl WrittenHead {
     }
 }
 
-impl Page {
+impl QueuePage {
     /// Fills the page with the first of each, as many as there is room for. Each may have half.
     pub(super) fn fill(&mut self, newer: impl Iterator<Item = WrittenNewer>, heads: impl Iterator<Item = WrittenHead>) {
         let half = (CONTENT_BYTES_MAX - FIXED_BYTES_MAX) / 2;
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn the_text_between_daemons() {
         let text = r#"{"id":7,"beat":2,"rest_ms":300,"wake":"127.0.0.1:9","heads":[[5,1100,30]],"newer":[[6,1000,true,"ci",40]]}"#;
-        let page: Page = serde_json::from_str(&text.replacen('{', r#"{"later":[],"#, 1)).unwrap();
+        let page: QueuePage = serde_json::from_str(&text.replacen('{', r#"{"later":[],"#, 1)).unwrap();
         let ranks = Ranks { first: 100, unshared: Some(130) };
         assert_eq!((page.heads[0].ranks(1000), WrittenHead::new(5, ranks, 1000)), (ranks, page.heads[0]));
         assert_eq!(json(&page), text.as_bytes());
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_full_page() {
         let wake = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".parse().ok();
-        let mut page = Page { id: u64::MAX, beat: u64::MAX, rest_ms: u64::MAX, wake, ..Page::default() };
+        let mut page = QueuePage { id: u64::MAX, beat: u64::MAX, rest_ms: u64::MAX, wake, ..QueuePage::default() };
         assert!(json(&page).len() + r#","newer":[]"#.len() <= FIXED_BYTES_MAX);
         let head = WrittenHead(u64::MAX, 2_000_000_000_000, None);
         page.fill(repeat((u64::MAX, i64::MIN, false, "\"".repeat(96), 0)), repeat(head));

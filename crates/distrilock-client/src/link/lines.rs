@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use tokio::io::{Interest, Ready};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::turn::{MESSAGE_BYTES_MAX, READ_BYTES_MAX, Turn};
+use super::turn::{LinkState, MESSAGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::error::{DisconnectedError, Excerpt};
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Lines {
         self.out.append(lines);
     }
 
-    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<Turn, DisconnectedError> {
+    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<LinkState, DisconnectedError> {
         let interest = if self.out.is_empty() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
         let mut ready = self.stream.ready(interest).await?;
         if ready.is_writable() && !self.out.is_empty() {
@@ -83,16 +83,16 @@ impl Lines {
         }
         // Nothing is awaited from here on, so that no byte is lost.
         if !ready.is_readable() && !ready.is_read_closed() {
-            return Ok(Turn::Open);
+            return Ok(LinkState::Open);
         }
         let mut bytes = [0; READ_BYTES_MAX];
         match would_block(self.stream.try_read(&mut bytes))? {
-            None => Ok(Turn::Open),
-            Some(0) => Ok(Turn::Closed),
+            None => Ok(LinkState::Open),
+            Some(0) => Ok(LinkState::Closed),
             Some(count) => {
                 self.input.extend_from_slice(&bytes[..count]);
                 lines(&mut self.input, &mut self.searched, take)?;
-                Ok(Turn::Open)
+                Ok(LinkState::Open)
             }
         }
     }
@@ -166,7 +166,7 @@ mod tests {
         drop(daemons);
         link.push(&mut b"ping\n".to_vec());
         let mut heard = Vec::new();
-        while link.turn(&mut |line: &[u8]| heard.push(line.to_vec())).await.unwrap() == Turn::Open {}
+        while link.turn(&mut |line: &[u8]| heard.push(line.to_vec())).await.unwrap() == LinkState::Open {}
         assert_eq!(heard, [b"closing"]);
     }
 }

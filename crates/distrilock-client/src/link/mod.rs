@@ -30,7 +30,7 @@ use lines::{Lines, Stream};
 use secure::SecureLines;
 #[cfg(feature = "websocket")]
 use socket::Socket;
-pub(crate) use turn::Turn;
+pub(crate) use turn::LinkState;
 #[cfg(feature = "websocket")]
 use websocket::WebSocket;
 
@@ -120,7 +120,7 @@ impl Link {
     /// # Cancel safety
     /// Nothing is lost when the future is dropped: bytes are moved only in the poll that completes
     /// it, or stay in the link.
-    pub(crate) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<Turn, DisconnectedError> {
+    pub(crate) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<LinkState, DisconnectedError> {
         match self {
             Self::Lines(lines) => lines.turn(take).await,
             #[cfg(feature = "tls")]

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::lines::lines;
-use super::turn::{READ_BYTES_MAX, Turn};
+use super::turn::{LinkState, READ_BYTES_MAX};
 use crate::error::DisconnectedError;
 use crate::tls::disconnected;
 
@@ -42,7 +42,7 @@ impl SecureLines {
         self.out.append(lines);
     }
 
-    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<Turn, DisconnectedError> {
+    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<LinkState, DisconnectedError> {
         poll_fn(|context| self.poll_turn(context, take)).await
     }
 
@@ -51,7 +51,7 @@ impl SecureLines {
         &mut self,
         context: &mut Context<'_>,
         take: &mut (dyn FnMut(&[u8]) + Send),
-    ) -> Poll<Result<Turn, DisconnectedError>> {
+    ) -> Poll<Result<LinkState, DisconnectedError>> {
         let mut stream = Pin::new(&mut *self.stream);
         // Writing fails once the daemon has closed the connection. What it said before that can
         // still be read, and then its end.
@@ -68,14 +68,14 @@ impl SecureLines {
         let mut buffer = ReadBuf::new(&mut bytes);
         match ready!(stream.poll_read(context, &mut buffer)) {
             // The daemon was killed, or the kernel has ended the connection with it.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(Turn::Closed)),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(LinkState::Closed)),
             read => read.map_err(disconnected)?,
         }
         if buffer.filled().is_empty() {
-            return Poll::Ready(Ok(Turn::Closed));
+            return Poll::Ready(Ok(LinkState::Closed));
         }
         self.input.extend_from_slice(buffer.filled());
         lines(&mut self.input, &mut self.searched, take)?;
-        Poll::Ready(Ok(Turn::Open))
+        Poll::Ready(Ok(LinkState::Open))
     }
 }

@@ -8,7 +8,7 @@ pub(super) const READ_BYTES_MAX: usize = 16 * 1024;
 
 /// How a turn of the socket ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum LinkState {
     /// More may come.
     Open,
     /// The daemon has closed the connection.

@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use super::socket::Socket;
-use super::turn::{MESSAGE_BYTES_MAX, READ_BYTES_MAX, Turn};
+use super::turn::{LinkState, MESSAGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::address::Server;
 use crate::error::{DisconnectedError, Excerpt, ServerError, shown};
 
@@ -68,7 +68,7 @@ impl WebSocket {
         Ok(())
     }
 
-    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<Turn, DisconnectedError> {
+    pub(super) async fn turn(&mut self, take: &mut (dyn FnMut(&[u8]) + Send)) -> Result<LinkState, DisconnectedError> {
         poll_fn(|context| self.poll_turn(context, take)).await
     }
 
@@ -77,7 +77,7 @@ impl WebSocket {
         &mut self,
         context: &mut Context<'_>,
         take: &mut (dyn FnMut(&[u8]) + Send),
-    ) -> Poll<Result<Turn, DisconnectedError>> {
+    ) -> Poll<Result<LinkState, DisconnectedError>> {
         // Sending fails once the daemon has closed the connection. What it said before that can
         // still be read, and then its end.
         if self.unsent && matches!(Pin::new(&mut *self.stream).poll_flush(context), Poll::Ready(Ok(()))) {
@@ -87,7 +87,7 @@ impl WebSocket {
         loop {
             let next = Pin::new(&mut *self.stream).poll_next(context);
             if taken && next.is_pending() {
-                return Poll::Ready(Ok(Turn::Open));
+                return Poll::Ready(Ok(LinkState::Open));
             }
             match ready!(next) {
                 Some(Ok(Message::Text(text))) => {
@@ -98,7 +98,7 @@ impl WebSocket {
                     let what = format!("a binary message: {}", Excerpt(&bytes));
                     return Poll::Ready(Err(DisconnectedError::Garbage { what }));
                 }
-                None | Some(Ok(Message::Close(_))) => return Poll::Ready(Ok(Turn::Closed)),
+                None | Some(Ok(Message::Close(_))) => return Poll::Ready(Ok(LinkState::Closed)),
                 // The next read answers a ping.
                 Some(Ok(_)) => {}
                 Some(Err(error)) => return Poll::Ready(Err(disconnected(&error))),

@@ -1,21 +1,21 @@
-//! [`Others`]: what the other daemons say on their pages, and which of them are believed. It has
-//! no file and no clock.
+//! [`OtherDaemons`]: what the other daemons say on their pages, and which of them are believed. It
+//! has no file and no clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::page::Page;
+use super::page::QueuePage;
 use super::rhythm::{LATE_MS_MAX, REST_MS_MAX};
 use crate::files::queue_file::PageText;
 use distrilock_engine::{Head, Ranks};
 
 /// The pages of other daemons, by their numbers.
 #[derive(Debug, Default)]
-pub(super) struct Others(BTreeMap<usize, Other>);
+pub(super) struct OtherDaemons(BTreeMap<usize, OtherDaemon>);
 
 #[derive(Debug)]
-struct Other {
+struct OtherDaemon {
     text: Vec<u8>,
-    page: Page,
+    page: QueuePage,
     /// Whether its daemon has written since the reading before, or has been seen to own the page
     /// since it is next.
     has_lived: bool,
@@ -41,7 +41,7 @@ pub(super) struct Standing {
     pub(super) behind: BTreeSet<(usize, usize, i64)>,
 }
 
-impl Others {
+impl OtherDaemons {
     /// Takes in what was read. Returns whether anything is new.
     pub(super) fn read<'a>(&mut self, pages: impl Iterator<Item = PageText<'a>>, own: Option<usize>) -> bool {
         let (mut before, mut is_new) = (std::mem::take(&mut self.0), false);
@@ -51,7 +51,13 @@ impl Others {
                 (PageText::Whole(text), known) if known.as_ref().is_none_or(|known| known.text != text) => {
                     serde_json::from_slice(text).ok().map(|page| {
                         is_new = true;
-                        Other { text: text.into(), page, has_lived: known.is_some(), due_ms: None, is_gone: false }
+                        OtherDaemon {
+                            text: text.into(),
+                            page,
+                            has_lived: known.is_some(),
+                            due_ms: None,
+                            is_gone: false,
+                        }
                     })
                 }
                 (_, known) => known,
@@ -62,12 +68,12 @@ impl Others {
     }
 
     /// The pages that count, and say anything.
-    pub(super) fn pages(&self) -> impl Iterator<Item = (usize, &Page)> {
-        let counts = |(_, other): &(&usize, &Other)| !other.is_gone && !other.page.is_empty();
+    pub(super) fn pages(&self) -> impl Iterator<Item = (usize, &QueuePage)> {
+        let counts = |(_, other): &(&usize, &OtherDaemon)| !other.is_gone && !other.page.is_empty();
         self.0.iter().filter(counts).map(|(number, other)| (*number, &other.page))
     }
 
-    pub(super) fn page(&self, number: usize) -> Option<&Page> {
+    pub(super) fn page(&self, number: usize) -> Option<&QueuePage> {
         self.0.get(&number).map(|other| &other.page)
     }
 
@@ -162,13 +168,18 @@ mod tests {
     }
 
     fn page(rank: i64, beat: u64, rest_ms: u64) -> Vec<u8> {
-        json(&Page { beat, rest_ms, heads: vec![WrittenHead::new(7, head(rank).ranks, 0)], ..Page::default() })
+        json(&QueuePage {
+            beat,
+            rest_ms,
+            heads: vec![WrittenHead::new(7, head(rank).ranks, 0)],
+            ..QueuePage::default()
+        })
     }
 
     /// A daemon that is next counts while it writes, no longer when it is late, and again later.
     #[test]
     fn a_daemon_hangs() {
-        let mut others = Others::default();
+        let mut others = OtherDaemons::default();
         let mut counts = |beat, read_ms| {
             others.read([PageText::Whole(&page(5, beat, 300))].into_iter(), None);
             let standing = others.lines(0, None).standing(&[(7, head(9))]);
@@ -187,7 +198,7 @@ mod tests {
             let mut order: Vec<usize> = (0..daemons.len()).collect();
             order.sort_by_key(|own| daemons[*own].0);
             for (place, own) in order.iter().copied().enumerate() {
-                let ((rank, ahead_ms), mut others) = (daemons[own], Others::default());
+                let ((rank, ahead_ms), mut others) = (daemons[own], OtherDaemons::default());
                 others.read(pages.iter().map(|page| PageText::Whole(page)), Some(own));
                 let standing = others.lines(ahead_ms, Some(own)).standing(&[(7, head(rank - ahead_ms))]);
                 let behind = standing.behind.first().map(|(ahead, next, _)| (*ahead, *next));
@@ -198,7 +209,7 @@ mod tests {
         /// A page that is forged once counts for seconds at most, whatever its numbers.
         #[test]
         fn forged_pages_run_out(rank in i64::MIN..-9, rest_ms: u64, ahead_ms in 0..i64::MAX) {
-            let mut others = Others::default();
+            let mut others = OtherDaemons::default();
             others.read([PageText::Whole(&page(rank, 0, rest_ms)), PageText::Whole(b"[")].into_iter(), None);
             let standing = others.lines(ahead_ms, None).standing(&[(7, head(0))]);
             prop_assert!(!others.judge(&standing, 0, |_| true) && others.judge(&standing, 11_000, |_| true));
