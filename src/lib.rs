@@ -22,8 +22,8 @@
 //!   connection.
 //! - `session` translates between one client's requests and the engine.
 //! - `shared` is what all sessions share: the following modules, the access rules, and budgets.
-//! - `upkeep` keeps locks moving: the deadlock detector, and wake-ups between daemons. It only
-//!   submits inputs.
+//! - `upkeep` keeps locks moving: the deadlock detector, the queue and wake-ups between daemons,
+//!   and limits on holds. It only submits inputs, and asks sessions to end.
 //! - `shown` has what people and other daemons see of locks: boards and pictures. It only reads.
 //! - **`locks` grants**: it submits inputs to the engine and carries out what the engine decides.
 //! - `told` logs and counts what happens to locks and sessions.

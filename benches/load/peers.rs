@@ -33,8 +33,8 @@ const OF_ETCD: Promise =
     ["the next in the queue, after 60 s", "the clients of a cluster, even if one of three machines is lost"];
 const OF_ETCDCTL: Promise = ["the next in the queue, after 10 s", OF_ETCD[1]];
 const OF_DISTRILOCK: Promise = [
-    "the next in the queue, at once; after 45 s if its whole host dies",
-    "the clients of all daemons on one directory or NFSv4 mount",
+    "the next in the queue, at once; after a timeout if its whole host dies",
+    "the clients of all daemons on one directory: local, NFSv4 or CephFS",
 ];
 
 /// Measures locks over connections, then commands that run under a lock, and prints a table of

@@ -99,7 +99,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 10] = [
     (
         "src/upkeep",
         &["Notice", "at_once", "set_draining", "hand_over", "take_over"],
-        "upkeep only submits inputs, and only those of UPKEEP_INPUTS",
+        "upkeep only submits the inputs of UPKEEP_INPUTS, and asks sessions to end",
     ),
     ("src/command", &["distrilock_engine"], "the command knows daemons only through distrilock-client"),
     (

@@ -2,8 +2,8 @@
 //! members `id`, `op`, `lock` and `wait_ms`, and neither escapes nor large numbers; the reply to it
 //! has only a name. Everything else goes through serde, and both ways agree on what is plain.
 //!
-//! For an acquire and its release, reading and writing takes 0.2 us of processor time in this way,
-//! and 1 us through serde. The difference is nearly 4 % of what the pair costs the daemon.
+//! A second reader is worth its lines only while it saves more than 2 % of what an acquire and its
+//! release cost the daemon. It saves nearly twice that.
 
 use super::{Id, Op, Request, Wait};
 use crate::name::LockName;
