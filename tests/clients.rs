@@ -137,7 +137,7 @@ fn each_waits_works_and_releases() {
     for client in CLIENTS {
         let folder = tempfile::tempdir().expect("a folder");
         let mut other = V1::connect(&daemon.tcp());
-        assert_eq!(other.request(json!({"op":"acquire","lock":"a"}))["ok"], true);
+        other.acquire("a");
         let mut running = client(folder.path(), &places);
         eventually("the client waits", || other.request(json!({"op":"peek","lock":"a"}))["waiters"] == 1);
         assert!(running.lines.try_recv().is_err(), "it works without the lock");

@@ -38,7 +38,7 @@ fn nightly() {
     assert!(output.status.success() && text_of(&output) == "done\n", "{}", text_of(&output));
     let mut other = V1::connect(&daemon.tcp());
     other.request(json!({"op":"hello","name":"the other one"}));
-    assert_eq!(other.request(json!({"op":"acquire","lock":"nightly"}))["ok"], true);
+    other.acquire("nightly");
     let output = run("nightly", &format!("ws://{}", daemon.ws()));
     assert!(output.status.success() && text_of(&output).contains("held by the other one"), "{}", text_of(&output));
 }

@@ -179,6 +179,6 @@ fn any_of_several() {
     holders.clear();
     assert_eq!(waiting.end().code(), 0);
     for name in ["a", "b", "c"] {
-        assert!(looks.gets(name), "{name} is free");
+        looks.acquire(name);
     }
 }
