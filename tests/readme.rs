@@ -45,7 +45,13 @@ impl Drop for Running {
 
 /// Runs the first command, and waits until the daemon says that it serves.
 fn serve(command: &str, state: &Path) -> Running {
-    let mut child = Command::new("bash")
+    let mut shell = Command::new("bash");
+    // A user's shell lacks what cargo tells its tests, and ring is built anew if that changes.
+    let is_for_tests = |name: &str| ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it));
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_tests)) {
+        shell.env_remove(name);
+    }
+    let mut child = shell
         .args(["-c", command])
         .current_dir(ROOT)
         .env("XDG_STATE_HOME", state)
