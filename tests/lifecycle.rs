@@ -401,12 +401,15 @@ fn a_unix_socket_goes_away() {
     assert!(path.exists(), "it is another program's");
 }
 
-/// The kernel's own file systems are no place for locks: the daemon refuses them and says why.
+/// The kernel's own file systems are no place for locks: the daemon refuses them and says why, even
+/// to a user who may not write there.
 #[test]
 fn a_directory_of_the_kernel() {
     for place in ["/proc", "/sys"] {
-        let said = Daemon::setup().directory(std::path::Path::new(place)).start_refused();
-        assert!(said.contains(place) && said.contains("choose a directory on a disk"), "{said}");
+        for setup in [Daemon::setup(), Daemon::setup().unprivileged()] {
+            let said = setup.directory(std::path::Path::new(place)).start_refused();
+            assert!(said.contains(place) && said.contains("choose a directory on a disk"), "{said}");
+        }
     }
 }
 

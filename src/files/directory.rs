@@ -213,9 +213,12 @@ fn usable(settings: &Settings) -> Result<PathBuf, DirectoryError> {
         return Err(unusable(&resolved, "is not a directory", error, "set the directory with -d"));
     }
     access(&resolved, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| {
-        // The folder below a mount that is missing belongs to somebody else, or is read-only.
-        if let Err(missing @ MountError::NotMounted { .. }) = Mount::under(&resolved) {
-            return DirectoryError::Mount { path: resolved.clone(), error: missing.into() };
+        // Other permissions would not help below a mount that is missing, or on a file system that
+        // is refused anyway.
+        if let Err(unfit @ (MountError::NotMounted { .. } | MountError::NoFiles { .. } | MountError::Refused { .. })) =
+            Mount::under(&resolved)
+        {
+            return DirectoryError::Mount { path: resolved.clone(), error: unfit.into() };
         }
         let remedy = match errno {
             Errno::EROFS => "mount it read-write",
