@@ -2,6 +2,7 @@
 //! the first network namespace. Its link is cut by dropping every packet at both ends.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::report::Report;
-use crate::support::{PATIENCE, V1};
+use crate::support::{PATIENCE, V1, eventually};
 use crate::{FLAGS, PROGRAMS};
 
 /// IFF_MULTICAST and IFF_BROADCAST (netdevice(7)), without and with IFF_UP.
@@ -27,6 +28,26 @@ pub(crate) fn sh(line: &str) -> String {
     let output = Command::new("sh").args(["-c", line]).output().expect("sh is there");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// A tc(8) at each end of a link, and the command for which it waits.
+struct LinkChange([(Child, String); 2]);
+
+impl LinkChange {
+    fn is_ready(&self) -> bool {
+        let waits_in = |tc: &Child| fs::read_to_string(format!("/proc/{}/wchan", tc.id())).unwrap_or_default();
+        self.0.iter().all(|(tc, _)| waits_in(tc).contains("pipe"))
+    }
+
+    /// Changes both ends at once, so that a cut has one time.
+    fn apply(mut self) {
+        for (tc, command) in &mut self.0 {
+            writeln!(tc.stdin.take().expect("it is a pipe"), "{command}").expect("tc reads");
+        }
+        for (mut tc, command) in self.0 {
+            assert!(tc.wait().is_ok_and(|status| status.success()), "tc {command}");
+        }
+    }
 }
 
 /// A host: a client of its own to the servers. When it is dropped, everything that runs in it is
@@ -110,29 +131,42 @@ impl Host {
     /// From now on no packet passes, in either direction, not even those already on their way.
     pub(crate) fn cut(&self) {
         // First at once, without another program; then permanently.
-        let flags = format!("/sys/class/net/v{}/flags", self.index);
-        fs::write(&flags, LINK_DOWN).expect("sys is mounted");
-        self.link("replace", "blackhole");
-        fs::write(&flags, LINK_UP).expect("sys is mounted");
+        self.while_down(|| self.link("blackhole").apply());
     }
 
     /// Packets pass again.
     pub(crate) fn heal(&self) {
-        self.link("replace", "pfifo");
+        self.link("pfifo").apply();
     }
 
-    fn link(&self, verb: &str, discipline: &str) {
-        let index = self.index;
-        // Both at once, so that the cut has one time.
-        let ends = [
-            format!("qdisc {verb} dev v{index} root {discipline}"),
-            format!("-n h{index} qdisc {verb} dev eth0 root {discipline}"),
-        ];
-        let children =
-            ends.map(|end| Command::new("tc").args(end.split_whitespace()).spawn().expect("iproute2 is there"));
-        for mut child in children {
-            assert!(child.wait().is_ok_and(|status| status.success()), "tc {verb} {discipline}");
+    /// Returns what cuts the link for a time. Its programs are running already: on a slow machine,
+    /// starting them would take longer than the cut.
+    pub(crate) fn prepare_cut(&self, time: Duration) -> impl FnOnce() {
+        let [cut, heal] = ["blackhole", "pfifo"].map(|discipline| self.link(discipline));
+        eventually("tc waits for its command", || cut.is_ready() && heal.is_ready());
+        move || {
+            let begin = Instant::now();
+            self.while_down(|| cut.apply());
+            thread::sleep(time.saturating_sub(begin.elapsed()).max(time / 2));
+            heal.apply();
         }
+    }
+
+    fn while_down(&self, change: impl FnOnce()) {
+        let flags = format!("/sys/class/net/v{}/flags", self.index);
+        fs::write(&flags, LINK_DOWN).expect("sys is mounted");
+        change();
+        fs::write(&flags, LINK_UP).expect("sys is mounted");
+    }
+
+    fn link(&self, discipline: &str) -> LinkChange {
+        let index = self.index;
+        let ends = [(String::new(), format!("v{index}")), (format!("-n h{index}"), "eth0".to_owned())];
+        LinkChange(ends.map(|(network, device)| {
+            let tc =
+                Command::new("tc").args(network.split_whitespace()).args(["-batch", "-"]).stdin(Stdio::piped()).spawn();
+            (tc.expect("iproute2 is there"), format!("qdisc replace dev {device} root {discipline}"))
+        }))
     }
 
     /// Starts a daemon on /mnt and waits until it serves.

@@ -248,6 +248,7 @@ pub(crate) fn shorter_than_the_lease(server: &Server, report: &Report) {
         let mut holder = left.session();
         eventually("the lock is free", || gets(&mut holder, "kept"));
         let rival = Rival::start(&right.address, "kept", true);
+        let blink = a.prepare_cut(BLINK);
         // After a cut that was too long, the server may be silent for a while.
         let valid_min = timing().valid_min().as_millis();
         eventually("the server is heard", || {
@@ -256,9 +257,7 @@ pub(crate) fn shorter_than_the_lease(server: &Server, report: &Report) {
         });
         let watch = Watch::start(holder);
         let cut = Instant::now();
-        a.cut();
-        thread::sleep(BLINK.saturating_sub(cut.elapsed()).max(BLINK / 2));
-        a.heal();
+        blink();
         let lasted = cut.elapsed();
         report.figure("the cut lasted", format!("{:.2} s", lasted.as_secs_f64()));
         if lasted < RETRANSMITTED {
