@@ -200,20 +200,23 @@ fn each_stops_when_the_daemon_dies() {
 fn each_obeys_the_event() {
     for client in [python, shell] {
         let folder = tempfile::tempdir().expect("a folder");
-        let (server, script) = play(|mut peer| {
+        let (is_at_work, work_has_begun) = channel();
+        let (server, script) = play(move |mut peer| {
             let request = peer.expect("acquire");
             peer.yes(&request, &json!({"lock":"a"}));
-            // The client is to be at work by then: the answer to its ping comes first.
+            // The event comes unasked: the answer to the client's ping comes first.
             let ping = peer.request();
             if let Some(ping) = ping {
                 peer.yes(&ping, &json!({}));
             }
+            work_has_begun.recv().expect("the test says so");
             peer.send(&json!({"event":"lost","lock":"a","reason":"the moon"}));
             peer.rest()
         });
         let Server::Tcp(tcp) = server else { panic!("the script is on TCP") };
         let mut running = client(folder.path(), &Places { tcp, ws: String::new() });
         running.says("held");
+        is_at_work.send(()).expect("the script waits");
         assert!(!running.end().success());
         assert!(!running.lines.iter().any(|line| line == "released"), "the work went on");
         drop(running);
