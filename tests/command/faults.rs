@@ -17,7 +17,7 @@ use serde_json::json;
 
 use distrilock_testing::{Scripted, play};
 
-use super::support::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
+use super::support::{DISTRILOCK, Daemon, Running, V1, command, copy_program, ended, eventually, write_program};
 
 /// A tree that is hard to end: one process ignores TERM, one is in its own session and has lost its
 /// parent, one is in another group.
@@ -388,8 +388,7 @@ fn cmd_cannot_run() {
     let plain = folder.path().join("plain");
     fs::write(&plain, "text").unwrap();
     let strange = folder.path().join("strange");
-    fs::write(&strange, "#!/nonexistent/shell\n").unwrap();
-    fs::set_permissions(&strange, fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&strange, "#!/nonexistent/shell\n");
     for (program, part) in [
         ("no-such-program", "PATH"),
         (plain.to_str().unwrap(), "chmod +x"),
@@ -517,7 +516,7 @@ fn no_threads() {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let program = folder.path().join("distrilock");
-    fs::copy(env!("CARGO_BIN_EXE_distrilock"), &program).unwrap();
+    copy_program(env!("CARGO_BIN_EXE_distrilock"), &program);
     let server = daemon.tcp().replace("127.0.0.1", "localhost");
     for arguments in [&["ping"][..], &["wait", "x"], &["bench", "--connections", "2", "--seconds", "0.1"]] {
         // The limit does not apply to root (getrlimit(2)).

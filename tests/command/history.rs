@@ -2,15 +2,14 @@
 //! journal. journalctl is a script here, since these tests have no journal; `containers/journal.rs`
 //! reads a real one.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::support::{DISTRILOCK, Daemon, V1, command, ended, eventually};
+use super::support::{DISTRILOCK, Daemon, V1, command, ended, eventually, write_program};
 
 /// What the command's own tests read as well.
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/command/history.json");
@@ -106,8 +105,7 @@ fn journalctl(script: &str) -> TempDir {
     let path = folder.path().join("journalctl");
     let arguments = folder.path().join("args");
     let text = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}\n{script}\n", arguments.display());
-    fs::write(&path, text).expect("a script can be written");
-    fs::set_permissions(&path, Permissions::from_mode(0o755)).expect("it is ours");
+    write_program(&path, &text);
     folder
 }
 

@@ -2,14 +2,13 @@
 //! bound services are stopped, and when the next holder begins. tests/containers has the real one.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use super::support::{Daemon, PATIENCE, Running, V1, command, ended, eventually};
+use super::support::{Daemon, PATIENCE, Running, V1, command, ended, eventually, write_program};
 
 /// web.service is bound to the lock's unit. It runs until `stopped` exists, and ignores a stop
 /// until it is killed. While `away` exists, the manager does not answer. The process of the lock's
@@ -49,8 +48,7 @@ impl Unit {
     fn start(server: &str, options: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let (program, notify) = (folder.path().join("systemctl"), folder.path().join("notify"));
-        fs::write(&program, SYSTEMCTL).expect("it is ours");
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it is ours");
+        write_program(&program, SYSTEMCTL);
         let socket = UnixDatagram::bind(&notify).expect("it is ours");
         socket.set_read_timeout(Some(PATIENCE)).expect("it is a socket");
         let mut hold = command(server, &[&["hold", "--unit", "hold.service"], options, &["web\\x2dleader"]].concat());

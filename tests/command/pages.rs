@@ -1,11 +1,10 @@
 //! Documentation and generated pages: they mention every option, and their examples work.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::support::{DISTRILOCK, Daemon, Running, V1, command, ended};
+use super::support::{DISTRILOCK, Daemon, Running, V1, command, ended, write_program};
 
 fn page(name: &str) -> String {
     let path = format!("{}/docs/{name}", env!("CARGO_MANIFEST_DIR"));
@@ -145,9 +144,7 @@ fn blocks(text: &str) -> Vec<String> {
 }
 
 fn program(folder: &Path, name: &str, text: &str) {
-    let path = folder.join(name);
-    fs::write(&path, format!("#!/bin/sh\n{text}\n")).expect("a program can be written");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("it is ours");
+    write_program(&folder.join(name), &format!("#!/bin/sh\n{text}\n"));
 }
 
 /// Each distrilock line in coming-from.md works as it stands.

@@ -8,7 +8,7 @@ use std::thread;
 
 use nix::unistd::{Pid, Uid};
 
-use super::support::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
+use super::support::{DISTRILOCK, Daemon, Running, V1, command, copy_program, ended, eventually};
 
 /// `distrilock run` with a script that finds the command in `$D`.
 fn run(server: &str, options: &[&str], script: &str) -> Command {
@@ -160,17 +160,16 @@ fn without_a_guard() {
 
 /// The user who runs `distrilock run`, root, and whatever CMD starts may ask, as a user of its own
 /// too (su(1)). Other users may not, even if they know the address: they are told so, and the
-/// daemon is not asked. (Needs root, to be another user.)
+/// daemon is not asked.
 #[test]
+#[ignore = "needs root"]
 fn strangers_may_not_ask() {
     assert!(Uid::effective().is_root(), "the test needs processes of several users: run it as root");
     let daemon = Daemon::start();
     let folder = tempfile::tempdir().expect("a folder");
     let binary = folder.path().join("distrilock");
-    fs::copy(DISTRILOCK, &binary).expect("a copy that everybody can run");
-    for path in [folder.path(), &binary] {
-        fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("it is ours");
-    }
+    copy_program(DISTRILOCK, &binary);
+    fs::set_permissions(folder.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("it is ours");
     let other_user = ["--reuid=65534", "--regid=65534", "--clear-groups"];
     let script = format!(
         "setpriv {} \"$COPY\" verify; echo $?; $D verify; echo $?; echo $DISTRILOCK_GUARD; exec sleep 1001",

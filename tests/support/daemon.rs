@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 use tempfile::TempDir;
 
-use super::{PATIENCE, default_for_children, eventually};
+use super::{PATIENCE, copy_program, default_for_children, eventually};
 
 /// The binary that is tested.
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_distrilockd");
@@ -221,10 +221,7 @@ impl Setup {
         if self.unprivileged && Uid::effective().is_root() {
             // The user nobody can reach neither the build directory nor the notification socket.
             let copy = scratch.join("distrilockd");
-            // Uses cp(1): a file that this process has open for writing cannot be run (ETXTBSY),
-            // and a thread that forks at that moment would keep it open.
-            let copied = Command::new("cp").arg(&self.program).arg(&copy).status().expect("cp runs");
-            assert!(copied.success(), "a copy of the binary");
+            copy_program(&self.program, &copy);
             fs::set_permissions(scratch, Permissions::from_mode(0o755)).expect("our own directory");
             fs::set_permissions(scratch.join("notify"), Permissions::from_mode(0o777)).expect("our own socket");
             let owner = fs::metadata(directory).expect("the lock directory").uid();

@@ -9,6 +9,7 @@ mod command;
 pub(crate) mod container;
 mod daemon;
 mod keyboard;
+mod programs;
 pub(crate) mod queue;
 mod signals;
 pub(crate) mod singleton;
@@ -26,6 +27,7 @@ pub(crate) use clients::{GOB_REPLY_TYPES, GOB_REQUEST_TYPE, Gob, V1, Ws, connect
 pub(crate) use command::{DISTRILOCK, Ended, Running, Tree, command, ended, number_of};
 pub(crate) use daemon::{BINARY, Daemon, Setup};
 pub(crate) use keyboard::{Keyboard, PROMPT};
+pub(crate) use programs::{copy_program, write_program};
 pub(crate) use signals::default_for_children;
 
 /// How long a test waits for what must happen. It is generous, since a loaded machine must not fail
