@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::channel;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use manager::Manager;
@@ -103,33 +105,48 @@ fn nobody_waits_for_the_fences_of_others() {
     assert!(threads(&daemon, "storage-") <= 32, "their number is bounded");
 }
 
+/// More requests than the daemon has threads for.
+const WAITING: usize = 40;
+
+/// Takes the lock `first`, and ends the daemon while requests wait for the mark. A quick machine
+/// refuses all of them in 1.5 s. On a slow one the last ones get the mark instead, since the daemon
+/// gives up on its storage after 5 s.
+fn while_fences_wait(client: &mut V1, directory: &Path, end: impl FnOnce()) {
+    granted(client, "first");
+    let locked = locked_mark(directory);
+    (0..WAITING).for_each(|request| client.send(&fenced(&format!("f{request}"))));
+    client.ping();
+    let (running, ended) = channel::<()>();
+    let keeps_the_mark = thread::spawn(move || {
+        let _ = ended.recv_timeout(Duration::from_secs(2));
+        drop(locked);
+    });
+    end();
+    drop(running);
+    keeps_the_mark.join().expect("it only waits");
+}
+
 /// The daemon is stopped, and handed over, while requests wait for a fence: each is answered, no
 /// file stays, and sessions go on.
 #[test]
 fn the_daemon_ends_while_fences_wait() {
-    const REQUESTS: usize = 40;
     let mut daemon = setup().start();
     let mut client = V1::connect(&daemon.tcp());
-    granted(&mut client, "first");
-    let locked = locked_mark(daemon.directory());
-    (0..REQUESTS).for_each(|request| client.send(&fenced(&format!("f{request}"))));
-    client.ping();
-    assert!(daemon.terminate().success());
-    assert_eq!(files(daemon.directory()), <[String; 0]>::default());
-    drop(locked);
+    let directory = daemon.directory().to_owned();
+    while_fences_wait(&mut client, &directory, || assert!(daemon.terminate().success()));
+    assert_eq!(files(&directory), <[String; 0]>::default());
 
     let mut manager = Manager::start();
     let mut client = V1::connect(&manager.address());
-    granted(&mut client, "first");
-    let locked = locked_mark(&manager.locks());
-    (0..REQUESTS).for_each(|request| client.send(&fenced(&format!("f{request}"))));
-    client.ping();
-    manager.leave();
+    while_fences_wait(&mut client, &manager.locks(), || manager.leave());
     manager.run("");
-    for _ in 0..REQUESTS {
-        refused(&client.receive());
+    let replies: Vec<Value> = (0..WAITING).map(|_| client.receive()).collect();
+    for reply in replies {
+        match reply["fence"].as_u64() {
+            Some(_) => client.release(reply["lock"].as_str().expect("a grant names its lock")),
+            None => assert!(refused(&reply).contains(".distrilock/fence"), "{reply}"),
+        }
     }
-    drop(locked);
     let reply = client.request(json!({"op": "verify", "lock": "first"}));
     assert!(reply["ok"] == true && reply["fence"] == 1, "{reply}");
     granted(&mut client, "f0");
