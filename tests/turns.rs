@@ -1,7 +1,8 @@
 //! A fuzzer that looks for long turns: hostile clients ask for whatever may take long, in random
 //! mixes, and the daemon's stall meter says how long one of them has kept the others waiting. Mixes
 //! with longer turns are changed a little and tried again. A turn is also long if the kernel gave
-//! its processor to somebody else meanwhile: only a mix that has a long one every time is an error.
+//! its processor to somebody else meanwhile: the limit grows with the daemon's wait for one, and
+//! only a mix that exceeds it every time is an error.
 //!
 //! `DISTRILOCK_TURNS_ROUNDS=500 cargo test --release --test turns -- --nocapture`
 
@@ -235,8 +236,22 @@ fn longest_turn(daemon: &Daemon) -> Duration {
     Duration::from_secs_f64(longest_ms / 1000.0)
 }
 
-/// Plays a mix. Returns the longest turn.
-fn play(mix: &Mix, seed: u64) -> Duration {
+/// How many times as long as on an idle machine the daemon's work took: the kernel counts for how
+/// long each thread ran, and for how long it waited to run (Documentation/scheduler/sched-stats).
+fn slowdown(daemon: &Daemon) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", daemon.pid())).expect("it lives");
+    let times = threads.filter_map(|thread| {
+        let counts = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+        let mut numbers = counts.split(' ').map(str::parse::<f64>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    });
+    // The one that ran longest serves the sessions.
+    let busiest = times.filter(|(ran, _)| *ran > 0.0).max_by(|one, other| one.0.total_cmp(&other.0));
+    busiest.map_or(1.0, |(ran, waited)| (ran + waited) / ran)
+}
+
+/// Plays a mix. Returns the longest turn, and whether that is short on this machine.
+fn play(mix: &Mix, seed: u64) -> (Duration, bool) {
     let linger = if mix.linger { "2" } else { "0" };
     let folder = TempDir::new().expect("a folder");
     let socket = format!("unix:{}", folder.path().join("socket").display());
@@ -283,7 +298,8 @@ fn play(mix: &Mix, seed: u64) -> Duration {
     // What happened last is reported within a second, and the sessions have ended since.
     let reported = daemon.notices().len();
     eventually("the daemon reports", || daemon.notices().len() > reported || begun.elapsed() > 4 * AT_WORK);
-    longest_turn(&daemon)
+    let turn = longest_turn(&daemon);
+    (turn, turn <= TURN_MAX.mul_f64(slowdown(&daemon)))
 }
 
 /// Whatever hostile clients do, and however much of it, nobody waits for long for another one's
@@ -301,10 +317,9 @@ fn no_turn_is_long() {
             Some((_, mix)) if dice.below(2) == 0 => mix.changed(&mut dice),
             _ => Mix::of(&mut dice),
         };
-        let turn = play(&mix, seed.wrapping_add(round));
-        let is_short = |_| play(&mix, seed.wrapping_add(round)) <= TURN_MAX;
+        let (turn, is_short) = play(&mix, seed.wrapping_add(round));
         assert!(
-            turn <= TURN_MAX || (0..REPLAYS).any(is_short),
+            is_short || (0..REPLAYS).any(|_| play(&mix, seed.wrapping_add(round)).1),
             "a turn of {turn:.1?}, and one above {TURN_MAX:?} each time again, with {mix:?}"
         );
         if worst.as_ref().is_none_or(|(longest, _)| turn > *longest) {

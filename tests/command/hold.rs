@@ -11,8 +11,9 @@ use tempfile::TempDir;
 use super::support::{Daemon, PATIENCE, Running, V1, command, ended, eventually, write_program};
 
 /// web.service is bound to the lock's unit. It runs until `stopped` exists, and ignores a stop
-/// until it is killed. While `away` exists, the manager does not answer. The process of the lock's
-/// unit is the one in `pid`, from the second time on that somebody asks for it.
+/// until it is killed; on a slow machine, the kill waits for the stop. While `away` exists, the
+/// manager does not answer. The process of the lock's unit is the one in `pid`, from the second
+/// time on that somebody asks for it.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit
 echo "$*" >>said
@@ -32,7 +33,7 @@ case $* in
         ;;
     "show --property UnitFileState,"*) printf 'UnitFileState=enabled\nSubState=waiting\n' ;;
     stop*) until test -e stopped; do sleep 0.01; done ;;
-    kill*) : >stopped ;;
+    kill*) until test -e stopped || grep -q ^stop said; do sleep 0.01; done; : >stopped ;;
     *) exit 1 ;;
 esac
 "#;
