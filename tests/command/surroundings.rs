@@ -247,7 +247,7 @@ fn a_signal_for_every_process() {
     };
     for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0], [2, 0, 1]] {
         // Signals that a busy machine puts a tenth of a second apart count as two, by design.
-        assert!((0..6).any(|_| gets(&order, 1)), "{order:?}");
+        eventually(&format!("{order:?} count as one"), || gets(&order, 1));
     }
     assert!(gets(&[0], 1) && gets(&[1], 1) && gets(&[0, 0], 2));
 }
