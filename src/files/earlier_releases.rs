@@ -38,7 +38,7 @@ pub(super) fn exclude(directory: &Path, flags: OFlag) -> io::Result<()> {
             _ => {}
         }
         let gate = match daemon_folder::open_file(directory, daemon_folder::GATE, daemon_folder::with(flags), 0) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) if is_replaced(&error) => continue,
             opened => opened?,
         };
         // Whoever uses it has locked this byte, and whoever opens it now cannot. Another new daemon
@@ -55,10 +55,15 @@ pub(super) fn exclude(directory: &Path, flags: OFlag) -> io::Result<()> {
         match fs::remove_file(&place) {
             // It stays locked: an earlier release may have opened it just before, to lock it now.
             Ok(()) => std::mem::forget(gate),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => {}
+            Err(error) if is_replaced(&error) => {}
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Whether another new daemon has just deleted the gate, or made the folder in its place.
+fn is_replaced(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory)
 }
 
 /// Whether a lock file is locked where only daemons of earlier releases lock it: they have the gate
