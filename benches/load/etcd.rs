@@ -30,6 +30,7 @@ const WINDOW_UPDATE: u8 = 8;
 
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const NO_ERROR: [u8; 4] = [0; 4];
 const FRAME_HEAD_BYTES: usize = 9;
 
 /// A call, which can be made again and again.
@@ -107,9 +108,12 @@ impl Call {
             let Some((payload, rest)) = rest.split_at_checked(u32::from_be_bytes([0, l1, l2, l3]) as usize) else {
                 break;
             };
+            let is_own = u32::from_be_bytes(stream) == self.stream;
             match kind {
+                // A server may reset a stream that it has answered in full (RFC 9113, section 8.1).
+                RST_STREAM if payload == NO_ERROR && (has_ended || !is_own) => {}
                 RST_STREAM | GOAWAY => return Answer::Wrong,
-                DATA | HEADERS if u32::from_be_bytes(stream) == self.stream => {
+                DATA | HEADERS if is_own => {
                     has_ended |= flags & END_STREAM != 0;
                     message = message.or((kind == DATA).then_some(payload));
                 }
