@@ -215,10 +215,11 @@ fn usable(settings: &Settings) -> Result<PathBuf, DirectoryError> {
     access(&resolved, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| {
         // Other permissions would not help below a mount that is missing, or on a file system that
         // is refused anyway.
-        if let Err(unfit @ (MountError::NotMounted { .. } | MountError::NoFiles { .. } | MountError::Refused { .. })) =
-            Mount::under(&resolved)
-        {
-            return DirectoryError::Mount { path: resolved.clone(), error: unfit.into() };
+        match Mount::under(&resolved) {
+            Ok(_) | Err(MountError::Unreadable(_) | MountError::Nowhere(_)) => {}
+            // "Read-only file system" is plainer than the option `ro`.
+            Err(MountError::Option_ { .. }) if errno == Errno::EROFS => {}
+            Err(unfit) => return DirectoryError::Mount { path: resolved.clone(), error: unfit.into() },
         }
         let remedy = match errno {
             Errno::EROFS => "mount it read-write",

@@ -2,8 +2,7 @@
 //! the first network namespace. Its link is cut by dropping every packet at both ends.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -190,7 +189,16 @@ impl Host {
 
     /// Starts a daemon that should refuse to start, and returns its output.
     pub(crate) fn daemon_refuses(&self, report: &Report, directory: &str) -> Result<String, String> {
-        let mut node = self.spawn(report, None, directory, &[]);
+        self.daemon_refuses_as(report, None, directory)
+    }
+
+    pub(crate) fn daemon_refuses_as(
+        &self,
+        report: &Report,
+        uid: Option<u32>,
+        directory: &str,
+    ) -> Result<String, String> {
+        let mut node = self.spawn(report, uid, directory, &[]);
         let deadline = Instant::now() + PATIENCE;
         loop {
             match node.child.try_wait().expect("it is our child") {

@@ -2,7 +2,7 @@
 //! that does not trust root; and two hosts that the server takes for one.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use crate::support::PATIENCE;
 /// Every refused mount, with a word that the message must contain.
 pub(crate) fn refused(server: &Server, report: &Report) {
     server.folder("mounts", "");
+    fs::DirBuilder::new().mode(0o755).create("/export/mounts/closed").expect("a fresh folder");
     let host = server.host("ma");
     let version = server.version;
     host.mount("mounts", version, "hard").expect("a healthy mount");
@@ -41,9 +42,13 @@ pub(crate) fn refused(server: &Server, report: &Report) {
             // Linux has this option only for NFSv3.
             report.figure(&format!("{options} is a healthy mount"), shown);
         } else {
-            let said = host.daemon_refuses(report, "/mnt");
-            let names_it = said.as_ref().is_ok_and(|said| said.to_lowercase().contains(&word.to_lowercase()));
-            report.check(&format!("{options} is refused"), names_it, short(&said));
+            for (whom, uid, directory) in
+                [("root", None, "/mnt"), ("a user who may not write", Some(2001), "/mnt/closed")]
+            {
+                let said = host.daemon_refuses_as(report, uid, directory);
+                let names_it = said.as_ref().is_ok_and(|said| said.to_lowercase().contains(&word.to_lowercase()));
+                report.check(&format!("{options} is refused for {whom}"), names_it, short(&said));
+            }
             doctor(&host, report, &options, 2);
         }
         host.unmount();
