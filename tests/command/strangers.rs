@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::support::{DISTRILOCK, Daemon, Running, V1, eventually, number_of};
+use super::support::{DISTRILOCK, Daemon, Running, V1, copy_program, eventually, number_of};
 use super::surroundings::children_of;
 
 const NOBODY: [&str; 3] = ["--reuid=65534", "--regid=65534", "--clear-groups"];
@@ -41,14 +41,7 @@ impl Programs {
             .expect("a copy of a program can be made")
             .stdout;
         let found = String::from_utf8(found).expect("a copy of a program can be made");
-        assert!(
-            Command::new("cp")
-                .arg(found.trim())
-                .arg(&copy)
-                .status()
-                .expect("a copy of a program can be made")
-                .success()
-        );
+        copy_program(found.trim(), &copy);
         fs::set_permissions(&copy, fs::Permissions::from_mode(mode)).expect("a copy of a program can be made");
         copy
     }
