@@ -424,6 +424,10 @@ pub const RECENT_ENDS_PER_LOCK_MAX: usize = 32;
 /// microseconds, and if that many do not help, more are unlikely to.
 pub const SHEDS_PER_CALL_MAX: u32 = 16;
 
+/// How long a thread waits for another one to delete such a file on a network file system, which
+/// takes a dozen calls and a process. If that was too short, one more file goes than had to.
+pub const SHED_PAUSE: Duration = Duration::from_millis(100);
+
 /// A lock that was held for this long on a local file system, in milliseconds, is looked at when it
 /// is released: if its file was deleted meanwhile, that is logged.
 pub const LOOK_AFTER_MS: u64 = 1000;

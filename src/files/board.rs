@@ -151,7 +151,7 @@ impl Files {
         let flags = self.folder_flags() | OFlags::CREATE | OFlags::EXCL;
         let file = daemon_folder::open_file(directory, &name, flags, mode)?;
         let path = folder.join(&name);
-        if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL)? {
+        if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL).inspect_err(|_| leave(&path))? {
             leave(&path);
             return Err(io::Error::other("another process has locked this daemon's new file"));
         }

@@ -130,7 +130,8 @@ impl Presence {
         daemon_folder::open(directory)?;
         for _ in 0..ATTEMPTS_MAX {
             let presence = Self::create(&folder, network, info)?;
-            if ofd_lock::set(&presence.file, Some(Mode::Exclusive), ALL)? && presence.is_named()? {
+            let locked = ofd_lock::set(&presence.file, Some(Mode::Exclusive), ALL);
+            if locked.inspect_err(|_| leave(&presence.path))? && presence.is_named()? {
                 return Ok(presence);
             }
             // Before it was locked, another daemon took it for one that was left behind.

@@ -23,6 +23,7 @@ pub(crate) mod queue;
 pub(crate) mod remount;
 pub(crate) mod replacements;
 mod revocation;
+mod room;
 mod session_list;
 mod shards;
 mod short_way;
@@ -39,8 +40,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
-
-use nix::libc::{EDQUOT, EMFILE, ENFILE, ENOLCK, ENOSPC};
 
 use crate::basics::clock;
 use crate::basics::slice::TimeSlice;
@@ -445,10 +444,7 @@ impl Locks {
             else {
                 return Performed { file: left, outcome, gone_while_held, leaves_file };
             };
-            // A released file has a descriptor, an inode and perhaps a block; on a file server,
-            // also a lock, and a place among the files that this host may have open.
-            let is_short = matches!(fault.errno(), Some(EMFILE | ENFILE | ENOSPC | EDQUOT | ENOLCK));
-            if !(is_short && sheds_left > 0 && self.shed()) {
+            if !(sheds_left > 0 && self.shed_for(fault.errno())) {
                 self.told.log.fault(name, fault);
                 return Performed { file: left, outcome, gone_while_held, leaves_file };
             }
@@ -459,12 +455,6 @@ impl Locks {
                 unfenced = Some((slots, fault));
             }
         }
-    }
-
-    /// Closes and deletes the released file that is oldest in some shard. Returns false if there is
-    /// none.
-    pub fn shed(self: &Arc<Self>) -> bool {
-        Shards::all().any(|shard| self.submit_to_shard(shard, Input::Shed, Source::Daemon))
     }
 
     /// Refuses the waiting requests since the daemon stops, and deletes each file as soon as it is

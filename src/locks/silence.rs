@@ -11,12 +11,11 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Locks, Source};
 use crate::basics::clock::{millis, now_ms};
-use crate::basics::shortage::is_shortage;
 use crate::basics::sync::locked;
 use crate::files::network::Network;
 use crate::files::presence::{DaemonInfo, Presence, PresenceLock, leave};
 use crate::files::timing::Timing;
-use crate::limits::{PROBES_PER_SECOND_MAX, SHEDS_PER_CALL_MAX, STORAGE_CHECK_MS};
+use crate::limits::{PROBES_PER_SECOND_MAX, STORAGE_CHECK_MS};
 use crate::settings::OnSilence;
 use crate::systemd::ids;
 use crate::systemd::notify::Notifier;
@@ -115,15 +114,8 @@ impl SilenceWatch {
         );
         network.leave_gate();
         let announce = || Presence::announce(self.locks.storage.files.directory(), network, &self.identity);
-        let mut announced = announce();
         // Released lock files are closed before the watch is left without a file of its own.
-        for _ in 0..SHEDS_PER_CALL_MAX {
-            if !announced.as_ref().is_err_and(is_shortage) || !self.locks.shed() {
-                break;
-            }
-            announced = announce();
-        }
-        match announced {
+        match self.locks.with_room(announce) {
             Ok(node) => {
                 node.path().clone_into(&mut locked(&self.place));
                 leave(std::mem::replace(&mut self.node, node).path());

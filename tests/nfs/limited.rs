@@ -4,19 +4,22 @@
 //! answer to that.
 
 use std::collections::HashSet;
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::fighters::is_silence;
 use crate::hosts::{Host, Node, Server};
 use crate::report::Report;
-use crate::support::Dice;
+use crate::support::queue::enqueue;
+use crate::support::{Dice, eventually};
 
 const HOSTS: u32 = 20;
 const NAMES: u64 = 1000;
@@ -27,6 +30,14 @@ const TAKEN: usize = 45;
 /// How many files a host may lock at a time. With the 256 of Amazon EFS the lab takes eight times
 /// as long to get there.
 const FILES_MAX: usize = 32;
+
+/// With the short lease of the lab, twenty daemons keep a busy machine occupied by looking at each
+/// other.
+const LEASE_SECONDS: u64 = 900;
+
+/// A deletion that takes longer than three seconds is given up, and its name waits for the next
+/// one. On a busy machine, that may succeed only when other hosts have finished.
+const WAIT: Duration = Duration::from_secs(300);
 
 /// Where the proxies listen.
 const PORT: u16 = 20490;
@@ -43,11 +54,16 @@ const QUOTA: u32 = 69;
 /// Every host takes names out of a thousand: nothing is refused, although the server has no locks
 /// left again and again.
 pub(crate) fn few_files(server: &Server, report: &Report) {
+    server.with_lease(LEASE_SECONDS, || take_all(server, report));
+}
+
+fn take_all(server: &Server, report: &Report) {
     server.folder("limited", "");
     let refused = Arc::new(AtomicU32::new(0));
     let hosts: Vec<Host> = (0..HOSTS).map(|n| limited(server, &format!("li{n}"), &refused)).collect();
     // Released names stay locked until the limit is reached, however long that takes.
     let nodes: Vec<Node> = hosts.iter().map(|host| host.daemon(report, &["--linger", "600"])).collect();
+    queue_at_the_limit(server, report, &nodes[0], &nodes[1]);
     let start = Instant::now();
     let answers: Vec<String> = thread::scope(|scope| {
         let threads: Vec<_> = (1..).zip(&nodes).map(|(seed, node)| scope.spawn(move || take(node, seed))).collect();
@@ -61,14 +77,32 @@ pub(crate) fn few_files(server: &Server, report: &Report) {
     report.check("the server had no locks left", refused > 0, format!("{refused} times"));
 }
 
+/// Released names have all the locks of a host, and then one of its sessions waits: the daemon
+/// needs one more, for its page of the queue.
+fn queue_at_the_limit(server: &Server, report: &Report, full: &Node, other: &Node) {
+    let (mut session, mut holder) = (full.session(), other.session());
+    holder.acquire("line");
+    for lock in (0..FILES_MAX).map(|number| format!("released{number}")) {
+        session.acquire(&lock);
+        session.release(&lock);
+    }
+    let _waiter = enqueue(session, "line", json!({}));
+    let complains = || full.said().contains("compete with those at other daemons");
+    let file = || fs::metadata("/export/limited/.distrilock/queue");
+    let has_page = || file().is_ok_and(|file| !server.locks(file.ino()).is_empty());
+    eventually("the waiter is shown, or cannot be", || has_page() || complains());
+    report.check("a waiter keeps its place at the limit", !complains(), "");
+}
+
 /// Takes names and releases them; returns the refusals.
 fn take(node: &Node, seed: u64) -> Vec<String> {
     let mut dice = Dice::new(seed);
     let mut session = node.session();
+    session.stream().set_read_timeout(Some(2 * WAIT)).expect("it is a socket");
     let mut refused = Vec::new();
     for _ in 0..TAKEN {
         let lock = format!("n{}", dice.below(NAMES));
-        let acquire = json!({"op": "acquire", "lock": lock, "wait_ms": 30_000});
+        let acquire = json!({"op": "acquire", "lock": lock, "wait_ms": WAIT.as_secs() * 1000});
         let mut reply = session.request(acquire.clone());
         // On a slow machine, a call may take longer than a request waits for it.
         while is_silence(&reply) {

@@ -95,10 +95,10 @@ impl<'a> Exchange<'a> {
     }
 
     /// Returns when the next round is due; `None` if the file is not needed any more.
-    pub(super) fn round(&mut self, Work { mut heads, is_asked, freed }: Work) -> io::Result<Option<u64>> {
-        let begun_ms = now_ms();
+    pub(super) fn round(&mut self, Work { heads, is_asked, freed }: &Work) -> io::Result<Option<u64>> {
+        let (begun_ms, mut heads) = (now_ms(), heads.clone());
         let mut woken = HashSet::new();
-        self.wake_next(&freed, &mut woken);
+        self.wake_next(freed, &mut woken);
         // If the page is too small, names that others want come first.
         heads.sort_by_key(|(key, head)| (self.lines.of(*key).is_empty(), head.ranks.first, *key));
         let has_changed = heads != self.heads;
@@ -106,9 +106,9 @@ impl<'a> Exchange<'a> {
         // While nobody waits anywhere, releases cost one reading a second at most.
         let may_be_awaited =
             !freed.is_empty() && (begun_ms < self.news_ms + KEEP_UP_MS || begun_ms >= self.read_ms + KEEP_UP_MS);
-        if is_asked || has_changed || may_be_awaited || self.reading_ms().is_some_and(|due_ms| begun_ms >= due_ms) {
+        if *is_asked || has_changed || may_be_awaited || self.reading_ms().is_some_and(|due_ms| begun_ms >= due_ms) {
             self.read()?;
-            self.wake_next(&freed, &mut woken);
+            self.wake_next(freed, &mut woken);
         }
         self.write(begun_ms)?;
         let idle_ms = Some(self.read_ms + IDLE_MS).filter(|idle_ms| *idle_ms > begun_ms);

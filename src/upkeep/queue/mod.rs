@@ -72,9 +72,12 @@ fn run(locks: &Arc<Locks>, socket: Option<&UdpSocket>, blank: &QueuePage) {
         let (begun, is_needed) = (Instant::now(), !work.heads.is_empty() || !locks.replacements.is_empty());
         let mut next_ms = None;
         if again_ms.is_none_or(|again_ms| now_ms() >= again_ms) {
-            let open = exchange.take().filter(Exchange::is_valid);
-            let open = open.map_or_else(|| Exchange::open(locks, socket, blank.clone()), Ok);
-            match open.and_then(|mut open| Ok((open.round(work)?, open))) {
+            let round = || {
+                let open = exchange.take().filter(Exchange::is_valid);
+                let mut open = open.map_or_else(|| Exchange::open(locks, socket, blank.clone()), Ok)?;
+                Ok((open.round(&work)?, open))
+            };
+            match locks.with_room(round) {
                 Ok((None, idle)) => idle.leave(),
                 Ok((due_ms, open)) => (exchange, next_ms, again_ms) = (Some(open), due_ms, None),
                 Err(error) => {

@@ -1,0 +1,79 @@
+//! Released files give way when descriptors, space or a file server's locks run out.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+
+use nix::libc::{EDQUOT, EMFILE, ENFILE, ENOLCK, ENOSPC};
+
+use super::shards::Shards;
+use super::{Locks, Source};
+use crate::limits::{SHED_PAUSE, SHEDS_PER_CALL_MAX};
+use distrilock_engine::Input;
+
+impl Locks {
+    /// Closes and deletes the released file that is oldest in some shard. Returns false if there is
+    /// none.
+    pub fn shed(self: &Arc<Self>) -> bool {
+        Shards::all().any(|shard| self.submit_to_shard(shard, Input::Shed, Source::Daemon))
+    }
+
+    /// The same, if that can help with this error. A released file has a descriptor, an inode and
+    /// perhaps a block; on a file server, also a lock, and a place among the files that this host
+    /// may have open.
+    pub(super) fn shed_for(self: &Arc<Self>, errno: Option<i32>) -> bool {
+        matches!(errno, Some(EMFILE | ENFILE | ENOSPC | EDQUOT | ENOLCK)) && self.shed()
+    }
+
+    /// Repeats file calls of the daemon's own for as long as closing a released file may help. The
+    /// caller's thread has to be one that may wait.
+    pub(crate) fn with_room<T>(self: &Arc<Self>, mut calls: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        for _ in 0..SHEDS_PER_CALL_MAX {
+            match calls() {
+                Err(error) if self.shed_for(error.raw_os_error()) => {}
+                result => return result,
+            }
+            if self.storage.files.network().is_some() {
+                thread::sleep(SHED_PAUSE);
+            }
+        }
+        calls()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use distrilock_engine::{Asked, Extent, RequestId};
+    use distrilock_protocol::name::LockName;
+    use distrilock_protocol::want::Want;
+    use nix::libc::EACCES;
+
+    /// As many released files go as it takes. None goes for an error that it cannot help with, and
+    /// the error is returned when none is left.
+    #[test]
+    fn released_files_give_way() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let session = locks.mailboxes.open().unwrap().id;
+        for name in [b"a", b"b", b"c"].map(|name| LockName::parse(name).unwrap()) {
+            let asked = Asked { name: name.clone(), session, request: RequestId(0) };
+            let want = Want { extent: Extent::Exclusive, fence: false, priority: 0 };
+            locks.submit(&name, Input::Acquire { asked: asked.clone(), want, wait: false }, Source::Daemon);
+            runtime.block_on(locks.carried_out());
+            locks.submit(&name, Input::Release(asked), Source::Daemon);
+        }
+        let files = || {
+            runtime.block_on(locks.carried_out());
+            ["a", "b", "c"].iter().filter(|name| locks.storage.files.path(name).exists()).count()
+        };
+        let fails_unless_below = |count: usize, errno: i32| {
+            let calls = || if files() < count { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
+            (locks.with_room(calls).err().and_then(|error| error.raw_os_error()), files())
+        };
+        assert_eq!(fails_unless_below(0, EACCES), (Some(EACCES), 3));
+        assert_eq!(fails_unless_below(2, EDQUOT), (None, 1));
+        assert_eq!(fails_unless_below(0, ENOLCK), (Some(ENOLCK), 0));
+    }
+}
