@@ -15,7 +15,7 @@ use crate::cluster::EVICT;
 use crate::emulated_hosts::{CEPHFS, HEADS, KERNEL, commands};
 use crate::fighters::fighters;
 use crate::heads;
-use crate::hosts::{Host, Node, Server, Way, sh, timing};
+use crate::hosts::{Host, Node, Server, Way, answered, sh, timing};
 use crate::partition::{Rival, Watch, server_restart, works_again};
 use crate::report::Report;
 use crate::support::{Dice, PATIENCE, V1, eventually};
@@ -291,6 +291,9 @@ fn head_without_cluster(server: &Server, report: &Report) {
     let (mut holder, seen) = watch.end();
     let lost = seen.when("lost", "kept");
     if lost.is_none() {
+        // The holder's host may hear from the server later than the rival's.
+        let reply = answered(&mut holder, &json!({"op": "verify", "lock": "kept"}));
+        report.check("verify says that nothing is lost", reply["ok"] == true, reply);
         report.check("the rival still waits", rival.is_waiting(), "");
         holder.release("kept");
     }
