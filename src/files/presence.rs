@@ -147,11 +147,13 @@ impl Presence {
         let flags = network.open_flags().bits();
         let mut options = fs::File::options();
         options.write(true).create_new(true).mode(network.permissions()).custom_flags(flags);
-        let mut written = options.open(&path)?;
-        written.write_all(&text)?;
-        written.sync_all()?;
-        drop(written);
-        let file = fs::File::options().read(true).write(true).custom_flags(flags).open(&path)?;
+        let fill = |mut written: fs::File| {
+            written.write_all(&text)?;
+            written.sync_all()?;
+            drop(written);
+            fs::File::options().read(true).write(true).custom_flags(flags).open(&path)
+        };
+        let file = fill(options.open(&path)?).inspect_err(|_| leave(&path))?;
         Ok(Self { path, file })
     }
 

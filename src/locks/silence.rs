@@ -113,6 +113,10 @@ impl SilenceWatch {
             "the file server has dropped this host's locks: its lease ran out, or somebody else uses its name"
         );
         network.leave_gate();
+        // Holders are told first: what follows may take seconds.
+        for name in self.locks.shards.held(None, usize::MAX) {
+            self.locks.submit(&name, Input::Probe(name.clone()), Source::Daemon);
+        }
         let announce = || Presence::announce(self.locks.storage.files.directory(), network, &self.identity);
         // Released lock files are closed before the watch is left without a file of its own.
         match self.locks.with_room(announce) {
@@ -123,9 +127,6 @@ impl SilenceWatch {
             Err(error) => {
                 tracing::error!(MESSAGE_ID = ids::STORAGE_FAULT, "cannot write into the lock directory: {error}")
             }
-        }
-        for name in self.locks.shards.held(None, usize::MAX) {
-            self.locks.submit(&name, Input::Probe(name.clone()), Source::Daemon);
         }
         // If nobody listens, or has not heard the last time yet, that is enough.
         let _ = self.forgotten.try_send(());
