@@ -18,7 +18,7 @@ use crate::partition::Rival;
 use crate::report::Report;
 use crate::singleton;
 use crate::support::container::said;
-use crate::support::{V1, eventually};
+use crate::support::{V1, comes_true, eventually};
 
 const MANUAL: [&str; 2] = ["/usr/share/doc/distrilock/docs/nfs.md", "/usr/share/doc/distrilock/docs/queue.md"];
 
@@ -37,6 +37,7 @@ const UNITS: &[&str] = &[
 
 /// The hours by which clocks are set forward, so that files are old and timers elapse.
 const JUMP_HOURS: u32 = 3;
+const JUMPS_MAX: u32 = 6;
 
 pub(crate) fn three_hosts(server: &Server, report: &Report) {
     serve(report);
@@ -431,13 +432,13 @@ fn collected(hosts: &[Booted; 3], report: &Report) {
     report.check("a killed daemon leaves a file", lock_file("leftover").exists(), "");
     // After a jump, a random delay would start again.
     configure(b, "distrilock-gc@srv-locks.timer", "[Timer]\nRandomizedDelaySec=0\n");
-    sh(&format!("date -s '+{JUMP_HOURS} hours'"));
     let ran = |booted: &Booted| booted.journal(&["--unit=distrilock-gc@srv-locks.service"]);
     let start = Instant::now();
-    while lock_file("leftover").exists() && start.elapsed() < Duration::from_secs(60) {
-        thread::sleep(Duration::from_millis(100));
-    }
-    let gone = !lock_file("leftover").exists();
+    // A deletion that takes too long on a busy machine is given up, and left to the next run.
+    let gone = (0..JUMPS_MAX).any(|_| {
+        sh(&format!("date -s '+{JUMP_HOURS} hours'"));
+        comes_true(|| !lock_file("leftover").exists())
+    });
     let detail = format!("after {:.1?}: {}", start.elapsed(), hosts.each_ref().map(ran).concat());
     report.check("the timer's collector deletes it", gone, detail);
     report.check("and nothing that is held", lock_file("held").exists() && !session(b).gets("held"), "");
