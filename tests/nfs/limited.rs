@@ -64,6 +64,8 @@ fn take_all(server: &Server, report: &Report) {
     // Released names stay locked until the limit is reached, however long that takes.
     let nodes: Vec<Node> = hosts.iter().map(|host| host.daemon(report, &["--linger", "600"])).collect();
     queue_at_the_limit(server, report, &nodes[0], &nodes[1]);
+    // What follows has to reach the limit by itself.
+    refused.store(0, Ordering::Relaxed);
     let start = Instant::now();
     let answers: Vec<String> = thread::scope(|scope| {
         let threads: Vec<_> = (1..).zip(&nodes).map(|(seed, node)| scope.spawn(move || take(node, seed))).collect();
