@@ -91,10 +91,10 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     }
     const DELEGATIONS: &str =
         "if the server grants any, all locks are lost when it restarts, since a host could take what another one holds";
-    findings.push(if delegations::granted(directory, nfs) {
-        Finding::warning("delegations", DELEGATIONS, "the server grants them", delegations::REMEDY)
-    } else {
-        Finding::ok("delegations", DELEGATIONS, "none")
+    findings.push(match delegations::granted(directory, nfs) {
+        Ok(true) => Finding::warning("delegations", DELEGATIONS, "the server grants them", delegations::REMEDY),
+        Ok(false) => Finding::ok("delegations", DELEGATIONS, "none"),
+        Err(error) => unknown("delegations", DELEGATIONS, &error),
     });
     const RECOVER: &str =
         "if it is on, the kernel silently takes lost locks again, although another host may have had them meanwhile";
@@ -107,10 +107,14 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     });
 }
 
-/// The doctor itself has no resources to find something out.
+/// An error keeps the doctor from finding something out.
 fn unknown(check: &'static str, why: &'static str, error: &io::Error) -> Finding {
-    const REMEDY: &str = "raise the limit of open files (ulimit -n), and run the doctor again";
-    Finding::warning(check, why, format!("cannot be found out: {error}"), REMEDY)
+    let remedy = if is_shortage(error) {
+        "raise the limit of open files (ulimit -n), and run the doctor again"
+    } else {
+        "make sure that this user can create and lock files in .distrilock, and run the doctor again"
+    };
+    Finding::warning(check, why, format!("cannot be found out: {error}"), remedy)
 }
 
 fn clients(directory: &Path, mount: &Mount) -> Finding {

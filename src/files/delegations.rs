@@ -1,12 +1,11 @@
 //! Whether an NFS server grants this host write delegations, under which locks stay on the host.
 //! Daemons open their files so that they get none. But when the server has restarted, hosts get
 //! them for files that were open, and then take locks that others hold ([`Restarts`]).
-//!
-//! [`Restarts`]: super::restarts::Restarts
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +13,8 @@ use super::daemon_folder;
 use super::mount::{Nfs4, calls};
 use super::ofd_lock;
 use super::ranges::ALL;
+use super::restarts::Restarts;
+use crate::systemd::ids;
 use distrilock_engine::Mode;
 
 /// The server does not grant them to a host that has just mounted it.
@@ -24,26 +25,67 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub const REMEDY: &str = "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/nfs.md)";
 
 /// Whether it does. This takes a second if not.
-#[must_use]
-pub fn granted(directory: &Path, nfs: &Nfs4) -> bool {
+///
+/// # Errors
+/// If files cannot be created or locked.
+pub fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     if nfs.minor == 0 {
         // Linux's server grants none to write there.
-        return false;
+        return Ok(false);
     }
-    let name = daemon_folder::unique_name(daemon_folder::DELEGATION_PREFIX);
-    let Ok((folder, name)) = daemon_folder::create(directory).and_then(|folder| Ok((folder, name?))) else {
-        return false;
-    };
-    (0..TRIES).any(|n| {
-        let path = folder.join(format!("{name}-{n}"));
-        let stays = locks_without_a_call(&path, &nfs.place).unwrap_or(false);
+    let folder = daemon_folder::create(directory)?;
+    let name = daemon_folder::unique_name(daemon_folder::DELEGATION_PREFIX)?;
+    let (mut answered, mut failed) = (0, 0);
+    while answered < TRIES {
+        let path = folder.join(format!("{name}-{}", answered + failed));
+        let stays = locks_without_a_call(&path, &nfs.place);
         // Nobody else knows the name.
         let _ = fs::remove_file(&path);
-        if !stays {
-            thread::sleep(PAUSE);
+        match stays {
+            Ok(true) => return Ok(true),
+            Ok(false) => answered += 1,
+            Err(error) if failed == TRIES => return Err(error),
+            Err(_) => failed += 1,
         }
-        stays
-    })
+        thread::sleep(PAUSE);
+    }
+    Ok(false)
+}
+
+/// Finds out whether the server's restarts matter, in a thread of its own.
+pub(super) fn watch(directory: PathBuf, nfs: Nfs4, restarts: &Arc<Restarts>) {
+    let shared = Arc::clone(restarts);
+    let work = move || find_out(&shared, shared.lease(), || granted(&directory, &nfs));
+    if let Err(error) = thread::Builder::new().name("delegations".into()).spawn(work) {
+        assume_granted(restarts, &error);
+    }
+}
+
+/// Asks until there is an answer, with a pause after each failure.
+fn find_out(restarts: &Restarts, pause: Duration, mut ask: impl FnMut() -> io::Result<bool>) {
+    let mut answer = ask().inspect_err(|error| assume_granted(restarts, error));
+    while answer.is_err() {
+        thread::sleep(pause);
+        answer = ask();
+    }
+    let is_granted = answer.unwrap_or(true);
+    restarts.set_matter(is_granted);
+    if is_granted {
+        tracing::warn!(
+            MESSAGE_ID = ids::STORAGE_UNPROVEN,
+            "the file server grants delegations: when it restarts, all locks are lost; {REMEDY}"
+        );
+    }
+}
+
+/// Losing locks at a restart is better than granting one twice.
+fn assume_granted(restarts: &Restarts, error: &io::Error) {
+    restarts.set_matter(true);
+    tracing::warn!(
+        MESSAGE_ID = ids::STORAGE_UNPROVEN,
+        "cannot find out whether the file server grants delegations: {error}; until that is known, all locks are lost \
+         when it restarts; run distrilock doctor on this host"
+    );
 }
 
 /// Locks a new file, opened plainly; returns whether the server was not asked.
@@ -53,4 +95,39 @@ fn locks_without_a_call(path: &Path, place: &Path) -> io::Result<bool> {
     let before = asked()?;
     let locked = ofd_lock::set(&file, Some(Mode::Exclusive), ALL)?;
     Ok(locked && before.is_some() && before == asked()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mounted_at(place: &Path) -> Nfs4 {
+        Nfs4 { minor: 2, source: "files:/".into(), place: place.into(), options: Vec::new(), lease_seconds: None }
+    }
+
+    /// Where no file can be created, the answer is not "none".
+    #[test]
+    fn a_failure_is_no_answer() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(daemon_folder::path(directory.path()), "").unwrap();
+        let error = granted(directory.path(), &mounted_at(directory.path())).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::NotADirectory);
+    }
+
+    /// Restarts matter from the first failure on, and then as the answer says.
+    #[test]
+    fn restarts_matter_until_there_is_an_answer() {
+        for is_granted in [false, true] {
+            let restarts = Restarts::of(&mounted_at(Path::new("nowhere")), Duration::ZERO).unwrap();
+            // The kernel counts none, so this looks like a restart.
+            restarts.notice(1);
+            let mut mattered = Vec::new();
+            find_out(&restarts, Duration::ZERO, || {
+                mattered.push(restarts.unnoticed().is_some());
+                if mattered.len() < 3 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(is_granted) }
+            });
+            mattered.push(restarts.unnoticed().is_some());
+            assert_eq!(mattered, [false, true, true, is_granted]);
+        }
+    }
 }

@@ -137,18 +137,9 @@ impl Directory {
                          stay until distrilock gc runs on the server; mount it with vers=4.2"
                     );
                 }
-                let (path, server, restarts) = (self.path.clone(), nfs.clone(), self.restarts.clone());
-                // It takes a second if the server grants none.
-                let _ = std::thread::Builder::new().name("delegations".into()).spawn(move || {
-                    if delegations::granted(&path, &server) {
-                        restarts.inspect(|restarts| restarts.matter());
-                        tracing::warn!(
-                            MESSAGE_ID = ids::STORAGE_UNPROVEN,
-                            "the file server grants delegations: when it restarts, all locks are lost; {}",
-                            delegations::REMEDY
-                        );
-                    }
-                });
+                if let Some(restarts) = &self.restarts {
+                    delegations::watch(self.path.clone(), nfs.clone(), restarts);
+                }
                 if let Some(errors) = nfs.fatal_errors() {
                     tracing::warn!(
                         MESSAGE_ID = ids::STORAGE_UNPROVEN,

@@ -31,7 +31,7 @@ pub struct Restarts {
     place: PathBuf,
     /// How often this host had introduced itself when the last restart was noticed.
     noticed: AtomicU64,
-    /// Whether the server grants delegations.
+    /// Whether the server may grant delegations.
     matter: AtomicBool,
     /// The server's lease time.
     lease: Duration,
@@ -54,9 +54,9 @@ impl Restarts {
         Ok(restarts)
     }
 
-    /// The server turned out to grant delegations.
-    pub fn matter(&self) {
-        self.matter.store(true, Ordering::SeqCst);
+    /// Says whether the server may grant delegations.
+    pub fn set_matter(&self, matter: bool) {
+        self.matter.store(matter, Ordering::SeqCst);
     }
 
     /// For how long no lock is to be granted after a restart. All hosts that cannot reclaim their
