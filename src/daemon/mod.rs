@@ -34,6 +34,7 @@ use crate::basics::shortage::{check_descriptors, remedy};
 use crate::basics::sync::locked;
 use crate::files::directory::{Directory, DirectoryError};
 use crate::files::mount::{Mount, has_died};
+use crate::files::network::may_be_dropped;
 use crate::files::{FileId, presence};
 use crate::front::{Entrance, SessionThreads, accept};
 use crate::limits::{DESCRIPTORS_LOW, DESCRIPTORS_READY, FAREWELL_MS_MAX, START_DESCRIPTORS};
@@ -81,7 +82,7 @@ pub enum StartError {
          192.0.2.7:40800 (--wake-ups, or ListenDatagram=)"
     )]
     WakeUps { address: SocketAddr },
-    #[error("cannot announce this daemon in the lock directory {}: {error}; its user must be able to write there", path.display())]
+    #[error("cannot announce this daemon in the lock directory {}: {error}{}", path.display(), announce_remedy(.error))]
     Node { path: PathBuf, error: io::Error },
     #[error("another file system lies under the lock directory {}: {what}; stopped, since the locks were on the other one", path.display())]
     Remounted { path: PathBuf, what: String },
@@ -91,6 +92,18 @@ pub enum StartError {
     Descriptors { count: usize, error: io::Error },
     #[error("cannot start: {}{remedy}", .0, remedy = remedy(.0))]
     System(#[from] io::Error),
+}
+
+/// What to do if the daemon cannot announce itself, at the end of a message.
+fn announce_remedy(error: &io::Error) -> &'static str {
+    match remedy(error) {
+        "" if may_be_dropped(error) => {
+            "; the file server may have dropped this host's files: its lease ran out, or somebody else uses its name; \
+             run distrilock doctor on this host"
+        }
+        "" => "; its user must be able to write there",
+        of_shortage => of_shortage,
+    }
 }
 
 /// How long a stop or a hand-over waits for file calls that may take long.
@@ -557,5 +570,25 @@ fn warn_of_few_descriptors(hard: u64) {
             LIMIT = hard,
             "only {hard} file descriptors: a session with one lock takes two; raise LimitNOFILE= of the service, or ulimit -Hn"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::errno::Errno;
+
+    /// Only a daemon that may lack permissions is told to get them.
+    #[test]
+    fn the_remedy_fits_the_failed_announcement() {
+        for (errno, words) in [
+            (Errno::EACCES, "; its user must be able to write there"),
+            (Errno::EBADF, "somebody else uses its name"),
+            (Errno::EIO, "somebody else uses its name"),
+            (Errno::EAGAIN, "raise TasksMax="),
+        ] {
+            let message = StartError::Node { path: "locks".into(), error: errno.into() }.to_string();
+            assert!(message.contains(words) && message.contains("write") == (errno == Errno::EACCES), "{message}");
+        }
     }
 }

@@ -127,7 +127,13 @@ fn clients(directory: &Path, mount: &Mount) -> Finding {
             return unknown("client identifier", WHY, &error);
         }
     };
-    match others.into_iter().find(|other| own.clashes_with(other)) {
+    match others.running.iter().find(|other| own.clashes_with(other)) {
+        None if !others.is_complete => Finding::warning(
+            "client identifier",
+            WHY,
+            format!("{:?}; not all files of other daemons can be read, as when another host has it, too", own.client),
+            "make sure that the hosts have different names and may write in .distrilock; then run the doctor again",
+        ),
         None => Finding::ok("client identifier", WHY, format!("{:?}; no other daemon's host has it", own.client)),
         Some(other) => Finding::wrong(
             "client identifier",
@@ -152,7 +158,7 @@ fn heads(directory: &Path, mount: &Mount) -> Option<Finding> {
         Err(error) => return Some(unknown(CHECK, WHY, &error)),
     };
     let server = mount.server();
-    let elsewhere = others.into_iter().find(|other| !other.server.is_empty() && other.server != server);
+    let elsewhere = others.running.into_iter().find(|other| !other.server.is_empty() && other.server != server);
     Some(match elsewhere {
         None => Finding::ok(CHECK, WHY, format!("{server} exports a CephFS; no daemon is known to use another server")),
         Some(other) => Finding::warning(
@@ -192,7 +198,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
             Ok(others) => others,
             Err(error) => return unknown("owners", WHY, &error),
         };
-        if others.iter().any(|other| other.user != nix::unistd::geteuid().as_raw()) {
+        if others.running.iter().any(|other| other.user != nix::unistd::geteuid().as_raw()) {
             return Finding::warning("owners", WHY, format!("{found}; other daemons run as other users"), REMEDY);
         }
     }
@@ -212,6 +218,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::finding::Level;
 
     /// A mount whose calls fail while the network is down gets a warning with the remedy.
     #[test]
@@ -229,6 +236,26 @@ mod tests {
                 |finding: &Finding| finding.remedy.as_deref() == Some("mount it with fatal_neterrors=none");
             assert_eq!(findings.iter().any(has_remedy), warns, "{errors}");
         }
+    }
+
+    /// What could not be read is no all-clear, and hides no clash that could.
+    #[test]
+    fn client_identifiers_that_cannot_be_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = directory.path().join(".distrilock");
+        let level = || clients(directory.path(), &Mount::Local).level;
+        fs::write(&folder, "").unwrap();
+        assert_eq!(level(), Level::Warning, "no file can be read");
+        fs::remove_file(&folder).unwrap();
+        assert_eq!(level(), Level::Ok, "there is no daemon");
+        let own = DaemonInfo::of_this_process(directory.path(), "").unwrap();
+        fs::write(folder.join("node-here"), serde_json::to_vec(&own).unwrap()).unwrap();
+        assert_eq!(level(), Level::Ok, "a daemon of this host");
+        fs::write(folder.join("node-new"), "").unwrap();
+        assert_eq!(level(), Level::Warning, "a file is not written yet");
+        let twin = DaemonInfo { instance: "another".into(), mount: "another".into(), ..own };
+        fs::write(folder.join("node-twin"), serde_json::to_vec(&twin).unwrap()).unwrap();
+        assert_eq!(level(), Level::Wrong);
     }
 
     #[test]

@@ -243,6 +243,12 @@ impl Network {
         // ceph-fuse says the first one when its session was ended, and the kernel the second one
         // when ceph-fuse is gone.
         let by_client = self.keeper == Keeper::Ceph && matches!(errno, Errno::ESHUTDOWN | Errno::ENOTCONN);
-        by_client || matches!(errno, Errno::EIO | Errno::ESTALE | Errno::EBADF)
+        by_client || may_be_dropped(&errno.into())
     }
+}
+
+/// Whether calls fail with this error when a file server has dropped what the host had open.
+#[must_use]
+pub fn may_be_dropped(error: &io::Error) -> bool {
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::ESTALE | Errno::EBADF))
 }

@@ -2,6 +2,7 @@
 //! the daemon is, for the daemons of other hosts. It is locked for as long as the daemon runs, and
 //! the daemon listens to the server through it.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,7 +12,7 @@ use nix::fcntl::OFlag;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
-use super::network::Network;
+use super::network::{Network, may_be_dropped};
 use super::ranges::ALL;
 use super::{daemon_folder, ofd_lock};
 use crate::basics::host::host_name;
@@ -25,7 +26,7 @@ const ATTEMPTS_MAX: u8 = 20;
 /// How many files of other daemons are looked at.
 const PRESENCES_MAX: usize = 4096;
 
-/// How many times the files are looked at because one has changed meanwhile.
+/// How many times the files are looked at because one has changed, or a call has failed.
 const LOOKS_MAX: u8 = 10;
 
 /// A file younger than this belongs to a daemon that runs, locked or not.
@@ -192,39 +193,60 @@ pub fn leave(presence: &Path) {
     let _ = fs::remove_file(presence);
 }
 
+/// The daemons of a directory.
+#[derive(Debug)]
+pub struct Others {
+    /// Those that were found to run.
+    pub running: Vec<DaemonInfo>,
+    /// False if there may be more. Hosts that wipe each other's locks cause that: their calls fail,
+    /// and their daemons keep replacing their files.
+    pub is_complete: bool,
+}
+
 /// Returns the daemons that run, except for the one whose file is `own`. Removes the files of
 /// daemons that do not run any more. `flags` are the mount's
 /// [`open_flags`](super::mount::Mount::open_flags).
 ///
 /// # Errors
-/// If the system has no resources for it just now. What cannot be read for another reason is left
-/// out.
-pub fn others(directory: &Path, flags: OFlag, own: Option<&Path>) -> io::Result<Vec<DaemonInfo>> {
-    let Some(now) = known(daemon_folder::server_time(directory).map(Some))? else { return Ok(Vec::new()) };
-    let own = own.and_then(Path::file_name);
-    let mut found = Vec::new();
-    for _ in 0..LOOKS_MAX {
-        let mut changed = false;
-        found.clear();
-        for name in known(presences(directory))?.into_iter().filter(|name| own.is_none_or(|own| own != name.as_str())) {
-            match look_at(directory, &name, flags, now)? {
-                Some(DaemonState::Runs(info)) => found.push(info),
-                Some(DaemonState::Ended | DaemonState::Foreign) => {}
-                // A daemon whose lock was dropped has just replaced its file.
-                None => changed = true,
+/// If the system has no resources for it just now.
+pub fn others(directory: &Path, flags: OFlag, own: Option<&Path>) -> io::Result<Others> {
+    let mut seen: HashSet<String> = own.and_then(|own| own.file_name()?.to_str()).map(Into::into).into_iter().collect();
+    let mut running = Vec::new();
+    let mut look = || {
+        let now = daemon_folder::server_time(directory)?;
+        let mut is_complete = true;
+        for name in presences(directory)? {
+            if seen.contains(&name) {
+                continue;
             }
+            let Some(state) = look_at(directory, &name, flags, now)? else {
+                // A daemon whose lock was dropped has just replaced its file.
+                is_complete = false;
+                continue;
+            };
+            if let DaemonState::Runs(info) = state {
+                running.push(info);
+            }
+            seen.insert(name);
         }
-        if !changed {
-            break;
+        Ok(is_complete)
+    };
+    for _ in 0..LOOKS_MAX {
+        if known(look())? {
+            return Ok(Others { running, is_complete: true });
         }
     }
-    Ok(found)
+    Ok(Others { running, is_complete: false })
 }
 
 fn presences(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = fs::read_dir(daemon_folder::path(directory))?;
-    let names = entries.take(FOLDER_ENTRIES_MAX).filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    Ok(names.filter(|name| name.starts_with(daemon_folder::PRESENCE_PREFIX)).take(PRESENCES_MAX).collect())
+    let mut names = Vec::new();
+    for entry in fs::read_dir(daemon_folder::path(directory))?.take(FOLDER_ENTRIES_MAX) {
+        let name = entry?.file_name().into_string().ok();
+        names.extend(name.filter(|name| name.starts_with(daemon_folder::PRESENCE_PREFIX)));
+    }
+    names.truncate(PRESENCES_MAX);
+    Ok(names)
 }
 
 /// Whether the daemon of a file runs.
@@ -235,12 +257,13 @@ enum DaemonState {
     Foreign,
 }
 
-/// Looks at a daemon's file. Returns `None` if the file is gone, or not written yet.
+/// Looks at a daemon's file. Returns `None` if the file is gone, is not written yet, or cannot be
+/// read just now.
 fn look_at(directory: &Path, name: &str, flags: OFlag, now: i64) -> io::Result<Option<DaemonState>> {
     let file = match daemon_folder::open_file(directory, name, daemon_folder::with(flags), 0) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || may_be_dropped(&error) => return Ok(None),
         Err(_) => return Ok(Some(DaemonState::Foreign)),
     };
     let mut text = Vec::new();

@@ -49,11 +49,11 @@ impl ClashWatch {
         let files = &self.locks.storage.files;
         let network = files.network().expect("only a network file system is watched");
         let place = locked(&self.own.place).clone();
-        let others = others(files.directory(), network.open_flags(), Some(&place)).unwrap_or_else(|error| {
-            tracing::debug!("cannot look for other daemons: {error}");
-            Vec::new()
-        });
-        for other in others {
+        let others = match others(files.directory(), network.open_flags(), Some(&place)) {
+            Ok(others) => others,
+            Err(error) => return tracing::debug!("cannot look for other daemons: {error}"),
+        };
+        for other in others.running {
             if self.own.identity.clashes_with(&other) {
                 self.told.log.clash(&other.node, other.pid, &other.client);
             }
