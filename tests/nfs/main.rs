@@ -40,6 +40,7 @@ mod singleton;
 #[path = "../support/mod.rs"]
 mod support;
 mod thousand;
+mod twins;
 mod unlink;
 mod witness;
 
@@ -111,7 +112,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "mounts", together: true, machines: OLD, run: mounts::refused },
     Scenario { name: "readme", together: true, machines: &[V42], run: readme::several_hosts },
     Scenario { name: "owners", together: true, machines: OLD, run: mounts::owners },
-    Scenario { name: "twins", together: true, machines: WITH_SESSIONS, run: mounts::twins },
+    Scenario { name: "twins", together: true, machines: WITH_SESSIONS, run: twins::reported },
     Scenario { name: "blink", together: true, machines: OLD, run: partition::shorter_than_the_lease },
     Scenario { name: "collector", together: false, machines: WITH_SESSIONS, run: contention::collector },
     Scenario { name: "limited", together: false, machines: WITH_SESSIONS, run: limited::few_files },

@@ -1,15 +1,12 @@
-//! Which mounts the daemon and the doctor recognize; daemons under different users on an export
-//! that does not trust root; and two hosts that the server takes for one.
+//! Which mounts the daemon and the doctor recognize, and daemons under different users on an export
+//! that does not trust root.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use crate::emulated::COMMAND;
 use crate::hosts::{Host, Server, Version, answered};
 use crate::report::Report;
-use crate::support::PATIENCE;
 
 /// Every refused mount, with a word that the message must contain.
 pub(crate) fn refused(server: &Server, report: &Report) {
@@ -120,25 +117,4 @@ pub(crate) fn owners(server: &Server, report: &Report) {
         report.check("all of it can be retired", true, "");
         crate::idle::names_disappear(&nodes, "owners", report);
     }
-}
-
-/// Two hosts with one name are one NFSv4 client to the server and wipe each other's locks: the
-/// daemons and the doctor report it.
-pub(crate) fn twins(server: &Server, report: &Report) {
-    const WORDS: [&str; 2] = ["client identifier", "somebody else uses its name"];
-    let hosts = server.hosts("twins", ["twin", "twin"]);
-    let nodes = hosts.each_ref().map(|host| host.spawn(report, None, "/mnt", &[]));
-    let start = Instant::now();
-    let warning = || {
-        let said = nodes.iter().map(|node| node.said()).collect::<String>();
-        said.lines().find(|line| WORDS.iter().any(|word| line.contains(word))).map(str::to_owned)
-    };
-    while warning().is_none() && start.elapsed() < 2 * PATIENCE {
-        thread::sleep(Duration::from_millis(50));
-    }
-    let line = warning();
-    report.check("two hosts with one client identifier are warned about", line.is_some(), line.unwrap_or_default());
-    // A daemon whose host is wiped while it starts gives up; the check then starts from there.
-    let gave_up = nodes[1].said().contains("cannot announce this daemon");
-    doctor(&hosts[usize::from(gave_up)], report, "two hosts with one client identifier", 2);
 }
