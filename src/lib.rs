@@ -34,8 +34,8 @@
 //!   process leaves to the next.
 //! - `settings` is the command line, `limits` has the limits, and `basics` what all may use.
 //!
-//! Only the crate `distrilock-engine`, `files`, `locks` and the files called `hand_over` decide who
-//! holds a lock, and lock its file: they are where one could be granted twice.
+//! Only the crate `distrilock-engine`, `files`, `locks` and the modules called `hand_over` decide
+//! who holds a lock, and lock its file: they are where one could be granted twice.
 //!
 //! Next to the daemon:
 //!

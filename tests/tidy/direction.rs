@@ -115,7 +115,7 @@ const UPKEEP_INPUTS: [&str; 5] = ["Hint", "Promised", "PromisesBroken", "Rival",
 /// Words of those who carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];
 
-/// Where these belong, apart from the engine and the files called `hand_over`. The doctor tries
+/// Where these belong, apart from the engine and the modules called `hand_over`. The doctor tries
 /// locks for itself.
 const GRANT_PLACES: [&str; 4] = ["crates/distrilock-engine/src", "src/files", "src/locks", "src/doctor"];
 
