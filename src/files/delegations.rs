@@ -21,6 +21,10 @@ use distrilock_engine::Mode;
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How many times a try locks its file once the calls of others have been seen. Under a delegation
+/// these take microseconds, in which the others make far fewer calls.
+const LOCKS_IF_BUSY: u64 = 32;
+
 /// What to do about it.
 pub const REMEDY: &str = "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/nfs.md)";
 
@@ -35,19 +39,34 @@ pub fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     }
     let folder = daemon_folder::create(directory)?;
     let name = daemon_folder::unique_name(daemon_folder::DELEGATION_PREFIX)?;
-    let (mut answered, mut failed) = (0, 0);
-    while answered < TRIES {
-        let path = folder.join(format!("{name}-{}", answered + failed));
-        let stays = locks_without_a_call(&path, &nfs.place);
+    let mut number = 0;
+    saves_calls(PAUSE, |locks| {
+        number += 1;
+        let path = folder.join(format!("{name}-{number}"));
+        let counted = calls_during(locks, &path, &nfs.place);
         // Nobody else knows the name.
         let _ = fs::remove_file(&path);
-        match stays {
-            Ok(true) => return Ok(true),
-            Ok(false) => answered += 1,
+        counted
+    })
+}
+
+/// Whether any try makes fewer calls than locks. `count` locks a new file that many times, and
+/// returns the mount's calls meanwhile, which include those of other threads and programs.
+fn saves_calls(pause: Duration, mut count: impl FnMut(u64) -> io::Result<u64>) -> io::Result<bool> {
+    let (mut answered, mut failed, mut locks) = (0, 0, 1);
+    while answered < TRIES {
+        match count(locks) {
+            Ok(calls) if calls < locks => return Ok(true),
+            Ok(calls) => {
+                answered += 1;
+                if calls > locks {
+                    locks = LOCKS_IF_BUSY;
+                }
+            }
             Err(error) if failed == TRIES => return Err(error),
             Err(_) => failed += 1,
         }
-        thread::sleep(PAUSE);
+        thread::sleep(pause);
     }
     Ok(false)
 }
@@ -88,13 +107,20 @@ fn assume_granted(restarts: &Restarts, error: &io::Error) {
     );
 }
 
-/// Locks a new file, opened plainly; returns whether the server was not asked.
-fn locks_without_a_call(path: &Path, place: &Path) -> io::Result<bool> {
-    let asked = || Ok::<_, io::Error>(calls("LOCK", &fs::read("/proc/self/mountstats")?, place));
+/// Locks a new file, opened plainly, several times; returns the mount's LOCK calls meanwhile.
+fn calls_during(locks: u64, path: &Path, place: &Path) -> io::Result<u64> {
+    let so_far = || {
+        let counted = calls("LOCK", &fs::read("/proc/self/mountstats")?, place);
+        counted.ok_or_else(|| io::Error::other("the kernel does not report the mount's calls"))
+    };
     let file = File::options().read(true).write(true).create_new(true).open(path)?;
-    let before = asked()?;
-    let locked = ofd_lock::set(&file, Some(Mode::Exclusive), ALL)?;
-    Ok(locked && before.is_some() && before == asked()?)
+    let before = so_far()?;
+    for _ in 0..locks {
+        if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL)? {
+            return Err(io::Error::other("another process has locked a new file"));
+        }
+    }
+    Ok(so_far()?.saturating_sub(before))
 }
 
 #[cfg(test)]
@@ -112,6 +138,15 @@ mod tests {
         fs::write(daemon_folder::path(directory.path()), "").unwrap();
         let error = granted(directory.path(), &mounted_at(directory.path())).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotADirectory);
+    }
+
+    /// The calls of others on the mount neither hide a delegation nor feign one.
+    #[test]
+    fn a_busy_mount_gives_the_same_answer() {
+        for of_others in [0, 2, 20] {
+            assert!(saves_calls(Duration::ZERO, |_| Ok(of_others)).unwrap(), "{of_others}");
+            assert!(!saves_calls(Duration::ZERO, |locks| Ok(locks + of_others)).unwrap(), "{of_others}");
+        }
     }
 
     /// Restarts matter from the first failure on, and then as the answer says.
