@@ -30,7 +30,7 @@ use tokio::time::timeout;
 
 use crate::access::{Access, AccessError};
 use crate::basics::host::host_name;
-use crate::basics::shortage::{check_descriptors, remedy};
+use crate::basics::shortage::{check_descriptors, is_shortage, remedy};
 use crate::basics::sync::locked;
 use crate::files::directory::{Directory, DirectoryError};
 use crate::files::mount::{Mount, has_died};
@@ -96,13 +96,14 @@ pub enum StartError {
 
 /// What to do if the daemon cannot announce itself, at the end of a message.
 fn announce_remedy(error: &io::Error) -> &'static str {
-    match remedy(error) {
-        "" if may_be_dropped(error) => {
+    match error.kind() {
+        _ if is_shortage(error) => remedy(error),
+        _ if may_be_dropped(error) => {
             "; the file server may have dropped this host's files: its lease ran out, or somebody else uses its name; \
              run distrilock doctor on this host"
         }
-        "" => "; its user must be able to write there",
-        of_shortage => of_shortage,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; make room there, or raise the quota",
+        _ => "; its user must be able to write there",
     }
 }
 
@@ -585,6 +586,7 @@ mod tests {
             (Errno::EACCES, "; its user must be able to write there"),
             (Errno::EBADF, "somebody else uses its name"),
             (Errno::EIO, "somebody else uses its name"),
+            (Errno::ENOSPC, "make room"),
             (Errno::EAGAIN, "raise TasksMax="),
         ] {
             let message = StartError::Node { path: "locks".into(), error: errno.into() }.to_string();

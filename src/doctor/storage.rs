@@ -17,6 +17,8 @@ use distrilock_client::shell;
 /// How many lock files are looked at.
 const FILES_MAX: usize = 1000;
 
+const UNREAD: &str = "not all files of other daemons can be read";
+
 pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
     let Directory { path, mount, timing, .. } = directory;
     const WHY: &str = "a lost lock can be noticed in time only if the server's leases are known";
@@ -102,6 +104,9 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     findings.push(if recover.trim() == "Y" {
         let remedy = "set nfs.recover_lost_locks=N (/etc/modprobe.d: options nfs recover_lost_locks=0) and reboot";
         Finding::wrong("recover_lost_locks", RECOVER, "Y", remedy)
+    } else if recover.is_empty() {
+        // Containers do not see it, and cannot change it.
+        Finding::ok("recover_lost_locks", RECOVER, "cannot be read here; it is N unless the host has changed it")
     } else {
         Finding::ok("recover_lost_locks", RECOVER, "N")
     });
@@ -131,7 +136,7 @@ fn clients(directory: &Path, mount: &Mount) -> Finding {
         None if !others.is_complete => Finding::warning(
             "client identifier",
             WHY,
-            format!("{:?}; not all files of other daemons can be read, as when another host has it, too", own.client),
+            format!("{:?}; {UNREAD}, as when another host has it, too", own.client),
             "make sure that the hosts have different names and may write in .distrilock; then run the doctor again",
         ),
         None => Finding::ok("client identifier", WHY, format!("{:?}; no other daemon's host has it", own.client)),
@@ -158,8 +163,9 @@ fn heads(directory: &Path, mount: &Mount) -> Option<Finding> {
         Err(error) => return Some(unknown(CHECK, WHY, &error)),
     };
     let server = mount.server();
-    let elsewhere = others.running.into_iter().find(|other| !other.server.is_empty() && other.server != server);
+    let elsewhere = others.running.iter().find(|other| !other.server.is_empty() && other.server != server);
     Some(match elsewhere {
+        None if !others.is_complete => unknown(CHECK, WHY, &io::Error::other(UNREAD)),
         None => Finding::ok(CHECK, WHY, format!("{server} exports a CephFS; no daemon is known to use another server")),
         Some(other) => Finding::warning(
             CHECK,
@@ -251,6 +257,9 @@ mod tests {
         let own = DaemonInfo::of_this_process(directory.path(), "").unwrap();
         fs::write(folder.join("node-here"), serde_json::to_vec(&own).unwrap()).unwrap();
         assert_eq!(level(), Level::Ok, "a daemon of this host");
+        fs::create_dir(folder.join("node-folder")).unwrap();
+        std::os::unix::fs::symlink("nowhere", folder.join("node-link")).unwrap();
+        assert_eq!(level(), Level::Ok, "no daemon makes these");
         fs::write(folder.join("node-new"), "").unwrap();
         assert_eq!(level(), Level::Warning, "a file is not written yet");
         let twin = DaemonInfo { instance: "another".into(), mount: "another".into(), ..own };

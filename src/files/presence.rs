@@ -7,12 +7,15 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use nix::fcntl::OFlag;
+use nix::libc::{EINVAL, EISDIR, ELOOP, ENXIO};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
-use super::network::{Network, may_be_dropped};
+use super::network::Network;
 use super::ranges::ALL;
 use super::{daemon_folder, ofd_lock};
 use crate::basics::host::host_name;
@@ -28,6 +31,9 @@ const PRESENCES_MAX: usize = 4096;
 
 /// How many times the files are looked at because one has changed, or a call has failed.
 const LOOKS_MAX: u8 = 10;
+
+/// Between two looks, a daemon that has just created its file can write it.
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 /// A file younger than this belongs to a daemon that runs, locked or not.
 const YOUNG_SECONDS: i64 = 60;
@@ -235,6 +241,7 @@ pub fn others(directory: &Path, flags: OFlag, own: Option<&Path>) -> io::Result<
         if known(look())? {
             return Ok(Others { running, is_complete: true });
         }
+        thread::sleep(LOOK_PAUSE);
     }
     Ok(Others { running, is_complete: false })
 }
@@ -258,13 +265,15 @@ enum DaemonState {
 }
 
 /// Looks at a daemon's file. Returns `None` if the file is gone, is not written yet, or cannot be
-/// read just now.
+/// read.
 fn look_at(directory: &Path, name: &str, flags: OFlag, now: i64) -> io::Result<Option<DaemonState>> {
     let file = match daemon_folder::open_file(directory, name, daemon_folder::with(flags), 0) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
-        Err(error) if error.kind() == io::ErrorKind::NotFound || may_be_dropped(&error) => return Ok(None),
-        Err(_) => return Ok(Some(DaemonState::Foreign)),
+        Err(error) => {
+            let is_no_file = matches!(error.raw_os_error(), Some(EINVAL | ELOOP | EISDIR | ENXIO));
+            return Ok(is_no_file.then_some(DaemonState::Foreign));
+        }
     };
     let mut text = Vec::new();
     let read = io::Read::read_to_end(&mut io::Read::take(&file, PRESENCE_BYTES_MAX), &mut text);
