@@ -3,7 +3,9 @@
 
 use std::time::Instant;
 
-use crate::guest::{self, SERVICE, TCP, attempt, main_pid, property, sh, state};
+use distrilock::systemd::ids;
+
+use crate::guest::{self, SERVICE, TCP, main_pid, property, sh, state};
 use crate::load::{Load, Size};
 use crate::outside::{Witness, is_free, lock_files};
 use crate::report::Report;
@@ -99,8 +101,11 @@ pub(crate) fn storm(report: &Report) {
     report.figure("the longest pause of a session", format!("{:?}", load.longest_pause()));
     progresses(&load);
     load.finish(report);
-    let (_, log) = attempt(&format!("journalctl -b -q --no-pager -o cat -p warning -u {SERVICE}"));
-    report.check("the journal has no complaint", log.is_empty(), log);
+    // A daemon that a busy machine interrupts for 50 ms rightly warns of a long turn.
+    let warnings = guest::events(&format!("-p warning -u {SERVICE}"));
+    let complaints = warnings.iter().filter(|event| event["MESSAGE_ID"] != ids::LONG_TURN);
+    let log: Vec<String> = complaints.map(|event| event["MESSAGE"].to_string()).collect();
+    report.check("the journal has no complaint", log.is_empty(), log.join(" / "));
     nothing_stays(report);
 }
 

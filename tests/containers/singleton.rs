@@ -55,7 +55,11 @@ pub(crate) fn two_hosts(report: &Report) {
     set_up(a, STOP_SECONDS);
     eventually_on(a);
     set_up(b, STOP_SECONDS);
-    let waits = |host: &Container| host.must(&format!("systemctl show -P ActiveState {HOLD}")).trim() == "activating";
+    // A unit is also "activating" in the pause before its restart.
+    let waits = |host: &Container| {
+        let shown = host.must(&format!("systemctl show -p SubState -p StatusText {HOLD}"));
+        shown.lines().any(|line| line == "SubState=start") && shown.contains("StatusText=waiting for web-leader")
+    };
     let mut said = String::new();
     eventually("the other one waits, and says for whom", || {
         said = b.must(&format!("systemctl show -P StatusText {HOLD}"));

@@ -12,7 +12,7 @@ use crate::emulated::COMMAND;
 use crate::hosts::{Host, LEASE_SECONDS, Node, Server, sh};
 use crate::partition::works_again;
 use crate::report::Report;
-use crate::support::{PATIENCE, V1, eventually};
+use crate::support::{PATIENCE, V1, comes_true, eventually};
 
 const FOLDER: &str = "board";
 
@@ -237,10 +237,12 @@ fn stopped(report: &Report, node: &mut Node, holder: V1, asks: &mut V1) {
     let right = is_free(&peeked) && peeked["last_known"].is_null();
     report.check("a daemon that stops leaves no holder", right, peeked);
     let folder = board.parent().expect("it has one");
-    let names: Vec<String> = fs::read_dir(folder)
-        .expect("it is there")
-        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
-        .collect();
-    let left = board.exists() || names.iter().any(|name| name.starts_with(".nfs"));
-    report.check("nor a board", !left, format!("{names:?}"));
+    let mut names: Vec<String> = Vec::new();
+    // The kernel renames a file that is deleted while it is open, and deletes it after the close.
+    let is_gone = comes_true(|| {
+        let entries = fs::read_dir(folder).expect("it is there");
+        names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();
+        !board.exists() && !names.iter().any(|name| name.starts_with(".nfs"))
+    });
+    report.check("nor a board", is_gone, format!("{names:?}"));
 }

@@ -300,6 +300,7 @@ pub(crate) fn server_restart(server: &Server, report: &Report) {
     let start = Instant::now();
     server.down();
     server.up();
+    report.figure("the restart took", format!("{:.2} s", start.elapsed().as_secs_f64()));
     works_again(&left, report, start);
     hands_over(server, report, "restart", (watch, rival), start);
 }

@@ -163,7 +163,8 @@ fn anchored_try(file: &File, visit: &mut dyn FnMut()) -> io::Result<()> {
 
 /// Three hosts fight by one protocol for one file, until there are enough grants, or overlaps.
 fn fight(hosts: &[crate::hosts::Host], witness: &Witness, name: &str, grants: u64, anchor: bool) {
-    let end = Instant::now() + Duration::from_secs(120);
+    // The first overlap comes by chance: on 4.0, it has taken a minute.
+    let end = Instant::now() + Duration::from_secs(600);
     thread::scope(|scope| {
         for (seed, host) in (1..).zip(hosts.iter().chain(hosts)) {
             scope.spawn(move || {
