@@ -107,6 +107,8 @@ pub(crate) fn belongings(report: &Report) {
     four.ping();
     two.acquire("mine");
     let mut watcher = V1::connect(TCP);
+    // The wait for the second name begins only when the first one has its fence.
+    eventually("a part is granted", || watcher.request(json!({"op": "peek", "lock": "x"}))["waiters"] == 1);
     // What users are called is looked up beside the work, and again after a restart.
     let named = |watcher: &mut V1| {
         eventually("users have their names", || !picture(watcher).0.to_string().contains("unix:0"));
