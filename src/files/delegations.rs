@@ -83,11 +83,13 @@ pub(super) fn watch(directory: PathBuf, nfs: Nfs4, restarts: &Arc<Restarts>) {
 /// Asks until there is an answer, with a pause after each failure.
 fn find_out(restarts: &Restarts, pause: Duration, mut ask: impl FnMut() -> io::Result<bool>) {
     let mut answer = ask().inspect_err(|error| assume_granted(restarts, error));
-    while answer.is_err() {
+    let is_granted = loop {
+        if let Ok(is_granted) = answer {
+            break is_granted;
+        }
         thread::sleep(pause);
         answer = ask();
-    }
-    let is_granted = answer.unwrap_or(true);
+    };
     restarts.set_matter(is_granted);
     if is_granted {
         tracing::warn!(
