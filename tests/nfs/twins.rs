@@ -25,21 +25,25 @@ pub(crate) fn reported(server: &Server, report: &Report) {
     eventually("a daemon warns of the other host", || {
         started.iter().any(|(node, _)| node.said().contains("each wipes the other's locks"))
     });
-    let (status, finding) = doctor(&hosts[0]);
-    let is_wrong = status == Some(2) && finding.starts_with("wrong");
-    report.check("the doctor finds one client identifier on two hosts", is_wrong, format!("{status:?}: {finding}"));
+    for line in ["/lab/distrilockd --check -d /mnt", "/lab/distrilock doctor /mnt"] {
+        let (status, finding) = doctor(&hosts[0], line);
+        let is_wrong = status == Some(2) && finding.starts_with("wrong");
+        let detail = format!("{line}: {status:?}: {finding}");
+        report.check("the doctor finds one client identifier on two hosts", is_wrong, detail);
+    }
 }
 
 /// The doctor's exit status, and its finding about the client identifier. It is run again if it
 /// asks for that.
-fn doctor(host: &Host) -> (Option<i32>, String) {
+fn doctor(host: &Host, line: &str) -> (Option<i32>, String) {
     let mut runs = 0;
     loop {
-        let (status, said) = host.distrilock(&["doctor", "/mnt"]);
+        let output = host.run(line);
+        let said = String::from_utf8_lossy(&output.stdout);
         let finding = said.lines().find(|line| line.contains("client identifier:")).unwrap_or(&said);
         runs += 1;
         if runs == STARTS_MAX || !finding.contains("not all files of other daemons can be read") {
-            return (status, finding.to_owned());
+            return (output.status.code(), finding.to_owned());
         }
     }
 }
