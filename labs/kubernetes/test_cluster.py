@@ -50,7 +50,7 @@ def witnessed(kind: str, file: str = "steps") -> Json:
 
 
 def setUpModule() -> None:
-    """Starts the cluster, and follows the guide."""
+    """Starts the cluster, and follows the guide and the row of the install page."""
     addModuleCleanup(cluster.stop)
     cluster.start_control_plane()
     cluster.start_runtime()
@@ -64,9 +64,10 @@ def setUpModule() -> None:
         program, *arguments = shlex.split(line)
         output(images.PROGRAM if program == "distrilock" else program, *arguments)
     output(PROJECT / "packaging/chart", cluster.LAB)
-    (install,) = re.findall(r"^    (helm install .*)", PAGE, re.MULTILINE)
-    assert f"distrilock-chart-{version}.tgz" in install
+    install, lock = re.findall(r"`((?:helm|kubectl) .*?)`", (PROJECT / "docs/operating/install.md").read_text())
+    assert f"distrilock-chart-{version}.tgz" in install and f"    {install}\n" in PAGE
     output(*shlex.split(install))
+    output(*shlex.split(lock))
     cluster.publish("locks")
     apply(witnessed("Deployment"))
 
@@ -191,6 +192,12 @@ class Replicas(TestCase):
         with self.change_of_leader():
             output("helm", "upgrade", "locks", CHART, IMAGE, "--set=image.tag=next")
         self.assertRegex(get("pod", "locks-0")["spec"]["containers"][0]["image"], ":next$")
+
+    def test_the_daemon_is_drained_and_upgraded(self) -> None:
+        with self.change_of_leader():
+            attempt(*at_daemon("drain"))
+            output("kubectl", "wait", "--for=condition=Ready=false", "--timeout=4m", "pod/locks-0")
+            output("helm", "upgrade", "locks", CHART, IMAGE, "--set-string=podAnnotations.drained=yes")
 
     def test_the_replicas_are_upgraded(self) -> None:
         with self.change_of_leader():

@@ -6,6 +6,9 @@ metadata:
   labels: {{- include "distrilock.labels" . | nindent 4 }}
 spec:
   replicas: 1
+  # By default, an upgrade never replaces a pod that is not ready, such as a drained one
+  # (https://github.com/kubernetes/kubernetes/issues/67250).
+  podManagementPolicy: Parallel
   serviceName: {{ .Release.Name | quote }}
   selector:
     matchLabels: {{- include "distrilock.selector" . | nindent 6 }}
