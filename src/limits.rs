@@ -661,8 +661,9 @@ pub const QUEUE_RENEWED_MS: u64 = 1500;
 /// many times as long as they need.
 pub const NEWER_KEPT_MS: u64 = 10_000;
 
-/// How many such requests are kept for them: four requests with as many names as one can have.
-pub const NEWER_KEPT_MAX: usize = 256;
+/// How many such requests are kept for them: 64 requests with as many names as one can have.
+/// Each round of the queue looks at all of them.
+pub const NEWER_KEPT_MAX: usize = 4096;
 
 /// The longest description of who has sent one: enough for a user, a host and a process.
 pub const NEWER_BY_BYTES_MAX: usize = 96;

@@ -376,7 +376,7 @@ mod tests {
         let (all, _covered, last) = (add(1, later_ms, true), add(1, later_ms + 1, false), add(1, later_ms + 2, false));
         add(2, now_ms() - NEWER_KEPT_MS - 1, true);
         assert_eq!(replacements.recent(), [last, all]);
-        (0..1000).for_each(|key| drop(add(key, later_ms, true)));
+        (0..=NEWER_KEPT_MAX as u64).for_each(|key| drop(add(key, later_ms, true)));
         assert!(replacements.recent().len() == NEWER_KEPT_MAX && replacements.is_empty());
     }
 }

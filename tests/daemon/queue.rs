@@ -141,6 +141,31 @@ fn replaced_at_other_daemons() {
     assert_eq!(serve(vec![bystander, newest], Duration::ZERO), [0, 1]);
 }
 
+/// Hundreds of branches are pushed at once: each request ends the older one at another daemon.
+#[test]
+fn more_replacements_than_a_page_holds() {
+    const NAMES: usize = 300;
+    let one = Daemon::setup().start();
+    let two = Daemon::setup().directory(one.directory()).start();
+    let request = |number: usize| {
+        let lock = format!("branch-{number}");
+        json!({"id": number, "op": "acquire", "lock": lock, "mode": "shared", "wait_ms": null, "replace": "all"})
+    };
+    let holds = |number| {
+        let mut holder = V1::connect(&one.tcp());
+        assert_eq!(holder.request(request(number))["ok"], true);
+        holder
+    };
+    let older: Vec<V1> = (0..NAMES).map(holds).collect();
+    // Arrivals in the same millisecond have no order.
+    thread::sleep(Duration::from_millis(2));
+    let mut newer = V1::connect(&two.tcp());
+    (0..NAMES).for_each(|number| newer.send(&request(number)));
+    for mut holder in older {
+        assert_eq!(holder.receive()["replaced"], true);
+    }
+}
+
 /// A writer waits at one daemon: a later reader does not join the readers at another one.
 #[test]
 fn readers_do_not_starve_a_writer() {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 use super::backoff::{BEAT_MS, KEEP_UP_MS, REST_MS_MAX, SHOWN_DEPTH_MAX, TENURE_MS, longest_rest_ms, rest_ms};
-use super::file::PageFile;
+use super::file::{Log, PageFile};
+use super::news_log::NewsWriter;
 use super::other_daemons::OtherDaemons;
 use super::overflow;
 use super::own_heads::{OwnHeads, Standing};
@@ -65,6 +66,7 @@ pub(super) struct Exchange<H, F> {
     /// What was written last, and whether the overflow file has any content.
     page: QueuePage,
     has_overflown: bool,
+    news_log: NewsWriter,
     /// The estimate of the common clock, and the own page, by which heads were placed.
     ahead_ms: i64,
     placed_at: Option<usize>,
@@ -96,6 +98,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             unwritten: HashSet::new(),
             page: blank,
             has_overflown: false,
+            news_log: NewsWriter::default(),
             ahead_ms: 0,
             placed_at: None,
             read_ms: 0,
@@ -135,8 +138,11 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// Gives this daemon's page back.
     pub(super) fn give_back(&mut self) -> io::Result<()> {
-        if let Some(own) = self.table.own().filter(|_| std::mem::take(&mut self.has_overflown)) {
-            self.table.file.write_overflow(own, 0, &[])?;
+        if let Some(own) = self.table.own() {
+            self.news_log.write(&self.table.file, own, &[])?;
+            if std::mem::take(&mut self.has_overflown) {
+                self.table.file.write_log(Log::Heads(own), 0, &[])?;
+            }
         }
         self.page = QueuePage { id: self.page.id, beat: self.page.beat, wake: self.page.wake, ..QueuePage::default() };
         self.table.give_back()
@@ -199,7 +205,9 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         if self.table.file.is_local() {
             self.others.probe(is_owned);
         }
-        self.others.pages().filter(|page| page.has_news()).for_each(|page| self.host.hear(page, ahead_ms));
+        if self.host.is_replaceable() {
+            self.others.news().for_each(|page| self.host.hear(page, ahead_ms));
+        }
         let (mut remote_waiters, mut has_moved) = (BTreeMap::new(), false);
         loop {
             keys.extend(self.others.take_changed(false));
@@ -243,11 +251,11 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         self.heads.ranks(key).map(|ranks| WrittenHead::new(key, ranks, self.ahead_ms))
     }
 
-    /// The page as it should be, but for its overflow file.
-    fn filled_page(&self) -> io::Result<QueuePage> {
+    /// The page as it should be, but for its logs.
+    fn filled_page(&self, news: &[News]) -> QueuePage {
         let is_far_back = !self.standing.is_next && self.depth() >= SHOWN_DEPTH_MAX;
         let shown = if self.host.grants() && !is_far_back { usize::MAX } else { 0 };
-        let (mut page, news) = (self.page.clone(), self.host.news()?);
+        let mut page = self.page.clone();
         page.fill(news.iter().cloned(), self.heads.keys().take(shown).filter_map(|key| self.written_head(key)));
         if (1..self.heads.len()).contains(&page.heads.len()) {
             // Daemons of release 0.3 read only the page: the names that they may want come first.
@@ -256,9 +264,9 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             let first = wanted.iter().filter_map(|(_, key)| self.written_head(*key));
             let rest = self.heads.keys().filter_map(|key| Some((self.heads.ranks(key)?.first, key)));
             let rest = rest.filter(|head| !wanted.contains(head)).filter_map(|(_, key)| self.written_head(key));
-            page.fill(news.into_iter(), first.chain(rest));
+            page.fill(news.iter().cloned(), first.chain(rest));
         }
-        Ok(page)
+        page
     }
 
     /// Takes a page or gives it back, and returns its number. Pages are kept while there are
@@ -286,7 +294,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     }
 
     fn write(&mut self, begun_ms: u64) -> io::Result<()> {
-        let mut page = self.filled_page()?;
+        let news = self.host.news()?;
+        let mut page = self.filled_page(&news);
         let Some(own) = self.keep_page(!page.is_empty(), begun_ms)? else {
             self.unwritten.clear();
             return Ok(());
@@ -301,6 +310,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             page.overflow = Some(overflow::write(&self.table.file, own, end, changes)?);
             self.has_overflown = true;
         }
+        page.news =
+            self.news_log.write(&self.table.file, own, if page.news_len() < news.len() { &news } else { &[] })?;
         let has_changed = page != self.page || self.table.is_spoilt;
         let is_for_all = page.has_news() || self.table.is_spoilt;
         if self.page.heads.is_empty() && !page.heads.is_empty() {

@@ -16,6 +16,15 @@ use distrilock_engine::Mode;
 /// Where the bytes of the owners begin: beyond the content, and below 2^31 for CephFS (`ranges`).
 const OWNERS: i64 = 1 << 24;
 
+/// A file for what does not fit on a page, with the number of that page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Log {
+    /// See `overflow`.
+    Heads(usize),
+    /// See `news_log`.
+    News(usize),
+}
+
 /// The calls that the queue makes. The simulation has files of its own.
 pub(super) trait PageFile {
     /// Whether all its daemons are on this host: they share a clock, and calls cost little.
@@ -33,11 +42,11 @@ pub(super) trait PageFile {
     /// Whether another daemon owns a page, and so is not known to have ended.
     fn is_owned(&self, page: usize) -> io::Result<bool>;
 
-    /// Fills the buffer from a page's overflow file.
-    fn read_overflow(&self, page: usize, offset: u32, buffer: &mut [u8]) -> io::Result<()>;
+    /// Fills the buffer from a log.
+    fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Continues a page's overflow file, or replaces its content if the offset is 0.
-    fn write_overflow(&self, page: usize, offset: u32, bytes: &[u8]) -> io::Result<()>;
+    /// Continues a log, or replaces its content if the offset is 0.
+    fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()>;
 }
 
 /// The open file of the queues. It is never deleted.
@@ -70,12 +79,12 @@ impl PageFile for QueueFile<'_> {
         Ok(ofd_lock::in_the_way(&self.file, Mode::Exclusive, byte_of(page))?.is_some())
     }
 
-    fn read_overflow(&self, page: usize, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
-        open(self.files, Some(page), false)?.read_exact_at(buffer, offset.into())
+    fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
+        open(self.files, Some(log), false)?.read_exact_at(buffer, offset.into())
     }
 
-    fn write_overflow(&self, page: usize, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let file = open(self.files, Some(page), true)?;
+    fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let file = open(self.files, Some(log), true)?;
         if offset == 0 {
             file.set_len(bytes.len() as u64)?;
         } else if file.metadata()?.len() < offset.into() {
@@ -104,11 +113,15 @@ impl<'a> QueueFile<'a> {
     }
 }
 
-/// Opens the file of the queues, or the overflow file of one of its pages.
-fn open(files: &Files, page: Option<usize>, creates: bool) -> io::Result<File> {
+/// Opens the file of the queues, or a log of one of its pages.
+fn open(files: &Files, log: Option<Log>, creates: bool) -> io::Result<File> {
     let directory = files.directory();
     let queue = if files.network().is_some() { daemon_dir::QUEUE } else { daemon_dir::LOCAL_QUEUE };
-    let name = page.map_or_else(|| queue.to_owned(), |page| format!("{queue}.{page}"));
+    let name = match log {
+        None => queue.to_owned(),
+        Some(Log::Heads(page)) => format!("{queue}.{page}"),
+        Some(Log::News(page)) => format!("{queue}.{page}.replace"),
+    };
     let open = |flags, mode| daemon_dir::open_file(directory, &name, files.folder_flags() | flags, mode);
     // In a sticky directory, O_CREAT is refused for the file of another user (proc_sys_fs(5),
     // protected_regular).

@@ -3,7 +3,8 @@
 //! name came (`own_heads`); what does not fit goes to an `overflow` file. It reads the pages of the
 //! `other_daemons`. Only the daemon that is next tries the lock, and rewrites its page as a
 //! heartbeat. The others poll, less often the further back they are (`backoff`). A daemon that
-//! releases a name wakes those that the pages show to be next, if it can reach them.
+//! releases a name wakes those that the pages show to be next, if it can reach them. Requests that
+//! `supersede` older ones are on the pages too, and in a `news_log` if there are many.
 //!
 //! One thread does all of that, in rounds (`exchange`, on its `host`), and meets the engine in
 //! `state` (`shared`). If it fails or hangs, waiters compete for the lock on the file, which alone
@@ -13,6 +14,7 @@ mod backoff;
 mod exchange;
 mod file;
 mod host;
+mod news_log;
 mod other_daemons;
 mod overflow;
 mod own_heads;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::backoff::{LATE_MS_MAX, REST_MS_MAX};
 use super::file::PageFile;
+use super::news_log::NewsReader;
 use super::overflow::{self, Change};
 use super::page::{LogEnd, QueuePage, WrittenHead};
 use super::page_table::PageTable;
@@ -29,6 +30,7 @@ struct OtherDaemon {
     /// How much of its overflow file `heads` has, and whether the last attempt to read on failed.
     log: Option<LogEnd>,
     has_failed: bool,
+    news: NewsReader,
     /// Whether its daemon has written since the reading before, or has been seen to own the page
     /// since it is next.
     has_lived: bool,
@@ -118,10 +120,12 @@ impl OtherDaemons {
                 (other.frame, other.page) = (text.frame().into(), page);
                 other.set_gone(number, &mut self.lines, false);
             }
-            let end = other.page.overflow.filter(|end| room.checked_sub(end.0).map(|left| room = left).is_some());
+            let mut fits = |end: &LogEnd| room.checked_sub(end.0).map(|left| room = left).is_some();
+            let end = other.page.overflow.filter(&mut fits);
             if !other.is_gone && (end != other.log || is_new && end.is_none()) {
                 other.follow(number, &mut self.lines, &table.file, end);
             }
+            other.news.follow(&table.file, number, other.page.news.filter(|end| !other.is_gone && fits(end)));
             is_any_new |= is_new;
         }
         self.daemons.retain(|number, other| {
@@ -135,6 +139,12 @@ impl OtherDaemons {
     /// The pages that count, and say anything.
     pub(super) fn pages(&self) -> impl Iterator<Item = &QueuePage> {
         self.daemons.values().filter(|other| !other.is_gone && !other.page.is_empty()).map(|other| &other.page)
+    }
+
+    /// What those daemons say about replacing, on their pages and in their logs.
+    pub(super) fn news(&self) -> impl Iterator<Item = &QueuePage> {
+        let daemons = self.daemons.values().filter(|other| !other.is_gone);
+        daemons.flat_map(|other| [&other.news.page, &other.page]).filter(|page| page.has_news())
     }
 
     pub(super) fn page(&self, number: usize) -> Option<&QueuePage> {

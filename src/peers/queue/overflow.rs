@@ -8,7 +8,7 @@
 
 use std::io;
 
-use super::file::PageFile;
+use super::file::{Log, PageFile};
 use super::page::{LogEnd, WrittenHead};
 use crate::base::checksum::{fnv1a, fnv1a_after};
 
@@ -31,10 +31,23 @@ pub(super) fn write(
             bytes.extend_from_slice(&number.to_le_bytes());
         }
     }
+    append(file, Log::Heads(page), end, &bytes)
+}
+
+/// Writes bytes after `end`, or as a new log. Returns the new end.
+pub(super) fn append(file: &impl PageFile, log: Log, end: Option<LogEnd>, bytes: &[u8]) -> io::Result<LogEnd> {
     let end = end.unwrap_or(LogEnd(0, fnv1a(b"")));
-    file.write_overflow(page, end.0, &bytes)?;
+    file.write_log(log, end.0, bytes)?;
     let length = u32::try_from(end.0 as usize + bytes.len()).map_err(io::Error::other)?;
-    Ok(LogEnd(length, fnv1a_after(end.1, &bytes)))
+    Ok(LogEnd(length, fnv1a_after(end.1, bytes)))
+}
+
+/// The bytes from `start`, or from the beginning, to `end`. `None` if the log does not have them.
+pub(super) fn read_bytes(file: &impl PageFile, log: Log, start: Option<LogEnd>, end: LogEnd) -> Option<Vec<u8>> {
+    let start = start.unwrap_or(LogEnd(0, fnv1a(b"")));
+    let mut bytes = vec![0; end.0.checked_sub(start.0)? as usize];
+    file.read_log(log, start.0, &mut bytes).ok()?;
+    (fnv1a_after(start.1, &bytes) == end.1).then_some(bytes)
 }
 
 /// Whether a log is worth continuing for this many heads: less than half of it is outdated.
@@ -45,15 +58,13 @@ pub(super) fn is_compact(end: LogEnd, heads: usize) -> bool {
 /// The changes from `start`, or from the beginning, to `end`. `None` if the file does not have
 /// them.
 pub(super) fn read(file: &impl PageFile, page: usize, start: Option<LogEnd>, end: LogEnd) -> Option<Vec<Change>> {
-    let start = start.unwrap_or(LogEnd(0, fnv1a(b"")));
-    let mut bytes = vec![0; end.0.checked_sub(start.0)? as usize];
-    file.read_overflow(page, start.0, &mut bytes).ok()?;
+    let bytes = read_bytes(file, Log::Heads(page), start, end)?;
     let change = |record: &[u8; RECORD_BYTES]| {
         let number = |place: usize| u64::from_le_bytes(record.as_chunks().0[place]);
         let head = WrittenHead(number(0), number(1).cast_signed(), Some(number(2)).filter(|it| *it != u64::MAX));
         (head.0, (head.1 != i64::MAX).then_some(head))
     };
-    (fnv1a_after(start.1, &bytes) == end.1).then(|| bytes.as_chunks().0.iter().map(change).collect())
+    Some(bytes.as_chunks().0.iter().map(change).collect())
 }
 
 #[cfg(test)]

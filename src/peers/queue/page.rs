@@ -13,7 +13,7 @@ use distrilock_engine::Ranks;
 const FIXED_BYTES_MAX: usize = 240;
 
 /// What the lists that are rarely there take in addition to their entries.
-const MORE_LISTS_BYTES: usize = r#","numbered":[],"vacated":[]"#.len();
+const MORE_LISTS_BYTES: usize = r#","numbered":[],"vacated":[],"news":[4294967295,4294967295]"#.len();
 
 /// What a daemon says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +40,10 @@ pub(super) struct QueuePage {
     pub(super) numbered: Vec<(WrittenSupersede, u64)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) vacated: Vec<WrittenVacated>,
+    /// If the page has no room for all entries of those three lists: how much of its news log has
+    /// them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) news: Option<LogEnd>,
 }
 
 /// The key of a name, the rank of its first waiter, and how far the first one that does not share
@@ -59,7 +63,7 @@ pub(super) type WrittenSupersede = (u64, i64, bool, String, u64);
 pub(super) type WrittenVacated = (u64, i64, i64);
 
 /// An entry of one of the lists about replacing.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum News {
     Newer(WrittenSupersede),
@@ -86,20 +90,26 @@ impl QueuePage {
         let half = (CONTENT_BYTES_MAX - FIXED_BYTES_MAX) / 2;
         let mut room = half - MORE_LISTS_BYTES;
         (self.newer, self.numbered, self.vacated) = Default::default();
-        for news in fitting(news, &mut room) {
-            match news {
-                News::Newer(newer) => self.newer.push(newer),
-                News::Numbered(newer, sequence) => self.numbered.push((newer, sequence)),
-                News::Vacated(vacated) => self.vacated.push(vacated),
-            }
-        }
+        fitting(news, &mut room).into_iter().for_each(|news| self.push(news));
         room += if self.has_news() { half } else { half + MORE_LISTS_BYTES };
         self.heads = fitting(heads, &mut room);
     }
 
+    pub(super) fn push(&mut self, news: News) {
+        match news {
+            News::Newer(newer) => self.newer.push(newer),
+            News::Numbered(newer, sequence) => self.numbered.push((newer, sequence)),
+            News::Vacated(vacated) => self.vacated.push(vacated),
+        }
+    }
+
+    pub(super) fn news_len(&self) -> usize {
+        self.newer.len() + self.numbered.len() + self.vacated.len()
+    }
+
     /// Whether it says anything about replacing.
     pub(super) fn has_news(&self) -> bool {
-        !(self.newer.is_empty() && self.numbered.is_empty() && self.vacated.is_empty())
+        self.news_len() > 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -124,7 +134,7 @@ mod tests {
     /// Later releases have to read this text, and may add to it.
     #[test]
     fn the_text_between_daemons() {
-        let text = r#"{"id":7,"beat":2,"rest_ms":300,"wake":"127.0.0.1:9","heads":[[5,1100,30]],"overflow":[48,9],"newer":[[6,1000,true,"ci",40]],"numbered":[[[8,1000,false,"ci",40],42]],"vacated":[[6,1000,900]]}"#;
+        let text = r#"{"id":7,"beat":2,"rest_ms":300,"wake":"127.0.0.1:9","heads":[[5,1100,30]],"overflow":[48,9],"newer":[[6,1000,true,"ci",40]],"numbered":[[[8,1000,false,"ci",40],42]],"vacated":[[6,1000,900]],"news":[99,3]}"#;
         let page: QueuePage = serde_json::from_str(&text.replacen('{', r#"{"later":[],"#, 1)).unwrap();
         let ranks = Ranks { first: 100, unshared: Some(130) };
         assert_eq!((page.heads[0].ranks(1000), WrittenHead::new(5, ranks, 1000)), (ranks, page.heads[0]));
@@ -140,7 +150,7 @@ mod tests {
         assert!(json(&page).len() + r#","newer":[]"#.len() <= FIXED_BYTES_MAX);
         let head = WrittenHead(u64::MAX, 2_000_000_000_000, None);
         page.fill(repeat(News::Newer((u64::MAX, i64::MIN, false, "\"".repeat(96), 0))), repeat(head));
-        assert!(json(&page).len() <= CONTENT_BYTES_MAX && !page.newer.is_empty());
+        assert!(json(&QueuePage { news: page.overflow, ..page.clone() }).len() <= CONTENT_BYTES_MAX && page.has_news());
         page.fill(empty(), repeat(head));
         assert!(json(&page).len() <= CONTENT_BYTES_MAX && page.heads.len() >= 90);
     }

@@ -10,7 +10,7 @@ use crate::locks::replacements::{Supersede, Vacated};
 const AT_ONCE: usize = 10;
 
 /// Both as they are written, on a clock that is `ahead_ms` ahead. If there are too many, they take
-/// turns at the front, each long enough for every daemon to read it.
+/// turns at the front, each long enough for daemons of release 0.3, which read only the page.
 pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64, ahead_ms: i64) -> Vec<News> {
     let time = |own_ms| ahead_ms.saturating_add_unsigned(own_ms);
     let newer = newer.into_iter().map(|Supersede { key, since_ms, all, by, sequence }| {

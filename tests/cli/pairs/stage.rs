@@ -92,9 +92,7 @@ impl<'a> Stage<'a> {
             }
             Situation::Inside(outer) => return self.check_nested(outer, run, expected),
         };
-        // A run that enters beside the older one has to last until other daemons hear of it.
-        let staying = if expected == Outcome::Replaces { &STAYING[..] } else { &[] };
-        let mut process = Process::start(&self.words(run, self.servers[0], &[staying, &BRIEF].concat()))?;
+        let mut process = self.start(run)?;
         match (expected, holder) {
             (Outcome::Waits | Outcome::Joins, holder) => {
                 let mut onlooker = V1::connect(self.servers[0]);
@@ -111,8 +109,6 @@ impl<'a> Stage<'a> {
             }
             (Outcome::Replaces, Holder::Run(mut holder)) => {
                 ends_as(&mut holder, Outcome::IsRefused(79)).context("the first run")?;
-                let mut process = process.holding()?;
-                process.go_on()?;
                 ends_as(&mut process, expected)
             }
             (_, holder) => ends_as(&mut process, expected).and(holder.goes_unharmed()),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use distrilock_testing::Dice;
 
-use super::super::file::PageFile;
+use super::super::file::{Log, PageFile};
 use crate::limits::QUEUE_PAGE_BYTES;
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
@@ -37,7 +37,7 @@ pub(super) struct Server {
     /// Writings that are on their way: when they arrive, in order.
     late: BTreeMap<usize, VecDeque<(u64, Vec<u8>)>>,
     owners: BTreeMap<usize, usize>,
-    overflows: BTreeMap<usize, Vec<u8>>,
+    overflows: BTreeMap<Log, Vec<u8>>,
     locks: BTreeMap<LockName, BTreeMap<usize, Mode>>,
 }
 
@@ -156,20 +156,20 @@ impl PageFile for File {
         Ok(server.owners.get(&page).is_some_and(|owner| *owner != self.1))
     }
 
-    fn read_overflow(&self, page: usize, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
+    fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
         let server = &mut *self.0.borrow_mut();
         // It is opened and closed as well.
         [0, buffer.len(), 0].into_iter().for_each(|bytes| server.call(bytes));
         let is_torn = server.fails();
-        let bytes = server.overflows.get(&page).and_then(|bytes| bytes.get(offset as usize..)?.get(..buffer.len()));
+        let bytes = server.overflows.get(&log).and_then(|bytes| bytes.get(offset as usize..)?.get(..buffer.len()));
         buffer.copy_from_slice(bytes.filter(|_| !is_torn).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
-    fn write_overflow(&self, page: usize, offset: u32, bytes: &[u8]) -> io::Result<()> {
+    fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
         let server = &mut *self.0.borrow_mut();
         [0, bytes.len(), 0].into_iter().for_each(|bytes| server.call(bytes));
-        let file = server.overflows.entry(page).or_default();
+        let file = server.overflows.entry(log).or_default();
         file.truncate(offset as usize);
         file.extend_from_slice(bytes);
         Ok(())
