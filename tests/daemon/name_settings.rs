@@ -282,6 +282,9 @@ fn hosts_change_under_a_holder() {
     );
     change(&daemon, group(json!(["DB*"])));
     change(&daemon, json!({"do": "set", "name": "job", "hosts": ["@backend"]}));
+    for circle in [json!(["@backend", "db3"]), json!(["@job"])] {
+        assert_refused(&try_change(&daemon, &[group(circle)]), "mismatch", "would include @backend");
+    }
     let mut holder = session_on(&daemon, "db1.example.org");
     holder.acquire("job");
     holder.release("job");

@@ -27,7 +27,34 @@ pub(super) fn apply(names: &mut Names, changes: Vec<Change>, by: &str, now_unix_
     }
     names.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
     touched.iter().filter_map(|name| names.get(name)).try_for_each(check_size)?;
-    check_all(names)
+    check_all(names)?;
+    check_groups(names, &touched)
+}
+
+/// Refuses groups in a circle through one of these names. `--hosts @self,new` looks like a way to
+/// add a host, but would drop all others and end their jobs.
+fn check_groups(names: &Names, touched: &BTreeSet<String>) -> Result<(), Refused> {
+    let groups =
+        |name: &str| names.get(name).into_iter().flat_map(|it| &it.hosts).filter_map(|it| it.strip_prefix('@'));
+    // Whether the search has left a name again.
+    let mut is_left = BTreeMap::new();
+    let mut stack: Vec<_> = touched.iter().map(|name| (name.as_str(), false)).collect();
+    while let Some((name, leaves)) = stack.pop() {
+        match is_left.get(name) {
+            _ if leaves => _ = is_left.insert(name, true),
+            Some(true) => {}
+            Some(false) => {
+                let message = format!("the hosts of {name} would include @{name}; a new list replaces the old one");
+                return Err(mismatch(format!("{message}, so name all hosts")));
+            }
+            None => {
+                is_left.insert(name, false);
+                stack.push((name, true));
+                stack.extend(groups(name).map(|group| (group, false)));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn apply_one(settings: &mut NameSettings, change: Change, by: &str, now_unix_ms: u64) -> Result<(), Refused> {
