@@ -6,10 +6,7 @@ use crate::base::human_values::time_in_words;
 use crate::base::wall_clock::unix_ms;
 use distrilock_engine::Answer;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Pause};
-
-/// How the names end by which `run --skip-if-busy` marks a job.
-const MARKER_SUFFIX: &str = ".skip-if-busy";
+use distrilock_protocol::v1::{Done, ErrorWord, Id, Pause, Reply};
 
 /// Why nothing is granted for a moment after a file server's silence.
 const STALE: &str = "the lock directory has not answered for a while, so the lock may be paused; try again";
@@ -22,9 +19,7 @@ impl Session {
         if !settings.any() || self.held.contains(lock) {
             return None;
         }
-        // A run on another host must not take the job's marker: one that may run would be skipped.
-        let job = || LockName::parse(lock.as_str().strip_suffix(MARKER_SUFFIX)?.as_bytes()).ok();
-        if let Some(refusal) = self.wrong_host(lock).or_else(|| self.wrong_host(&job()?)) {
+        if let Some(refusal) = self.wrong_host(lock) {
             return Some(refusal);
         }
         let table = settings.current();
@@ -42,6 +37,14 @@ impl Session {
         let message =
             locks.name_settings.any().then(|| locks.wrong_host(&locks.name_settings.current(), lock, self.id))??;
         Some((ErrorWord::WRONG_HOST.into(), message))
+    }
+
+    /// Answers `check_host`. Of a lock that the session may not see, it reveals nothing.
+    pub(super) fn check_host(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
+        match self.wrong_host(lock).filter(|_| self.sees(lock)) {
+            Some((error, message)) => self.refuse(id, error, &message, out),
+            None => self.codec.send_v1(&Reply::yes(id, Done {}), out),
+        }
     }
 
     /// The pause of a lock.

@@ -19,7 +19,8 @@ impl Site {
     fn new() -> Self {
         let folder = TempDir::new().expect("a folder");
         let socket = format!("unix:{}", folder.path().join("socket").display());
-        Self { daemon: Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start(), socket, folder }
+        let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).flag("--audit", "all").start();
+        Self { daemon, socket, folder }
     }
 
     /// The exit status of a command line, and what it prints.
@@ -93,6 +94,25 @@ fn runs_on_other_hosts() {
     eventually("it stands by", || standby.err().contains("trying again"));
     site.expect("pool rm --hosts job", 0, "no size, members or hosts");
     standby.tree.waits_for("sleep 1000");
+}
+
+/// With `--skip-if-busy`, a run on a host that is not listed for its name or for a resource tries
+/// no lock: a run on a listed host could be skipped because of that, and then neither would work.
+#[test]
+fn a_run_on_another_host_takes_no_marker() {
+    let site = Site::new();
+    let long = "n".repeat(250);
+    for name in ["only-there", "z-only-there", &long] {
+        site.expect(&format!("pool set {name} --hosts elsewhere.invalid"), 0, "hosts elsewhere.invalid");
+    }
+    for job in ["only-there", &long, "--lease z-only-there=1:1 work", "--lease only-there=1:1 work"] {
+        assert_eq!(site.says(&format!("run --skip-if-busy -E 9 {job} echo ran")), (0, String::new()), "{job}");
+    }
+    site.expect("run --skip-if-busy last echo ran", 0, "ran");
+    eventually("its grant is logged", || site.daemon.said().contains("the lock last "));
+    let log = site.daemon.log();
+    let others: Vec<_> = log.iter().filter(|it| it.contains("granted the lock") && !it.contains("lock last")).collect();
+    assert!(others.is_empty(), "{others:?}");
 }
 
 /// What is exported can be applied; that removes what the file lacks, and lifts no pause. A bad

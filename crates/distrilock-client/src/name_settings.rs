@@ -1,10 +1,13 @@
 //! The settings of names: pools, hosts and pauses.
 
+use serde::de::IgnoredAny;
+
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
+use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    Change, Configure, Configured, NameSettings, Op, RequestObject, SettingsPage, SettingsQuery,
+    Change, Configure, Configured, ErrorWord, NameSettings, Op, RequestObject, SettingsPage, SettingsQuery,
 };
 
 /// How much of a request its changes may fill.
@@ -40,6 +43,15 @@ impl Client {
     /// Those of [`settings`](Self::settings).
     pub async fn pauses(&self) -> Result<Vec<NameSettings>, RequestError> {
         self.read_settings(SettingsQuery { paused: true, ..SettingsQuery::default() }).await
+    }
+
+    /// Returns why the settings of a lock do not allow this session's host, if the daemon says so.
+    #[doc(hidden)]
+    pub async fn wrong_host(&self, lock: &LockName) -> Option<String> {
+        match self.ask::<IgnoredAny>(&RequestObject::from(&Op::CheckHost(lock.clone()))).await {
+            Err(RequestError::Refused { word, message }) if word == ErrorWord::WRONG_HOST => Some(message),
+            _ => None,
+        }
     }
 
     /// Begins again if the settings change between two pages.

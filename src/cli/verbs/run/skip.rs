@@ -55,7 +55,7 @@ pub(super) async fn obtain(
 }
 
 /// Takes locks for a moment, which needs no other right than the run has. A run that is skipped
-/// because of that moment leaves the job to this one.
+/// because of that moment leaves the job to this one, so this one's host has to be allowed first.
 async fn check_free(
     client: &Client,
     names: &[LockName],
@@ -63,6 +63,11 @@ async fn check_free(
     limit: &TimeLimit,
 ) -> Result<(), CommandError> {
     let tried = async {
+        for lock in options.names.0.iter().chain(options.resources()) {
+            if let Some(message) = client.wrong_host(lock).await {
+                return Err(AcquireError::WrongHost { message, lock: Some(lock.clone()) });
+            }
+        }
         let held = client.locks(names.iter().map(|name| wanted(name, options))).acquire().await?;
         let _ = held.release().await;
         Ok(())

@@ -184,6 +184,8 @@ pub enum Op {
     Settings(Box<SettingsQuery>),
     /// Change the settings of names.
     Configure(Box<Configure>),
+    /// Ask whether the settings of a lock allow the session's host.
+    CheckHost(LockName),
     /// Ask for a sign of life.
     Ping,
     /// Release everything and close.
@@ -247,6 +249,7 @@ ops! {
     "alias" Unlimited Alias,
     "settings" Limited Settings,
     "configure" Limited Configure,
+    "check_host" Unlimited CheckHost,
 }
 
 /// The body of the reply to `cancel`.
@@ -485,6 +488,7 @@ impl<'a> RequestObject<'a> {
             "alias" => Op::Alias { lock: self.lock()?, of: name(&self.name.take().ok_or_else(|| missing("name"))?.0)? },
             "settings" => Op::Settings(Box::new(self.settings_query()?)),
             "configure" => Op::Configure(Box::new(self.configure()?)),
+            "check_host" => Op::CheckHost(self.lock()?),
             "ping" => Op::Ping,
             "bye" => Op::Bye,
             op => return Err((ErrorWord::UnknownOp, unknown(op))),
@@ -600,6 +604,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Alias { lock, of } => Self { name: Some(of.as_str().into()), ..Self::of_lock("alias", lock) },
             Op::Settings(query) => Self::of_settings_query(query),
             Op::Configure(configure) => Self::of_configure(configure),
+            Op::CheckHost(lock) => Self::of_lock("check_host", lock),
             Op::Ping => Self::new("ping"),
             Op::Bye => Self::new("bye"),
         }
