@@ -17,6 +17,7 @@ use crate::locks::{Locks, Shards};
 use crate::peers::board::file::ReadBoards;
 use crate::peers::state::PeerState;
 use crate::telemetry::backlog::{Backlog, Ending, Endings};
+use crate::telemetry::description::Description;
 use distrilock_engine::{Claim, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::HistoryEvent;
@@ -35,25 +36,35 @@ pub(super) struct Sources<'a> {
     pub(super) started_ms: u64,
 }
 
-/// A hold or a wait that goes on.
+/// A hold or a wait that goes on. Its event would take three times the memory.
 struct Open {
-    event: HistoryEvent,
-    bytes: usize,
+    name: LockName,
+    claim: Claim,
+    is_held: bool,
+    who: Description,
+    /// The length of its line.
+    bytes: u32,
     /// Whether the current segment has it.
     is_written: bool,
     /// It was gone at the last look. Its end may be on its way to the backlog.
     is_gone: bool,
 }
 
-/// The holds and waits that have lasted long enough, by their numbers, and whether each is a hold.
-type Lasting = HashMap<u64, (LockName, Claim, bool)>;
+impl Open {
+    fn event(&self, events: &Events<'_>) -> HistoryEvent {
+        events.open(&self.name, &self.claim, self.is_held, self.who.clone())
+    }
+}
+
+/// The holds and waits that have lasted long enough, by their numbers; `None` for known ones.
+type Lasting = HashMap<u64, Option<Box<Open>>>;
 
 pub(super) struct Writer<'a> {
     sources: Sources<'a>,
     bound: Bound,
     is_off: bool,
     appender: Appender,
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, Box<Open>>,
     /// The exit statuses of jobs whose holds go on, and when each was recorded.
     statuses: HashMap<(LockName, SessionId), (u8, u64)>,
     /// What has ended, and is not written yet.
@@ -157,9 +168,14 @@ impl<'a> Writer<'a> {
                 return Some((lasting, false));
             } else {
                 let id = id_of(self.sources.node, &name, &claim, is_held);
-                let is_alias = || self.sources.locks.mailboxes.description(claim.session).alias_of(&name).is_some();
-                if self.open.contains_key(&id) || !is_alias() {
-                    lasting.insert(id, (name, claim, is_held));
+                if self.open.contains_key(&id) {
+                    lasting.insert(id, None);
+                    continue;
+                }
+                let who = self.sources.locks.mailboxes.description(claim.session);
+                if who.alias_of(&name).is_none() {
+                    let open = Open { name, claim, is_held, who, bytes: 0, is_written: false, is_gone: false };
+                    lasting.insert(id, Some(open.into()));
                 }
             }
         }
@@ -210,13 +226,12 @@ impl<'a> Writer<'a> {
         let mut is_unsure = false;
         self.open.retain(|id, open| {
             // Beyond the limit, a hold that was not seen may well go on.
-            let is_hold = open.event.granted_at_ms.is_some();
-            if lasting.contains_key(id) || is_hold && !is_all {
+            if lasting.contains_key(id) || open.is_held && !is_all {
                 return true;
             }
-            let stays = is_hold && !std::mem::replace(&mut open.is_gone, true);
+            let stays = open.is_held && !std::mem::replace(&mut open.is_gone, true);
             is_unsure |= stays;
-            gone.extend((!stays).then(|| (*id, std::mem::take(&mut open.event))));
+            gone.extend((!stays).then(|| (*id, open.event(events))));
             stays
         });
         for (id, mut event) in gone {
@@ -224,18 +239,16 @@ impl<'a> Writer<'a> {
             self.add(&if event.granted_at_ms.is_some() { Record::Late(id, event) } else { Record::Over(id) });
         }
         self.changes.take_if(|_| is_unsure);
-        let mut bytes: usize = self.open.values().map(|open| open.bytes).sum();
-        for (id, (name, claim, is_held)) in lasting {
-            if self.open.contains_key(&id) || ended.contains(&id) {
-                continue;
-            }
+        let mut bytes: usize = self.open.values().map(|open| open.bytes as usize).sum();
+        for (id, open) in lasting {
+            let Some(mut open) = open.filter(|_| !ended.contains(&id)) else { continue };
             if bytes >= self.bound.write_bytes() {
                 return false;
             }
-            let event = events.open(&name, &claim, is_held, self.sources.locks.mailboxes.description(claim.session));
-            let line_bytes = Record::Open(id, event.clone()).line().len();
+            let line_bytes = Record::Open(id, open.event(events)).line().len();
             bytes += line_bytes;
-            self.open.insert(id, Open { event, bytes: line_bytes, is_written: false, is_gone: false });
+            open.bytes = u32::try_from(line_bytes).unwrap_or(u32::MAX);
+            self.open.insert(id, open);
         }
         true
     }
@@ -264,7 +277,7 @@ impl<'a> Writer<'a> {
             lines.extend(Record::Unlisted(self.unlisted_ms).line());
         }
         for (id, open) in self.open.iter().filter(|(_, open)| !open.is_written) {
-            lines.extend(Record::Open(*id, open.event.clone()).line());
+            lines.extend(Record::Open(*id, open.event(events)).line());
         }
         let (node, until_ms) = (events.node.to_owned(), events.at(now_ms));
         let missed = |from_ms| Gap { from_ms: events.at(from_ms), until_ms, cause: GapCause::Missed, node };
