@@ -286,3 +286,20 @@ fn a_grant_fits_into_a_message() {
     request["wait_ms"] = Value::Null;
     assert_eq!(V1::connect(&daemon.tcp()).request(request)["take"], 40);
 }
+
+/// After a release, a daemon's waiters leave the pool to other daemons for a moment. That is no
+/// reason to refuse a member that none of them wants.
+#[test]
+fn a_free_member_is_granted_beside_a_waiter_for_another() {
+    let [one, other] = two();
+    add_members(&one.tcp(), &["a1", "b1"]);
+    let _holder = tries(&other.tcp(), want(1, "a"), "a1");
+    let _waiter = waits(&one.tcp(), want(1, "a"));
+    let mut session = V1::connect(&one.tcp());
+    for _ in 0..5 {
+        assert_eq!(got(&session.request(want(1, "b"))), "b1");
+        // Longer than a daemon's turn.
+        std::thread::sleep(std::time::Duration::from_millis(120));
+        session.release(POOL);
+    }
+}

@@ -48,10 +48,15 @@ impl<F> Record<F> {
         self.waiters.front().is_some_and(|head| head.wanted.is_some())
     }
 
+    /// Whether the first waiter wants members, and so is only in the way of requests for those.
+    pub(crate) fn queues_by_member(&self) -> bool {
+        self.head_wants_pool() && self.pool().is_some_and(Pool::has_members)
+    }
+
     /// What a take may grant now, if anything.
     pub(crate) fn plan(&self, now_ms: u64) -> Option<Plan> {
         let head = self.waiters.front()?;
-        if self.defers(now_ms) || self.turn == Quantum::Yielding && head.waits {
+        if self.defers(now_ms) || self.turn == Quantum::Yielding && head.waits && !self.queues_by_member() {
             return None;
         }
         let own = self.pool.as_ref()?.held.clone();
@@ -61,11 +66,11 @@ impl<F> Record<F> {
     /// Goes through the queue. Nobody passes a waiter that wants the whole name.
     fn planner(&self, own: Spans) -> Option<Planner<'_>> {
         let (mut planner, order) = (Planner::new(self.pool()?, own), &self.pool.as_ref()?.order);
-        let mut closed = BTreeSet::new();
+        let (mut closed, yields) = (BTreeSet::new(), self.turn == Quantum::Yielding);
         for waiter in self.waiters.iter() {
             let turn = waiter.waits.then(|| (waiter.rank(), waiter.since_ms));
             // As for a name, a request that does not wait is only behind waiters here.
-            let is_first = |place| turn.is_none_or(|(rank, _)| order.is_first(place, rank));
+            let is_first = |place| turn.is_none_or(|(rank, _)| !yields && order.is_first(place, rank));
             match &waiter.wanted {
                 _ if planner.is_complete() => break,
                 Some(_) if self.admission.stops(waiter.priority) => break,
