@@ -59,16 +59,14 @@ impl MemberQueues {
 
     /// If an input is news of one of these queues: its pool, and the input for that.
     pub(super) fn redirect<F>(&self, input: &Input<F>) -> Option<(LockName, Input<F>)> {
-        let (Input::RemoteWaiter(queue, _) | Input::Hint(queue)) = input else { return None };
-        if !queue.as_str().starts_with(PREFIX) {
-            return None;
-        }
-        let (pool, place) = locked(&self.waiting).get(queue)?.clone();
-        let input = match input {
-            Input::RemoteWaiter(_, waiter) => Input::RemoteMembers(pool.clone(), vec![(place, *waiter)]),
-            _ => Input::Hint(pool.clone()),
-        };
-        Some((pool, input))
+        let Input::RemoteWaiter(queue, waiter) = input else { return None };
+        let (pool, place) = self.member_of(queue)?;
+        Some((pool.clone(), Input::RemoteMembers(pool, vec![(place, *waiter)])))
+    }
+
+    /// The pool and the place of a member, if this is its queue and requests wait in it here.
+    pub(super) fn member_of(&self, queue: &LockName) -> Option<(LockName, u32)> {
+        queue.as_str().starts_with(PREFIX).then(|| locked(&self.waiting).get(queue).cloned())?
     }
 }
 

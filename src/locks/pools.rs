@@ -11,6 +11,11 @@ use distrilock_protocol::pool::Member;
 use distrilock_protocol::v1::{NameSettings, PoolMember};
 
 impl Locks {
+    /// The lock that a queue of all daemons is for: that of its name, or a member's pool.
+    pub(crate) fn lock_of_queue(&self, queue: LockName) -> LockName {
+        self.member_queues.member_of(&queue).map_or(queue, |(pool, _)| pool)
+    }
+
     /// Gives the engine the pools of these settings. That admits the waiters for which they have
     /// room, and refuses those that they could never grant.
     pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) {

@@ -34,7 +34,7 @@ pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSo
             && let Some(rest) = datagram[..count].strip_prefix(&state.nonce.0.to_be_bytes())
         {
             let wake_up = rest.try_into().map_or(WakeUp::Look, |key| WakeUp::Freed(u64::from_be_bytes(key)));
-            hear(&locks, &state, wake_up, "a datagram");
+            hear(&locks, &state, &[wake_up], "a datagram");
         }
         thread::sleep(PAUSE);
     };

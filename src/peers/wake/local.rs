@@ -85,7 +85,7 @@ impl WakeUpService {
 
     async fn receive(&self, stream: &UnixStream) {
         self.state.queue.activate();
-        let hear = |wake_up| message::hear(&self.locks, &self.state, wake_up, "a daemon");
+        let hear = |wake_ups: &[WakeUp]| message::hear(&self.locks, &self.state, wake_ups, "a daemon");
         let ended = message::read(stream, &self.rate, hear).await;
         tracing::debug!("a connection to another daemon has ended: {ended:?}");
     }

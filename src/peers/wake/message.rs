@@ -1,6 +1,7 @@
 //! [`WakeUp`]: what daemons say to each other, and what follows from it. Anyone who can write the
 //! lock directory can send anything, so lines are parsed with care and admitted at a bounded rate.
 
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
@@ -43,22 +44,28 @@ impl WakeUp {
     }
 }
 
-/// A wake-up causes a try or a reading, and nothing else.
-pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_up: WakeUp, medium: &str) {
-    if let WakeUp::Freed(key) = wake_up
-        && let Some(name) = state.queue.name_of(key)
-    {
-        tracing::trace!(LOCK = %name, "{medium} says that {name} is free");
-        locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);
-    } else {
-        tracing::trace!("{medium} says {wake_up:?}");
-        state.queue.refresh();
+/// A wake-up causes a try or a reading, and nothing else. One try does for all members of a pool.
+pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], medium: &str) {
+    let mut tried = HashSet::new();
+    for wake_up in wake_ups {
+        if let WakeUp::Freed(key) = wake_up
+            && let Some(queue) = state.queue.name_of(*key)
+        {
+            let name = locks.lock_of_queue(queue);
+            tracing::trace!(LOCK = %name, "{medium} says that {name} is free");
+            if tried.insert(name.clone()) {
+                locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);
+            }
+        } else {
+            tracing::trace!("{medium} says {wake_up:?}");
+            state.queue.refresh();
+        }
     }
 }
 
-/// Passes on the messages of a connection until it ends. What comes too fast stays in the kernel's
-/// buffer for a while.
-pub(super) async fn read(stream: &UnixStream, rate: &RateLimit, mut hear: impl FnMut(WakeUp)) -> io::Result<()> {
+/// Passes on the messages of a connection until it ends, those of one read together. What comes too
+/// fast stays in the kernel's buffer for a while.
+pub(super) async fn read(stream: &UnixStream, rate: &RateLimit, mut hear: impl FnMut(&[WakeUp])) -> io::Result<()> {
     let mut admitted = 0;
     let mut buffer = [0; 8 * LINE_BYTES_MAX];
     let mut filled = 0;
@@ -70,15 +77,16 @@ pub(super) async fn read(stream: &UnixStream, rate: &RateLimit, mut hear: impl F
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => return Err(error),
         }
-        let mut start = 0;
+        let (mut start, mut wake_ups) = (0, Vec::new());
         while let Some(length) = buffer[start..filled].iter().position(|byte| *byte == b'\n') {
             if admitted == 0 {
                 admitted = rate.admit().await;
             }
             admitted -= 1;
-            WakeUp::parse(&buffer[start..start + length]).into_iter().for_each(&mut hear);
+            wake_ups.extend(WakeUp::parse(&buffer[start..start + length]));
             start += length + 1;
         }
+        hear(&wake_ups);
         buffer.copy_within(start..filled, 0);
         filled -= start;
         if filled >= LINE_BYTES_MAX {
@@ -113,7 +121,7 @@ mod tests {
                 drop(theirs);
             };
             let receive = async {
-                let ended = read(&ours, &RateLimit::default(), |message| messages.push(message)).await;
+                let ended = read(&ours, &RateLimit::default(), |some| messages.extend_from_slice(some)).await;
                 drop(ours);
                 ended
             };
