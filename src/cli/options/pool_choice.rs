@@ -68,7 +68,7 @@ fn label(text: &str) -> Result<(String, String), UsageError> {
 }
 
 /// The command line with the pool as its NAME, if it has `--pool` before any. clap would take the
-/// first word of CMD for the NAME.
+/// first word of CMD for the NAME. A verb without CMD may have its NAME anywhere.
 pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOnce() -> Command) -> Vec<OsString> {
     let is_option = |word: &OsString| word == "--pool" || word.as_bytes().starts_with(b"--pool=");
     let Some(place) = arguments.iter().take_while(|word| *word != "--").position(is_option) else { return arguments };
@@ -77,12 +77,12 @@ pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOn
     let Some(pool) = pool.filter(|pool| !pool.as_bytes().starts_with(b"-")).map(OsStr::to_owned) else {
         return arguments;
     };
-    let before = command().ignore_errors(true).try_get_matches_from(&arguments[..place]);
-    let lacks_name = before.is_ok_and(|before| match before.subcommand() {
-        Some(("run" | "elect" | "lock" | "try" | "hold", options)) => !options.contains_id("names"),
-        _ => false,
-    });
-    if lacks_name {
+    let mut command = command().ignore_errors(true);
+    let mut lacks_name = |words: &[OsString], verbs: &[&str]| {
+        let matches = command.try_get_matches_from_mut(words).unwrap_or_default();
+        matches.subcommand().is_some_and(|(verb, options)| verbs.contains(&verb) && !options.contains_id("names"))
+    };
+    if lacks_name(&arguments[..place], &["run", "elect"]) || lacks_name(&arguments, &["lock", "try", "hold"]) {
         arguments.insert(place, pool);
     }
     arguments
@@ -102,6 +102,8 @@ mod tests {
             ("run --pool rig make test", "run rig --pool rig make test"),
             ("-q run -w 5 --take 2 --pool=rig -- make", "-q run -w 5 --take 2 rig --pool=rig -- make"),
             ("lock --pool rig", "lock rig --pool rig"),
+            ("hold --unit a.service --pool rig -- web", ""),
+            ("try --pool rig web", ""),
             ("run nightly --pool rig make", ""),
             ("run nightly zfs --pool tank", ""),
             ("run -- nightly --pool tank", ""),

@@ -37,10 +37,9 @@ pub(super) async fn begin(
         return Ok(());
     }
     let time = stop_time::most(options.kill_after);
-    let text = format!(
-        "the lock is ours, but the last holder did not release it: its services may need {} to end",
-        duration(millis(time)),
-    );
+    let why = if is_alone(options) { "did not release it" } else { "may have vanished" };
+    let time_text = duration(millis(time));
+    let text = format!("the lock is ours, but the last holder {why}: its services may need {time_text} to end");
     status(&text);
     message(&text);
     sleep(time).await;
