@@ -195,7 +195,7 @@ class Replicas(TestCase):
 
     def test_the_daemon_is_drained_and_upgraded(self) -> None:
         with self.change_of_leader():
-            attempt(*at_daemon("drain"))
+            self.assertEqual(attempt(*at_daemon("drain", "--wait=1s")).returncode, 1)
             output("kubectl", "wait", "--for=condition=Ready=false", "--timeout=4m", "pod/locks-0")
             output("helm", "upgrade", "locks", CHART, IMAGE, "--set-string=podAnnotations.drained=yes")
 
