@@ -404,8 +404,9 @@ impl Daemon {
         if ending == StopCause::HandOver {
             lease_watch::let_holders_stop(&self.shared.locks, &self.notifier).await;
         }
+        let may_hand_over = |locks| hand_over::is_understood(locks) && lease_watch::may_hand_over(locks);
         match (ending, self.store.take()) {
-            (StopCause::HandOver, Some(store)) if lease_watch::may_hand_over(&self.shared.locks) => {
+            (StopCause::HandOver, Some(store)) if may_hand_over(&self.shared.locks) => {
                 if !self.hand_over(&store).await {
                     return Ok(());
                 }

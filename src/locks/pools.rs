@@ -16,6 +16,11 @@ impl Locks {
         self.member_queues.member_of(&queue).map_or(queue, |(pool, _)| pool)
     }
 
+    /// Whether any pool exists or is still held.
+    pub(crate) fn has_pools(&self) -> bool {
+        self.shards.each().any(|shard| shard.has_pools())
+    }
+
     /// Gives the engine the pools of these settings. That admits the waiters for which they have
     /// room, and refuses those that they could never grant.
     pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) {

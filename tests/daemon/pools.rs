@@ -1,7 +1,9 @@
 //! Pools at real daemons: sizes that change, members, and what lists say of them.
 
+use std::process::Command;
+
 use distrilock_testing::queue::enqueue;
-use distrilock_testing::{Daemon, Manager, Setup, V1, eventually};
+use distrilock_testing::{BINARY, Daemon, Manager, Setup, V1, eventually};
 use serde_json::{Value, json};
 
 const POOL: &str = "pool";
@@ -206,6 +208,39 @@ fn a_pool_is_handed_over() {
     assert_eq!(got(&for_a.receive()), "a1");
     drop((a, b, job, for_a, for_b));
     manager.stop();
+}
+
+/// The program is replaced while a member is held. One that knows pools takes the session over. An
+/// older one would free the member at once, so the restart is a stop, which waits for the holder.
+#[test]
+fn a_downgrade_waits_for_holders() {
+    let mut manager = Manager::start_with(&["tcp"], ["--access", RULES, "--stop-time", "100"].map(Into::into).into());
+    let (server, other) = (manager.address(), setup().directory(&manager.locks()).start());
+    let folder = tempfile::tempdir().unwrap();
+    let program = folder.path().join("distrilockd");
+    let install = |name: &str, source: &str| {
+        // This process must not have the file open for writing while its other threads fork.
+        let copy = folder.path().join(name);
+        assert!(Command::new("cp").arg(source).arg(&copy).status().unwrap().success());
+        std::fs::rename(copy, &program).unwrap();
+    };
+    add_members(&server, &["a1"]);
+    let mut holder = tries(&server, want(1, "a"), "a1");
+    manager.upgrade(&program);
+    for name in ["first", "second"] {
+        install(name, BINARY);
+        manager.leave();
+        manager.run("");
+        assert_eq!(got(&holder.request(json!({"op": "verify", "lock": POOL}))), "a1");
+    }
+    let mut waiter = waits(&other.tcp(), want(1, "a"));
+    install("older", "/bin/true");
+    let mut daemon = manager.signal(nix::sys::signal::Signal::SIGUSR2);
+    assert_eq!(holder.receive()["event"], "revoke");
+    tries(&other.tcp(), want(1, "a"), "busy");
+    drop(holder);
+    assert_eq!(got(&waiter.receive()), "a1");
+    assert!(daemon.wait().unwrap().success());
 }
 
 /// The keeper of a killed daemon keeps the member closed until its holder has stopped; the rest of

@@ -317,6 +317,13 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
+    /// Whether the settings have pools, or one that they have lost is still held.
+    #[must_use]
+    pub fn has_pools(&self) -> bool {
+        self.pools.as_ref().is_some_and(|pools| !pools.is_empty())
+            || self.records.values().any(|record| record.holders.iter().any(|holder| holder.mode() == Mode::POOL))
+    }
+
     /// What the take that is in flight for a pool may grant.
     #[must_use]
     pub fn plan(&self, name: &LockName) -> Option<Arc<Plan>> {

@@ -3,6 +3,7 @@
 //! messages, then the engine comes to rest, then everything goes into the [`Store`]. The next
 //! process takes it out before it accepts connections.
 
+mod downgrade;
 mod give_up;
 mod handed_lock;
 mod state;
@@ -28,6 +29,7 @@ use crate::systemd::ids;
 use crate::systemd::store::{Contents, Store, StoreError};
 use distrilock_engine::{Handed, Input};
 use distrilock_protocol::name::LockName;
+pub(super) use downgrade::is_understood;
 use give_up::{Deadlines, Holder};
 pub(super) use give_up::{after_failed_start, note_start};
 use state::{State, UnusableError, VERSION, VERSION_ON_CEPH, Version};

@@ -151,7 +151,8 @@ impl Manager {
         assert!(child.wait().expect("it is our child").success(), "the daemon stops");
     }
 
-    fn signal(&mut self, signal: Signal) -> Child {
+    /// Sends the process a signal, and leaves it to the caller.
+    pub fn signal(&mut self, signal: Signal) -> Child {
         let child = self.child.take().expect("there is a process");
         kill(Pid::from_raw(child.id().cast_signed()), signal).expect("it is our child");
         child
