@@ -82,7 +82,8 @@ fn main() {
     }
     println!("{} configurations, no overlap, every directory is empty", arenas.len());
     // As the standard harness says it, for the count of tests/run.
-    println!("test result: ok. {} passed; 0 failed; 0 ignored", arenas.len());
+    let (passed, left_out) = (arenas.len(), all.len() - arenas.len());
+    println!("test result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; {left_out} filtered out");
 }
 
 /// All configurations, several at a time.
