@@ -57,7 +57,7 @@ fn from_the_first_lock_to_its_end() {
 
     browser.value("document.querySelector('#window .row').click()");
     assert_eq!(copied(&browser, "distrilock history"), "distrilock history backup");
-    let kick = copied(&browser, "distrilock kick");
+    let kick = copied(&browser, "distrilock kick --server");
     let server = format!("'unix:{}'", socket.replace('\'', r"'\''"));
     assert_eq!(kick, format!("distrilock kick --server {server} backup --reason 'it hangs'"));
     assert_eq!(ended(shell(&kick)).code(), 0);

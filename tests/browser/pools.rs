@@ -60,7 +60,7 @@ fn a_pool_fits_the_window() {
 
     browser.value("location.hash = '#open=deploy.shop'");
     shows(&browser, "detail", "Names that match deploy.*");
-    let resume = copied(&browser, "distrilock resume");
+    let resume = copied(&browser, "distrilock resume --server");
     assert_eq!(resume, format!("distrilock resume --server {socket} 'deploy.*'"));
     assert_eq!(ended(shell(&resume)).code(), 0);
     eventually("the pause has ended", || !text(&browser, "detail").contains("Paused"));

@@ -1,6 +1,7 @@
 // What this daemon says of itself and of its sessions, over HTTP.
 
 const POLL_MS = 2000;
+const FIRST_POLL_MS = 100;
 const SAMPLES = 90;
 /** Pages of a list that are read at a time: some ten thousand sessions. */
 const PAGES_MAX = 40;
@@ -40,6 +41,7 @@ function learn(next) {
   }
   node = next;
   showDaemon();
+  soon();
 }
 
 /** Reads a list, page by page. `key` is the member that the next page is asked for with. */
@@ -95,6 +97,8 @@ function readMore() {
 }
 
 async function poll() {
+  // Commands to copy need the daemon's socket, so the first question must not wait for its turn.
+  if (!node && !isLive()) return void setTimeout(poll, FIRST_POLL_MS);
   if (isLive() && !document.hidden && at("login").hidden) {
     try {
       learn(await ask("api/v1/node"));
