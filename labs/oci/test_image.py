@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from unittest import TestCase, addModuleCleanup
 
-from kubernetes_validate.utils import ValidationError, validate
+from kubernetes_validate.utils import ValidationError, validate  # type: ignore[import-not-found]
 from pods import MANIFESTS, PAGE, Node, blocks, http_status, manifest
 from runtime import Container, eventually, folder, output
 
