@@ -1,5 +1,6 @@
 //! [`SettingsTable`]: the settings of all names at one moment, and what they say about a lock.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -17,6 +18,8 @@ pub struct SettingsTable {
     names: BTreeMap<String, NameSettings>,
     /// Those of the names that are patterns.
     patterns: Vec<String>,
+    /// The pools that list a member, by the name of the member.
+    pools_by_member: BTreeMap<String, Vec<String>>,
     fault: Option<String>,
 }
 
@@ -30,7 +33,13 @@ impl SettingsTable {
         };
         let names: BTreeMap<_, _> = names.into_iter().filter_map(current).collect();
         let patterns = names.keys().filter(|name| is_pattern(name)).cloned().collect();
-        Self { revision, names, patterns, fault: None }
+        let mut pools_by_member = BTreeMap::<String, Vec<String>>::new();
+        for pool in names.values() {
+            for member in &pool.members {
+                pools_by_member.entry(member.name.clone()).or_default().push(pool.name.clone());
+            }
+        }
+        Self { revision, names, patterns, pools_by_member, fault: None }
     }
 
     /// The same as what was last known, since the settings cannot be read for this reason.
@@ -71,12 +80,26 @@ impl SettingsTable {
     /// The pause of a lock: of its own and those of patterns, the one that ends last.
     #[must_use]
     pub fn pause(&self, lock: &LockName) -> Option<Pause> {
-        let last = self.pauses(lock).max_by_key(|(_, pause)| pause.until_unix_ms.unwrap_or(u64::MAX));
-        last.map(|(name, pause)| {
+        self.pauses_of(lock).into_iter().next()
+    }
+
+    /// All pauses of a whole lock, its own and those of patterns. The one that ends last is first.
+    #[must_use]
+    pub fn pauses_of(&self, lock: &LockName) -> Vec<Pause> {
+        let with_pattern = |(name, pause): (&str, &Pause)| {
             let mut pause = pause.clone();
             pause.pattern = is_pattern(name).then(|| name.to_owned());
             pause
-        })
+        };
+        let mut pauses: Vec<Pause> = self.pauses(lock).map(with_pattern).collect();
+        pauses.sort_by_key(|pause| (Reverse(pause.until_unix_ms.unwrap_or(u64::MAX)), pause.pattern.is_some()));
+        pauses
+    }
+
+    /// The names of the pools that have a member of this name, in order.
+    #[must_use]
+    pub fn pools_of_member(&self, member: &str) -> &[String] {
+        self.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// As in the access rules, a pattern matches the name or the text that the name stands for.
@@ -86,7 +109,8 @@ impl SettingsTable {
             matches(pattern, lock.as_str()) || text.as_ref().is_some_and(|text| matches(pattern, text))
         };
         let names = self.patterns.iter().map(String::as_str).filter(fits).chain([lock.as_str()]);
-        names.filter_map(|name| Some((name, self.get(name)?.pause()?)))
+        let settings = names.filter_map(move |name| self.get(name));
+        settings.flat_map(|it| it.pauses_of(None).iter().map(move |pause| (it.name.as_str(), pause)))
     }
 
     /// When the next pause ends by itself, in milliseconds since 1970.

@@ -27,7 +27,8 @@ pub struct NameSettings {
     /// The hosts that may hold it; none means all. `@NAME` stands for the hosts of that name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// Its own pause first, and then those of members, in their order.
+    /// Its own pauses first, and then those of members, in their order. Of several pauses of the
+    /// name or of one member, the one that ends last comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<Pause>,
 }
@@ -39,17 +40,24 @@ impl NameSettings {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// The pause of the whole name.
+    /// The pause of the whole name that ends last.
     #[must_use]
     pub fn pause(&self) -> Option<&Pause> {
         self.pauses.first().filter(|pause| pause.member.is_none())
     }
 
-    /// The pause of one member.
+    /// The pause of one member that ends last.
     #[must_use]
     pub fn member_pause(&self, member: &str) -> Option<&Pause> {
-        let place = self.pauses.binary_search_by(|pause| pause.member.as_deref().cmp(&Some(member)));
-        Some(&self.pauses[place.ok()?])
+        self.pauses_of(Some(member)).first()
+    }
+
+    /// All pauses of one member or, with `None`, of the whole name. The one that ends last is
+    /// first.
+    #[must_use]
+    pub fn pauses_of(&self, member: Option<&str>) -> &[Pause] {
+        let rest = &self.pauses[self.pauses.partition_point(|pause| pause.member.as_deref() < member)..];
+        &rest[..rest.partition_point(|pause| pause.member.as_deref() == member)]
     }
 
     /// Whether it has a size, members or hosts.
