@@ -26,6 +26,7 @@ mod roles;
 mod run;
 mod scripts;
 mod signals;
+mod slips;
 mod step_in;
 mod stopping;
 mod strangers;

@@ -1,0 +1,6 @@
+//! Ordinary mistakes of users, as tables: none ends with status 0 in silence, the advice in each
+//! message works, and correct use stays silent. `harness` describes a row; every other file has the
+//! rows of one area.
+
+mod correct_use;
+mod harness;
