@@ -6,6 +6,7 @@ pub mod checksum;
 pub mod clock;
 pub mod direct;
 pub mod host;
+pub mod host_list;
 pub mod human_values;
 pub mod kept;
 pub mod omit;

@@ -1,12 +1,14 @@
 //! [`CurrentSettings`]: the settings of names as this daemon knows them. `peers::name_settings`
 //! reads them from the lock directory.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::settings_table::SettingsTable;
 use crate::base::clock::now_ms;
-use crate::base::host::own_names;
+use crate::base::host_list::Host;
+use crate::base::sync::locked;
 use crate::limits::SETTINGS_STALE_MS;
 use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
@@ -21,8 +23,10 @@ pub struct CurrentSettings {
     checked_ms: AtomicU64,
     /// Admission was closed since that was too long ago.
     was_stale: AtomicBool,
-    /// This host's names in small letters, its own first.
-    own_names: RwLock<Vec<String>>,
+    /// This host, as of the last change of the table.
+    own_host: RwLock<Host>,
+    /// The hosts that the log has named since then for not knowing their domain.
+    doubted: Mutex<BTreeSet<String>>,
 }
 
 impl CurrentSettings {
@@ -59,8 +63,8 @@ impl CurrentSettings {
 
     /// Replaces the table, and returns the old one.
     pub(super) fn replace(&self, new: Arc<SettingsTable>) -> Arc<SettingsTable> {
-        let names = own_names().iter().map(|name| name.to_lowercase()).collect();
-        *self.own_names.write().unwrap_or_else(PoisonError::into_inner) = names;
+        *self.own_host.write().unwrap_or_else(PoisonError::into_inner) = Host::local();
+        locked(&self.doubted).clear();
         let any = !new.is_empty();
         let old = std::mem::replace(&mut *self.table.write().unwrap_or_else(PoisonError::into_inner), new);
         self.any.store(any, Ordering::SeqCst);
@@ -74,7 +78,15 @@ impl CurrentSettings {
         self.was_stale.swap(false, Ordering::Relaxed)
     }
 
-    pub(super) fn own_names(&self) -> Vec<String> {
-        self.own_names.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn own_host(&self) -> Host {
+        self.own_host.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records that a host was admitted without a domain. Returns whether to log that.
+    pub(super) fn is_new_doubt(&self, host: &Host) -> bool {
+        /// Clients choose the names, so they must fill neither the memory nor the log.
+        const DOUBTED_MAX: usize = 100;
+        let mut doubted = locked(&self.doubted);
+        doubted.len() < DOUBTED_MAX && doubted.insert(host.name().to_owned())
     }
 }

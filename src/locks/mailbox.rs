@@ -114,6 +114,7 @@ struct Inbox {
     notices: Vec<Notice>,
     waker: Option<Waker>,
     introduction: Option<Box<Introduction>>,
+    host_names: Option<Arc<[String]>>,
     /// Where the session connected from, for logs.
     peer: Option<Arc<str>>,
     identity: Option<Arc<Identity>>,
@@ -221,6 +222,7 @@ impl Mailbox {
         let inbox = self.inbox();
         Description {
             introduction: inbox.introduction.clone(),
+            host_names: inbox.host_names.clone(),
             peer: inbox.peer.clone(),
             identity: inbox.identity.clone(),
             revocation: inbox.revocation.clone(),
@@ -235,6 +237,11 @@ impl Mailbox {
 
     pub(crate) fn set_aliases(&self, aliases: Aliases) {
         self.inbox().aliases = (!aliases.is_empty()).then(|| Arc::new(aliases));
+    }
+
+    /// Keeps the names of the session's host.
+    pub(crate) fn set_host_names(&self, names: Option<Vec<String>>) {
+        self.inbox().host_names = names.map(Arc::from);
     }
 
     /// Keeps how the session introduces itself.

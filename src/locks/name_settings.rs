@@ -7,6 +7,7 @@ use std::task::Waker;
 use super::mailbox::Notice;
 use super::settings_table::SettingsTable;
 use super::{Locks, Shards, Source};
+use crate::base::host_list::{Host, Verdict};
 use crate::limits::SWEPT_AT_ONCE;
 use crate::telemetry::description::{Cause, Revocation};
 use distrilock_engine::{Admission, Asked, Input, SessionId, Withdrawal};
@@ -90,21 +91,74 @@ impl Locks {
         }
     }
 
-    /// Why a session's host may not hold a lock, if it may not. That host is the one that its hello
-    /// names, or else this one.
+    /// Why a session's host may not hold a lock, if it may not.
     pub(crate) fn wrong_host(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<String> {
         if !table.has_hosts(lock) {
             return None;
         }
-        let said = self.mailboxes.description(session).introduction.and_then(|it| it.host);
-        let mut names = self.name_settings.own_names();
-        match said.map(|host| host.trim_end_matches('.').to_lowercase()) {
-            Some(host) if names.first() != Some(&host) => names = vec![host],
-            _ => {}
+        let host = self.host_of(session);
+        match host.judge(hosts_of(table, lock)) {
+            Verdict::Listed => None,
+            Verdict::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
+            // Older clients never say their domain. A refusal would make their job run nowhere.
+            Verdict::UnknownDomain(entry) => {
+                if self.name_settings.is_new_doubt(&host) {
+                    tracing::warn!(
+                        "{host} has not said its domain, and counts as {entry} for the lock {lock}; put its whole \
+                         name in its /etc/hosts and upgrade its client, or list it as {host}"
+                    );
+                }
+                None
+            }
         }
-        let host = names.first().cloned().unwrap_or_default();
-        // A line of /etc/hosts may have names that every host has, such as localhost.
-        names.retain(|name| name.split('.').next() == host.split('.').next());
-        (!table.lists_host(lock, &names)).then(|| format!("{host} is not one of the hosts of {lock}"))
+    }
+
+    /// The host that a session has named in `host_names`, or else in its hello, or else this one.
+    fn host_of(&self, session: SessionId) -> Host {
+        let description = self.mailboxes.description(session);
+        if let Some(names) = description.host_names {
+            return Host::named(&names);
+        }
+        let own = self.name_settings.own_host();
+        let said = description.introduction.and_then(|it| it.host).map(|name| Host::named(&[name]));
+        said.filter(|said| said.name() != own.name()).unwrap_or(own)
+    }
+}
+
+/// The entries in a lock's list of hosts, and in the lists of its groups.
+fn hosts_of<'a>(table: &'a SettingsTable, lock: &'a LockName) -> Vec<&'a str> {
+    let (mut lists, mut seen, mut hosts) = (vec![lock.as_str()], BTreeSet::new(), Vec::new());
+    while let Some(list) = lists.pop() {
+        for entry in table.get(list).into_iter().flat_map(|settings| &settings.hosts) {
+            match entry.strip_prefix('@') {
+                Some(group) => lists.extend(seen.insert(group).then_some(group)),
+                None => hosts.push(entry.as_str()),
+            }
+        }
+    }
+    hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use distrilock_protocol::v1::NameSettings;
+
+    /// Groups nest, even in a circle, and a host is known with its domain or without.
+    #[test]
+    fn hosts() {
+        let names = serde_json::json!([
+            {"name": "job", "hosts": ["@backend", "web1.example.org"]},
+            {"name": "backend", "hosts": ["db?", "@job", "*.lab.example.org"]},
+        ]);
+        let table = SettingsTable::new(1, serde_json::from_value::<Vec<NameSettings>>(names).unwrap(), 0);
+        let job = LockName::parse(b"job").unwrap();
+        let judge = |host: &str| Host::named(&[host]).judge(hosts_of(&table, &job));
+        assert_eq!(
+            ["db1", "db2.example.com", "web1.example.org", "pi.lab.example.org"].map(judge),
+            [Verdict::Listed; 4]
+        );
+        assert_eq!(["db10", "web1.example.com", "web2", "pi", "backend"].map(judge), [Verdict::Unlisted; 5]);
+        assert_eq!(judge("web1"), Verdict::UnknownDomain("web1.example.org"));
     }
 }

@@ -1,7 +1,7 @@
 //! [`SettingsTable`]: the settings of all names at one moment, and what they say about a lock.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::base::wildcard::matches;
@@ -134,32 +134,6 @@ impl SettingsTable {
     pub fn has_hosts(&self, lock: &LockName) -> bool {
         self.get(lock.as_str()).is_some_and(|settings| !settings.hosts.is_empty())
     }
-
-    /// Whether a lock's list of hosts, or that of one of its groups, has a host with these names.
-    pub(super) fn lists_host(&self, lock: &LockName, names: &[String]) -> bool {
-        let (mut lists, mut seen) = (vec![lock.as_str()], BTreeSet::new());
-        while let Some(list) = lists.pop() {
-            for entry in self.get(list).into_iter().flat_map(|settings| &settings.hosts) {
-                match entry.strip_prefix('@') {
-                    Some(group) => lists.extend(seen.insert(group).then_some(group)),
-                    None if is_host(entry, names) => return true,
-                    None => {}
-                }
-            }
-        }
-        false
-    }
-}
-
-/// Whether an entry means a host, by one of its names or by the part before the first dot. A host
-/// that does not know its domain is given the benefit of the doubt: the job would run nowhere.
-fn is_host(entry: &str, names: &[String]) -> bool {
-    let has_domain = names.iter().any(|name| name.contains('.'));
-    names.iter().any(|name| {
-        let short = name.split('.').next().unwrap_or(name);
-        let is_in_doubt = !has_domain && entry.split_once('.').is_some_and(|(first, _)| first == short);
-        is_in_doubt || matches(entry, name) || matches(entry, short)
-    })
 }
 
 #[cfg(test)]
@@ -193,17 +167,5 @@ mod tests {
         assert_eq!(early.admission(&distrilock_client::name_of_text("/srv/www").unwrap()), Admission::Closed);
         assert_eq!(["deploy", "rig"].map(|name| early.admission(&lock(name))), [Admission::Open, Admission::Checked]);
         assert_eq!(table(names, 200).admission(&lock("deploy.db")), Admission::Open);
-    }
-
-    /// Groups nest, even in a circle, and a host is known with its domain or without.
-    #[test]
-    fn hosts() {
-        let names = json!([
-            {"name": "job", "hosts": ["@backend", "web1.example.org"]},
-            {"name": "backend", "hosts": ["db?", "@job", "*.lab.example.org"]},
-        ]);
-        let lists = |host: &str| table(names.clone(), 0).lists_host(&lock("job"), &[host.to_owned()]);
-        assert!(["db1", "db2.example.com", "web1", "web1.example.org", "pi.lab.example.org"].into_iter().all(lists));
-        assert!(!["db10", "web1.example.com", "web2", "pi", "backend"].into_iter().any(lists));
     }
 }

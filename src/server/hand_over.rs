@@ -150,7 +150,9 @@ impl HandedConnection {
     #[must_use]
     pub fn open(&mut self, shared: &Shared) -> Arc<Mailbox> {
         let introduction = self.session.introduction();
-        shared.locks.mailboxes.reopen(self.session.id(), introduction)
+        let mailbox = shared.locks.mailboxes.reopen(self.session.id(), introduction);
+        mailbox.set_host_names(self.session.host_names());
+        mailbox
     }
 
     /// Makes the connection again. Its bytes are taken from the front of `bytes`, which must have

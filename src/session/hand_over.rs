@@ -61,6 +61,8 @@ pub struct HandedSession {
     job: Option<Member>,
     #[serde(default, skip_serializing_if = "Aliases::is_empty")]
     aliases: Aliases,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    host_names: Option<Vec<String>>,
 }
 
 impl HandedSession {
@@ -73,6 +75,11 @@ impl HandedSession {
     /// How it introduced itself.
     pub fn introduction(&mut self) -> Option<Box<Introduction>> {
         self.introduction.take()
+    }
+
+    /// The names that it has given its host.
+    pub fn host_names(&mut self) -> Option<Vec<String>> {
+        self.host_names.take()
     }
 }
 
@@ -128,6 +135,7 @@ impl Session {
     #[must_use]
     pub fn hand_over(self) -> HandedSession {
         let (introduction, since_ms) = (self.mailbox.introduction(), self.mailbox.facts.since_ms());
+        let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since_ms = self.mailbox.silent_since_ms();
         let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
@@ -152,6 +160,7 @@ impl Session {
             is_restricted,
             job,
             aliases,
+            host_names,
         }
     }
 

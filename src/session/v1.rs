@@ -16,8 +16,8 @@ use distrilock_engine::{Answer, Claim, Input, Mode, Run, View, Want, Withdrawal}
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v1::{
-    Cancelled, ErrorWord, Grant, HelloReply, Id, Introduction, ModeWord, OfJob, Op, OpKind, Peeked, Pong, Refusal,
-    Reply, Request, SessionInfo, Stamped, Token, VERSION, Wait, Welcome, is_about_job, is_held_around,
+    Cancelled, Done, ErrorWord, Grant, HelloReply, Id, Introduction, ModeWord, OfJob, Op, OpKind, Peeked, Pong,
+    Refusal, Reply, Request, SessionInfo, Stamped, Token, VERSION, Wait, Welcome, is_about_job, is_held_around,
 };
 
 impl Session {
@@ -42,6 +42,10 @@ impl Session {
         }
         match op {
             Op::Hello { introduction, token } => self.hello(id.as_ref(), introduction, token.as_ref(), out),
+            Op::HostNames(names) => {
+                self.mailbox.set_host_names(Some(names));
+                self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
+            }
             Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
                 self.acquire(
                     id,

@@ -14,6 +14,8 @@ use distrilock_protocol::v1::Introduction;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Description {
     pub(crate) introduction: Option<Box<Introduction>>,
+    /// What it has sent in `host_names`.
+    pub(crate) host_names: Option<Arc<[String]>>,
     pub(crate) peer: Option<Arc<str>>,
     pub(crate) identity: Option<Arc<Identity>>,
     pub(crate) revocation: Option<Arc<Revocation>>,

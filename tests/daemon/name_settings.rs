@@ -268,6 +268,27 @@ fn a_pause_outlasts_a_hand_over() {
     granted(&mut waiter);
 }
 
+/// A session is judged by the names that it has sent, not by its hello, also after a hand-over.
+#[test]
+fn host_names_outlast_a_hand_over() {
+    let site = Site::new(ALL);
+    let mut manager = Manager::start_with(&["tcp"], vec!["--access".to_owned(), site.rules()]);
+    let mut db1 = V1::connect(&manager.address());
+    let set = |name, host| json!({"do": "set", "name": name, "hosts": [host]});
+    let changes = [set("backup", "*.test.example.org"), set("billing", "db1.prod.example.org")];
+    db1.request(json!({"op": "configure", "changes": changes}));
+    db1.request(json!({"op": "hello", "host": "db1"}));
+    assert_eq!(db1.request(json!({"op": "check_host", "lock": "billing"}))["ok"], true, "its domain is unknown");
+    db1.request(json!({"op": "host_names", "names": ["db1", "DB1.test.example.org."]}));
+    db1.acquire("backup");
+    manager.leave();
+    manager.run("");
+    let refusal = db1.request(json!({"op": "acquire", "lock": "billing"}));
+    assert_refused(&refusal, "wrong_host", "db1.test.example.org is not one of the hosts");
+    db1.release("backup");
+    db1.acquire("backup");
+}
+
 /// A group changes: the holder on a host that has left it is told to stop and keeps the lock until
 /// it has, a waiter there is refused, and one on a listed host comes next.
 #[test]

@@ -21,6 +21,7 @@ use crate::client::{About, Client};
 use crate::config::{ConfigError, Sources, token_in};
 use crate::driver::drive;
 use crate::error::{AttemptError, ConnectError, DisconnectedError, RequestError, ServerError};
+use crate::host_names::to_announce;
 use crate::job::{HoldsUntil, OwnKey, enclosing_keys};
 use crate::link::Link;
 use crate::names;
@@ -231,7 +232,8 @@ impl Builder {
         self
     }
 
-    /// What others see as the session's host.
+    /// What others see as the session's host. A lock's list of hosts judges the session by this
+    /// name; by default, by the names of this host.
     ///
     /// ```
     /// let builder = distrilock_client::Client::builder().host("db1").user("joe");
@@ -483,7 +485,7 @@ impl Builder {
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, .. } = serde_json::from_slice(&text)
+        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, .. } = serde_json::from_slice(&text)
             .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
         if welcome.version != VERSION {
             return Err(ServerError::Version { version: welcome.version });
@@ -501,6 +503,10 @@ impl Builder {
         if lock_delay.is_some() && self.asks_for_lock_delay {
             let request = timing.request(own_address(server, &shared.connection));
             shared.with(|session, _| session.ask_for_lock_delay(request));
+        }
+        if host_names && let Some(names) = to_announce(self.introduction.host.as_deref()) {
+            // Nothing waits for the reply, which comes before that of any acquire.
+            drop(shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::HostNames(names)))));
         }
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;

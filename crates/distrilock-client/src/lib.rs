@@ -55,6 +55,8 @@ mod grant;
 mod held;
 mod history;
 #[doc(hidden)]
+pub mod host_names;
+#[doc(hidden)]
 pub mod job;
 mod job_runs;
 mod kick;

@@ -21,6 +21,12 @@ pub const HELLO_NOTE_BYTES_MAX: usize = 256;
 /// The longest `host` of a hello: Linux allows a host name of 64 bytes (gethostname(2)).
 pub const HELLO_HOST_BYTES_MAX: usize = 64;
 
+/// The most names in `host_names`: a host has one for each domain that it is in.
+pub const HOST_NAMES_MAX: usize = 16;
+
+/// The longest of them: a domain name has 255 bytes at most (RFC 1035, 2.3.4).
+pub const HOST_NAME_BYTES_MAX: usize = 255;
+
 /// The longest `command` of a hello: enough to tell one job from another. The client shortens a
 /// longer one.
 pub const HELLO_COMMAND_BYTES_MAX: usize = 256;

@@ -5,7 +5,9 @@ use std::str::FromStr;
 
 use super::usage_error::UsageError;
 use super::values::ValueError;
-use crate::base::wildcard::matches;
+use crate::base::host::own_names;
+use crate::base::host_list::{Host, Verdict};
+use distrilock_client::host_names::normalized;
 
 /// Names of hosts, with `*` and `?` as wildcards; in small letters, and at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +23,7 @@ impl FromStr for HostList {
         let parts = text.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';')).filter(|part| !part.is_empty());
         let mut patterns = Vec::new();
         for part in parts {
-            let pattern = part.strip_suffix('.').unwrap_or(part).to_lowercase();
+            let pattern = normalized(part);
             if pattern.is_empty() || !pattern.chars().all(is_of_name) {
                 return Err(ValueError::Host(part.chars().take(80).collect()));
             }
@@ -31,28 +33,56 @@ impl FromStr for HostList {
     }
 }
 
-/// Whether a host is on one of these lists: by its whole name or by the part before the first dot.
-/// Its names are those that /etc/hosts has as well, the host's own name first.
+/// The entries of all these lists.
+pub(crate) fn entries(lists: &[HostList]) -> impl Iterator<Item = &str> {
+    lists.iter().flat_map(|list| &list.0).map(String::as_str)
+}
+
+/// Whether a host is on one of these lists.
 ///
 /// # Errors
 /// If that cannot be known: the list names the host with a domain, and the host does not know its
 /// own.
-pub(crate) fn is_listed(names: &[String], lists: &[HostList]) -> Result<bool, UsageError> {
-    let names: Vec<String> = names.iter().map(|name| name.to_lowercase()).collect();
-    let Some(own) = names.first() else { return Ok(false) };
-    let short = own.split('.').next().unwrap_or(own);
-    // A line of /etc/hosts may have names that every host has, such as localhost.
-    let is_own = |name: &&String| name.split('.').next() == Some(short);
-    let own_names: Vec<&String> = names.iter().filter(is_own).collect();
-    let patterns = || lists.iter().flat_map(|list| &list.0);
-    if patterns().any(|pattern| matches(pattern, short) || own_names.iter().any(|name| matches(pattern, name))) {
-        return Ok(true);
+pub(crate) fn is_listed(host: &Host, lists: &[HostList]) -> Result<bool, UsageError> {
+    match host.judge(entries(lists)) {
+        Verdict::Listed => Ok(true),
+        Verdict::Unlisted => Ok(false),
+        Verdict::UnknownDomain(entry) => {
+            Err(UsageError::UnknownDomain { pattern: entry.to_owned(), host: host.name().to_owned() })
+        }
     }
-    let has_domain = own_names.iter().any(|name| name.contains('.'));
-    let in_doubt = patterns().find(|pattern| pattern.split_once('.').is_some_and(|(first, _)| first == short));
-    match in_doubt.filter(|_| !has_domain) {
-        Some(pattern) => Err(UsageError::UnknownDomain { pattern: pattern.clone(), host: short.to_owned() }),
-        None => Ok(false),
+}
+
+/// A warning for each entry of a list of hosts that can never match, with what to write instead.
+pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let (here, aliases) = (Host::local(), own_names());
+    let warning = |entry: &str| {
+        let why = why_no_match(&normalized(entry), &here, &aliases)?;
+        Some(format!("{entry:?} matches no host: {why}"))
+    };
+    entries.into_iter().filter_map(warning).collect()
+}
+
+/// `aliases` are all names that /etc/hosts has for the host `here`.
+fn why_no_match(entry: &str, here: &Host, aliases: &[String]) -> Option<String> {
+    if entry.starts_with('@') || here.judge([entry]) == Verdict::Listed {
+        return None;
+    }
+    let is_address = entry.starts_with(|c: char| c.is_ascii_digit())
+        && entry.contains('.')
+        && entry.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | '*' | '?'));
+    let is_alias = entry.split('.').next() == Some("localhost") || aliases.iter().any(|it| normalized(it) == entry);
+    if is_address || is_alias {
+        let kind = if is_address { "address" } else { "alias" };
+        Some(format!("write the name that `hostname` prints (here: {}), not an {kind}", here.name()))
+    } else if entry.contains("..") {
+        Some("no name has two dots in a row".into())
+    } else if entry.starts_with('.') {
+        Some(format!("no name begins with a dot; for a whole domain, write '*{entry}'"))
+    } else if entry.starts_with('-') {
+        Some("no name begins with a hyphen, and a list cannot exclude hosts".into())
+    } else {
+        matches!(entry, "all" | "any").then(|| "it is taken as a name; for every host, write '*'".into())
     }
 }
 
@@ -61,8 +91,7 @@ mod tests {
     use super::*;
 
     fn is_on(names: &[&str], list: &str) -> Result<bool, UsageError> {
-        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-        is_listed(&names, &[list.parse().unwrap()])
+        is_listed(&Host::named(names), &[list.parse().unwrap()])
     }
 
     /// Hosts match with their whole name or their short one, however the list is written.
@@ -82,13 +111,35 @@ mod tests {
     /// list that names it with one is in doubt, and other lists are not.
     #[test]
     fn domains() {
-        let known = &["db1", "db1.example.org", "db1", "localhost"];
+        let known = &["db1", "db1.example.org"];
         assert!(is_on(known, "db1.example.org").unwrap() && is_on(known, "*.example.org").unwrap());
         assert!(!is_on(known, "db1.example.com").unwrap() && !is_on(known, "localhost").unwrap());
         let error = is_on(&["db1"], "web1,db1.example.org").unwrap_err().to_string();
         assert!(error.contains("db1.example.org") && error.contains("has no domain"), "{error}");
         assert!(is_on(&["db1"], "db1.example.org,db1").unwrap());
         assert!(!is_on(&["db1"], "*.example.org,db2.example.org").unwrap() && !is_on(&[], "*").unwrap());
+    }
+
+    /// Entries that no host can match are reported, and those of other hosts are not.
+    #[test]
+    fn entries_that_never_match() {
+        let why = |entry| why_no_match(entry, &Host::named(&["db1"]), &["db1".into(), "Mail".into()]);
+        for (entry, advice) in [
+            ("10.0.0.7", "(here: db1), not an address"),
+            ("192.168.*", "not an address"),
+            ("localhost", "not an alias"),
+            ("mail", "not an alias"),
+            (".example.org", "'*.example.org'"),
+            ("db1..org", "two dots"),
+            ("-db2", "cannot exclude"),
+            ("all", "'*'"),
+        ] {
+            assert!(why(entry).is_some_and(|why| why.contains(advice)), "{entry}: {:?}", why(entry));
+        }
+        for entry in ["db1", "web2", "*", "*.*", "*.example.org", "3com.example.org", "123456789012", "@all"] {
+            assert_eq!(why(entry), None, "{entry}");
+        }
+        assert_eq!(why_no_match("localhost", &Host::named(&["localhost.localdomain"]), &[]), None);
     }
 
     /// What names no host is refused, since the job would run nowhere.

@@ -56,9 +56,10 @@ mod witness;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::base::host::{host_name, own_names};
+use crate::base::host::host_name;
+use crate::base::host_list::Host;
 use crate::cli::lock::stop_monitor;
-use crate::cli::options::hosts::is_listed;
+use crate::cli::options::hosts::{entries, is_listed, never_matching};
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use crate::cli::status;
@@ -113,7 +114,13 @@ fn run(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], el
 
 /// Whether this host is one of those on which CMD runs.
 fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
-    let runs_here = options.only_on.is_empty() || is_listed(&own_names(), &options.only_on)?;
+    if options.only_on.is_empty() {
+        return Ok(true);
+    }
+    for warning in never_matching(entries(&options.only_on)) {
+        output::message(&format!("--only-on: {warning}"));
+    }
+    let runs_here = is_listed(&Host::local(), &options.only_on)?;
     if !runs_here && options.acquire.verbose {
         output::message(&format!("doing nothing: this host, {}, is not in the list of --only-on", host_name()));
     }

@@ -1,13 +1,14 @@
-//! `hello`: what a session says of itself, and what the daemon says of itself in return.
+//! `hello` and `host_names`: what a session says of itself, and what the daemon says of itself in
+//! return.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestObject, Wrong};
+use super::{RequestObject, Wrong, missing};
 use crate::limits::{
     HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_NAME_BYTES_MAX, HELLO_NOTE_BYTES_MAX, HELLO_USER_BYTES_MAX,
-    TOKEN_BYTES_MAX,
+    HOST_NAME_BYTES_MAX, HOST_NAMES_MAX, TOKEN_BYTES_MAX,
 };
 use crate::v1::{ErrorWord, Text};
 
@@ -82,13 +83,16 @@ pub struct HelloReply {
     /// Whether the daemon knows `job`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jobs: bool,
+    /// Whether the daemon knows `host_names`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub host_names: bool,
 }
 
 impl HelloReply {
     /// The reply of a daemon of this release.
     #[must_use]
     pub fn new(welcome: Welcome, lock_delay_ms: u64, tokens: bool) -> Self {
-        Self { welcome, lock_delay_ms: Some(lock_delay_ms), jobs: true, tokens }
+        Self { welcome, lock_delay_ms: Some(lock_delay_ms), jobs: true, host_names: true, tokens }
     }
 }
 
@@ -157,6 +161,19 @@ impl<'a> RequestObject<'a> {
             command: limited("command", self.command.take(), HELLO_COMMAND_BYTES_MAX)?,
             user: limited("user", self.user.take(), HELLO_USER_BYTES_MAX)?,
         })
+    }
+
+    pub(super) fn host_names(&mut self) -> Result<Vec<String>, Wrong> {
+        let names = self.names.take().ok_or_else(|| missing("names"))?;
+        if !(1..=HOST_NAMES_MAX).contains(&names.len()) || names.iter().any(|Text(name)| name.is_empty()) {
+            let message = format!("\"names\" must have 1 to {HOST_NAMES_MAX} names, none of them empty");
+            return Err((ErrorWord::BadRequest, message));
+        }
+        names.into_iter().filter_map(|name| limited("names", Some(name), HOST_NAME_BYTES_MAX).transpose()).collect()
+    }
+
+    pub(super) fn of_host_names(names: &'a [String]) -> Self {
+        Self { names: Some(names.iter().map(|name| name.as_str().into()).collect()), ..Self::new("host_names") }
     }
 
     /// A hello that says all of this.

@@ -65,6 +65,8 @@ pub enum Op {
         /// What proves who it is, if it has a token.
         token: Option<Token>,
     },
+    /// Say all names of the session's host, by which lists of hosts judge it.
+    HostNames(Vec<String>),
     /// Acquire a lock.
     Acquire {
         /// Which lock.
@@ -247,6 +249,7 @@ ops! {
     "job" Unlimited Job,
     "history" Limited History,
     "alias" Unlimited Alias,
+    "host_names" Unlimited HostNames,
     "settings" Limited Settings,
     "configure" Limited Configure,
     "check_host" Unlimited CheckHost,
@@ -336,6 +339,8 @@ pub struct RequestObject<'a> {
     pub note: Option<Text<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<Text<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub names: Option<Vec<Text<'a>>>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -432,6 +437,7 @@ impl<'a> RequestObject<'a> {
         let op = std::mem::take(&mut self.op).0;
         let request = match &*op {
             "hello" => Op::Hello { token: self.token()?, introduction: Box::new(self.introduction()?) },
+            "host_names" => Op::HostNames(self.host_names()?),
             "acquire" => {
                 let wait = self.wait_ms.take().unwrap_or_default();
                 let (replacing, sequence) = (self.replacing(wait)?, self.sequence()?);
@@ -558,6 +564,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
     fn from(op: &'a Op) -> Self {
         match op {
             Op::Hello { introduction, token } => Self { token: token.clone(), ..Self::hello(introduction) },
+            Op::HostNames(names) => Self::of_host_names(names),
             Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
                 let labels = Some(labels.clone()).filter(|labels| !labels.is_empty());
                 Self {

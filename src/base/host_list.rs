@@ -1,0 +1,73 @@
+//! Whether a host is on a list of hosts. `--only-on` and the `hosts` of a lock both ask here.
+
+use std::fmt;
+
+use super::wildcard::matches;
+use distrilock_client::host_names::{normalized, of_this_host};
+
+/// A host as lists know it: its names in lower case, its own first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Host(Vec<String>);
+
+/// What a list says about a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict<'a> {
+    /// An entry matches the host.
+    Listed,
+    /// No entry matches the host.
+    Unlisted,
+    /// This entry has the host's short name and a domain, and the host does not know its domain.
+    UnknownDomain(&'a str),
+}
+
+impl Host {
+    /// The host of this process.
+    #[must_use]
+    pub fn local() -> Self {
+        Self(of_this_host())
+    }
+
+    /// The host with these names, its own first.
+    #[must_use]
+    pub fn named(names: &[impl AsRef<str>]) -> Self {
+        Self(names.iter().map(|name| normalized(name.as_ref())).collect())
+    }
+
+    /// The name that `hostname` prints there.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.first().map_or("", String::as_str)
+    }
+
+    fn short_name(&self) -> &str {
+        self.name().split('.').next().unwrap_or_default()
+    }
+
+    fn name_with_domain(&self) -> Option<&str> {
+        self.0.iter().map(String::as_str).find(|name| name.contains('.'))
+    }
+
+    /// Compares the host with entries in lower case, which may have `*` and `?` as wildcards. An
+    /// entry matches one of its names, or the part of its own name before the first dot.
+    #[must_use]
+    pub fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> Verdict<'a> {
+        let (short, has_domain) = (self.short_name(), self.name_with_domain().is_some());
+        let mut verdict = Verdict::Unlisted;
+        for entry in entries.into_iter().filter(|_| !self.0.is_empty()) {
+            if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
+                return Verdict::Listed;
+            }
+            if !has_domain && entry.split_once('.').is_some_and(|(first, _)| first == short) {
+                verdict = Verdict::UnknownDomain(entry);
+            }
+        }
+        verdict
+    }
+}
+
+/// The name with its domain, if the host knows that.
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name_with_domain().unwrap_or_else(|| self.name()))
+    }
+}
