@@ -22,6 +22,7 @@
 //! - `server` has the sockets: listeners, the upgrade to WebSocket, and one task for each
 //!   connection.
 //! - `session` translates between one client's requests and the engine.
+//! - `health` works out why the daemon grants nothing, and which safeguards it has lost.
 //! - `shared` is what all sessions share: the following modules, the access rules, and budgets.
 //! - `monitors` looks for deadlocks, exceeded hold limits and unhealthy storage. It only submits
 //!   inputs, and asks sessions to end.
@@ -69,6 +70,7 @@ pub mod cli;
 pub mod daemon;
 #[doc(hidden)]
 pub mod doctor;
+mod health;
 #[doc(hidden)]
 pub mod limits;
 #[doc(hidden)]

@@ -361,6 +361,14 @@ pub const CHECKUP_EVERY_MS: u64 = 1000;
 /// after which monitoring systems give up.
 pub const CHECKUP_WAIT_MS_MAX: u64 = 2000;
 
+/// For how long a survey of a network file system is reused, in milliseconds: it takes several
+/// calls for each daemon.
+pub const SURVEY_EVERY_MS: u64 = 30_000;
+
+/// How many characters the details of a daemon's problem have at most, so that all problems fit
+/// into one message.
+pub const PROBLEM_DETAILS_CHARS_MAX: usize = 600;
+
 /// Jobs on one page of `/api/v1/jobs`.
 pub const JOBS_PER_PAGE_MAX: usize = 1024;
 

@@ -1,8 +1,8 @@
 //! [`Shared`]: what all sessions of a daemon share.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 
@@ -20,6 +20,7 @@ use crate::peers::name_settings::SettingsStore;
 use crate::peers::newest::Newest;
 use crate::settings::Settings;
 use crate::telemetry::Telemetry;
+use crate::tls::Tls;
 use crate::views::watchers::Watchers;
 
 /// What all sessions of a daemon share. Each part knows those that it needs: `boards`,
@@ -33,6 +34,8 @@ pub struct Shared {
     pub node: String,
     /// What is allowed to whom.
     pub access: Arc<Access>,
+    /// The certificate, if any listener needs one.
+    pub(crate) tls: OnceLock<Arc<Tls>>,
     /// Who holds what.
     pub locks: Arc<Locks>,
     /// What this daemon knows of the others.
@@ -118,7 +121,7 @@ impl Shared {
             Arc::clone(&watchers),
             &settings,
             node.clone(),
-            timers,
+            timers.clone(),
         );
         Self {
             budgets: Budgets::new(&settings),
@@ -128,10 +131,11 @@ impl Shared {
             boards: Arc::new(boards),
             history,
             watchers,
-            health_check: Arc::new(HealthCheck::new(Arc::clone(&locks))),
+            health_check: Arc::new(HealthCheck::new(Arc::clone(&locks), timers)),
             settings,
             node,
             access,
+            tls: OnceLock::new(),
             locks,
             peers,
             telemetry,

@@ -168,3 +168,34 @@ tests:
             exp_annotations: {summary: "deploy.* has been paused for 1d 1h 0m 0s, and the pause has no end"}
           - exp_labels: {severity: warning, lock: rig, member: rig3}
             exp_annotations: {summary: "rig3 of rig has been paused for 1d 1h 0m 0s, and the pause has no end"}
+  - name: settings are damaged; a usual delay after a crash, a drain and a pause raise no alarm
+    interval: 1m
+    input_series:
+      - {series: 'distrilock_problem{instance="db1",problem="settings_damaged",impact="failing"}', values: "0x4 1x5 0x5"}
+      - {series: 'distrilock_problem{instance="db2",problem="crash_delay",impact="closed"}', values: "0x5 1 1 0x8"}
+      - {series: 'distrilock_problem{instance="db3",problem="crash_delay",impact="closed"}', values: "0x4 1x5 0x5"}
+      - {series: 'distrilock_problem{instance="db2",problem="draining",impact="closed"}', values: "1x16"}
+      - {series: 'distrilock_problem{instance="db2",problem="all_paused",impact="closed"}', values: "1x16"}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: DistrilockGrantsNothing}
+      - eval_time: 7m
+        alertname: DistrilockGrantsNothing
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: db1, problem: settings_damaged, impact: failing}
+            exp_annotations: {summary: the daemon on db1 grants no locks (settings_damaged)}
+          - exp_labels: {severity: critical, instance: db3, problem: crash_delay, impact: closed}
+            exp_annotations: {summary: the daemon on db3 grants no locks (crash_delay)}
+      - {eval_time: 10m, alertname: DistrilockDegraded}
+      - {eval_time: 12m, alertname: DistrilockGrantsNothing}
+  - name: a keeper is killed
+    interval: 1m
+    input_series:
+      - {series: 'distrilock_problem{instance="db1",problem="no_keeper",impact="degraded"}', values: "0x4 1x10"}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: DistrilockDegraded}
+      - {eval_time: 11m, alertname: DistrilockGrantsNothing}
+      - eval_time: 11m
+        alertname: DistrilockDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: db1, problem: no_keeper, impact: degraded}
+            exp_annotations: {summary: the daemon on db1 has lost a safeguard (no_keeper)}

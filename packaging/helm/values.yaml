@@ -26,6 +26,10 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
+# Set /healthz if your network or load balancer resets the connections of a pod that is not ready,
+# which would end its holders (docs/operating/monitoring.md).
+readinessPath: /readyz
+
 # Further options of distrilockd.
 extraArgs: []
 

@@ -17,6 +17,21 @@ groups:
         annotations:
           summary: the daemon on {{ $labels.instance }} cannot create files in its lock directory
 
+      # The problems that these two leave out have alerts of their own.
+      - alert: DistrilockGrantsNothing
+        expr: distrilock_problem{impact!="degraded",problem!~"storage|descriptors|draining|all_paused"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: the daemon on {{ $labels.instance }} grants no locks ({{ $labels.problem }})
+
+      - alert: DistrilockDegraded
+        expr: distrilock_problem{impact="degraded",problem!~"host_clash|sessions_full"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: the daemon on {{ $labels.instance }} has lost a safeguard ({{ $labels.problem }})
+
       - alert: DistrilockMarginLow
         expr: distrilock_storage_margin_seconds < distrilock_storage_lease_seconds / 3
         for: 15s

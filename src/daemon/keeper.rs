@@ -25,6 +25,7 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::storage::keeper_file::{Crashed, KeptFile};
 use crate::systemd::ids;
+use crate::telemetry::problem::{Problem, RecordedProblems};
 use distrilock_keeper::Inherited;
 
 /// The keeper's name in the process table. It is not the daemon's, so that killall(1), pkill(1) and
@@ -58,8 +59,8 @@ impl Keeper {
         }
     }
 
-    /// Logs it if there is no keeper, or none any more.
-    pub(super) async fn watch(&mut self) -> Infallible {
+    /// Reports it if there is no keeper, or none any more.
+    pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> Infallible {
         let why = match self.refusal {
             Some(errno) => Some(format!("it cannot start a keeper: {}", io::Error::from(errno))),
             None => self.ended().await.map(|()| "its keeper was killed".to_owned()),
@@ -70,6 +71,7 @@ impl Keeper {
                 "if this daemon dies, other daemons grant its locks while their holders still work, since {why}; \
                  restart the daemon"
             );
+            problems.set(Problem::NoKeeper, Some(why));
         }
         std::future::pending().await
     }
@@ -120,10 +122,13 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     }
     match files.create_keeper_file(shared.settings.default_delay_ms()) {
         Ok(file) => shared.locks.keeper_file.set(Arc::new(file)).expect("the daemon starts only once"),
-        Err(error) => tracing::warn!(
-            "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, the next one \
+        Err(error) => {
+            tracing::warn!(
+                "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, the next one \
              does not wait for the holders"
-        ),
+            );
+            shared.telemetry.problems.set(Problem::KeeperFile, Some(format!("it cannot be created: {error}")));
+        }
     }
     crashed
 }

@@ -23,6 +23,7 @@ use crate::settings::{Address, Settings};
 use crate::storage::FileId;
 use crate::systemd::ids;
 use crate::systemd::sockets::{Listener, Passed};
+use crate::telemetry::problem::{Problem, RecordedProblems};
 use crate::tls::Tls;
 use distrilock_client::own_socket;
 
@@ -162,7 +163,12 @@ impl Listeners {
     /// Reads the certificate, if a listener needs one, and checks who could get a session
     /// (`is_meant`: everybody may). If systemd passes sockets for TLS that cannot be served, other
     /// sockets are served all the same.
-    pub(super) fn secure(&mut self, settings: &Settings, is_meant: bool) -> Result<Option<Arc<Tls>>, StartError> {
+    pub(super) fn secure(
+        &mut self,
+        settings: &Settings,
+        is_meant: bool,
+        problems: &RecordedProblems,
+    ) -> Result<Option<Arc<Tls>>, StartError> {
         let checked = self.prepare_tls(settings).and_then(|tls| {
             self.check_openness(is_meant, tls.as_deref())?;
             Ok(tls)
@@ -177,6 +183,7 @@ impl Listeners {
                     MESSAGE_ID = ids::CERTIFICATE_UNFIT,
                     "the sockets for TLS are not served: {error}; then run systemctl restart distrilock"
                 );
+                problems.set(Problem::TlsOff, Some(error.to_string()));
                 Ok(None)
             }
             checked => checked,

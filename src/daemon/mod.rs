@@ -54,7 +54,8 @@ use crate::systemd::notify::Notifier;
 use crate::systemd::store::Store;
 use crate::systemd::{ids, journal, sockets};
 use crate::telemetry::Telemetry;
-use crate::tls::{Tls, TlsError};
+use crate::telemetry::problem::Problem;
+use crate::tls::TlsError;
 use attempt::Attempt;
 use keeper::Keeper;
 use listen::{Listeners, MadeSocket, Registered};
@@ -125,8 +126,6 @@ struct Daemon {
     /// The wake-ups between daemons, on a local file system.
     wake_ups: Option<Arc<WakeUpService>>,
     threads: Arc<SessionThreads>,
-    /// The certificate, if any listener needs one.
-    tls: Option<Arc<Tls>>,
     directory: Directory,
     /// The device and inode of the lock directory. They are looked up once: in the end the file
     /// server might not answer.
@@ -208,14 +207,14 @@ fn start_and_serve(
     let kept = Stored::of(&mut passed);
     let access = Access::open(&settings)?;
     let mut listeners = Listeners::open(&settings, passed)?;
-    let tls = listeners.secure(&settings, settings.open || access.has_rules())?;
+    let telemetry = Arc::new(Telemetry::new(&settings));
+    let tls = listeners.secure(&settings, settings.open || access.has_rules(), &telemetry.problems)?;
     let files = directory.files()?;
     if files.network().is_some() {
         // The modes of lock files follow the directory's mode: daemons on other hosts have to open
         // them.
         umask(Mode::empty());
     }
-    let telemetry = Arc::new(Telemetry::new(&settings));
     let threads = Arc::new(SessionThreads::start(Arc::clone(&telemetry))?);
     let node = host_name();
     let storage = Storage::new(files, directory.mount.word(), directory.timing, &settings);
@@ -224,11 +223,14 @@ fn start_and_serve(
         telemetry.log_place.set(location.to_owned()).expect("nobody else sets it");
     }
     let shared = Arc::new(Shared::new(settings, storage, node, descriptors_max, telemetry, timers, access));
+    if let Some(tls) = tls {
+        shared.tls.set(tls).expect("the daemon starts only once");
+    }
     runtime.block_on(async {
         // Before anything else, so that none of them ends the process by its default action.
         let signals = Signals::listen()?;
         let hang_up = signal(SignalKind::hangup())?;
-        let daemon = Daemon::start(shared, threads, directory, (listeners, tls), kept)?;
+        let daemon = Daemon::start(shared, threads, directory, listeners, kept)?;
         daemon.serve(signals, hang_up, keeper).await
     })
 }
@@ -282,7 +284,7 @@ impl Daemon {
         shared: Arc<Shared>,
         threads: Arc<SessionThreads>,
         directory: Directory,
-        (mut listeners, tls): (Listeners, Option<Arc<Tls>>),
+        mut listeners: Listeners,
         kept: Stored,
     ) -> Result<Self, StartError> {
         let notifier = Arc::new(Notifier::from_env()?);
@@ -295,7 +297,7 @@ impl Daemon {
         // process are taken from the store: if this process ends, the next one still finds them
         // there.
         queue::start(Arc::clone(&shared.locks), Arc::clone(&shared.peers), listeners.wake.take())?;
-        let registered = listeners.register(tls.as_ref())?;
+        let registered = listeners.register(shared.tls.get())?;
         shared.locks.start_storage()?;
         let boards = Arc::clone(&shared.boards);
         shared.deadlocks.start(move || boards.read_again())?;
@@ -331,7 +333,6 @@ impl Daemon {
             shared,
             wake_ups: None,
             threads,
-            tls,
             directory,
             directory_id,
             store,
@@ -364,10 +365,10 @@ impl Daemon {
         }
         self.tasks.push(tokio::spawn(hold_limits::watch(Arc::clone(&shared.locks), Arc::clone(&shared.access))));
         self.tasks.push(tokio::spawn(report::ping(Arc::clone(shared), Arc::clone(threads), Arc::clone(notifier))));
-        if let Some(tls) = &self.tls {
+        if let Some(tls) = shared.tls.get() {
             self.tasks.push(tokio::spawn(report::watch_certificate(Arc::clone(tls))));
         }
-        notifier.status(&report::status(shared));
+        notifier.status(&report::status(shared, false));
         self.tasks.push(tokio::spawn(report::report(Arc::clone(shared), Arc::clone(notifier))));
     }
 
@@ -381,11 +382,10 @@ impl Daemon {
             self.shared.locks.storage.kind()
         );
         self.notifier.ready();
-        let (shared, tls, notifier) = (Arc::clone(&self.shared), self.tls.clone(), Arc::clone(&self.notifier));
-        let reloads = tokio::spawn(reload_on(hang_up, shared, tls, notifier));
+        let reloads = tokio::spawn(reload_on(hang_up, Arc::clone(&self.shared), Arc::clone(&self.notifier)));
         let ending = tokio::select! {
             ending = signals.ending(&mut self.remounted) => ending,
-            never = keeper.watch() => match never {},
+            never = keeper.watch(&self.shared.telemetry.problems) => match never {},
         };
         reloads.abort();
         let ending = match ending {
@@ -520,18 +520,18 @@ impl Daemon {
 /// same, and no harm. A thread of its own reads, since thousands of rules, or a directory server
 /// that has to be asked for users, may take long: the main thread pings the watchdog meanwhile. The
 /// process does not wait for that thread when it ends.
-async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, tls: Option<Arc<Tls>>, notifier: Arc<Notifier>) {
+async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, notifier: Arc<Notifier>) {
     while hang_up.recv().await.is_some() {
         notifier.reloading();
         let (done, read) = oneshot::channel();
-        let reading = (Arc::clone(&shared), tls.clone());
+        let reading = Arc::clone(&shared);
         let read_all = move || {
-            let _ = done.send(reload(&reading.0, reading.1.as_deref()));
+            let _ = done.send(reload(&reading));
         };
         let are_rules_new = match std::thread::Builder::new().name("reload".into()).spawn(read_all) {
             Ok(_) => read.await.unwrap_or(false),
             // Threads are short.
-            Err(_) => reload(&shared, tls.as_deref()),
+            Err(_) => reload(&shared),
         };
         if are_rules_new && shared.settings.revoke {
             shared.locks.revoke_by_rules();
@@ -542,15 +542,18 @@ async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, tls: Option<Arc<Tls
 
 /// Reads anew who may do what, and the certificate. What is wrong with them is logged, and the old
 /// ones stay in force. Returns whether there are new rules.
-fn reload(shared: &Shared, tls: Option<&Tls>) -> bool {
+fn reload(shared: &Shared) -> bool {
     let rules = shared.access.reload();
+    shared.telemetry.problems.set(Problem::AccessRules, rules.as_ref().err().map(ToString::to_string));
     match &rules {
         Ok(false) => {}
         Ok(true) => tracing::info!("the access rules were read anew"),
         Err(error) => tracing::error!(MESSAGE_ID = ids::RELOAD_FAILED, "the old access rules stay in force: {error}"),
     }
-    if let Some(tls) = tls {
-        match tls.reload() {
+    if let Some(tls) = shared.tls.get() {
+        let reloaded = tls.reload();
+        shared.telemetry.problems.set(Problem::TlsReload, reloaded.as_ref().err().map(ToString::to_string));
+        match reloaded {
             Ok(()) => tls.log_validity(false),
             Err(error) => {
                 tracing::error!(MESSAGE_ID = ids::CERTIFICATE_UNFIT, "the old certificate stays in use: {error}");

@@ -1,12 +1,15 @@
-//! What systemd learns of a daemon that serves: that it lives, and how many sessions and locks it
-//! has.
+//! What systemd learns of a daemon that serves: that it lives, how many sessions and locks it has,
+//! and its problems.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::health::Diagnosis;
 use crate::limits::{STALL_LOGGED_MS, STALL_SHOWN_MS};
+use crate::monitors::survey::Survey;
 use crate::server::SessionThreads;
 use crate::shared::Shared;
 use crate::systemd::ids;
@@ -57,7 +60,7 @@ const SHORTAGE_TICKS: u32 = 3;
 /// second, and logs the number of messages that were held back and when a session has kept its
 /// thread for long.
 pub(super) async fn report(shared: Arc<Shared>, notifier: Arc<Notifier>) {
-    let mut reported = status(&shared);
+    let (mut reported, mut faults) = (status(&shared, false), BTreeMap::new());
     let (mut shortages, mut calm_ticks) = (shared.telemetry.log.count(Trouble::Exhausted), SHORTAGE_TICKS);
     let mut ticks = interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -71,13 +74,17 @@ pub(super) async fn report(shared: Arc<Shared>, notifier: Arc<Notifier>) {
         {
             shared.telemetry.log.long_turn(thread, turn);
         }
-        let mut now = status(&shared);
         let until_now = shared.telemetry.log.count(Trouble::Exhausted);
         calm_ticks = if until_now == shortages { calm_ticks.saturating_add(1) } else { 0 };
         shortages = until_now;
-        if calm_ticks < SHORTAGE_TICKS {
-            now += ", out of file descriptors: new connections wait";
+        // The storage of a healthy daemon is checked only when somebody asks.
+        let (checkup, faults_before) = (shared.health_check.latest(), faults);
+        faults = shared.telemetry.log.faults();
+        let is_short = calm_ticks < SHORTAGE_TICKS;
+        if !is_short && (faults != faults_before || checkup.storage.is_err() || checkup.survey != Survey::default()) {
+            shared.health_check.refresh();
         }
+        let now = status(&shared, is_short);
         if now != reported {
             notifier.status(&now);
             reported = now;
@@ -85,12 +92,15 @@ pub(super) async fn report(shared: Arc<Shared>, notifier: Arc<Notifier>) {
     }
 }
 
-pub(super) fn status(shared: &Shared) -> String {
+pub(super) fn status(shared: &Shared, lacks_descriptors: bool) -> String {
     let (held, waiting) = shared.locks.shards.count();
     let mut status = format!("{} sessions, {held} locks, {waiting} waiting requests", shared.locks.mailboxes.count());
     let longest = shared.telemetry.stalls.longest();
     if longest.as_millis() >= STALL_SHOWN_MS {
         status += &format!(", longest turn {:.1} ms", longest.as_secs_f64() * 1000.0);
+    }
+    for problem in Diagnosis::of(shared, &shared.health_check.latest(), lacks_descriptors).problems() {
+        status = status + ", " + problem.summary();
     }
     status
 }

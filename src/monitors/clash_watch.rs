@@ -17,6 +17,7 @@ use crate::locks::lease_watch::Announced;
 use crate::storage::network::presence::others;
 use crate::systemd::ids;
 use crate::telemetry::Telemetry;
+use crate::telemetry::problem::Problem;
 
 /// The clash watch looks for other daemons once in this many rounds of listening to the server.
 const ROUNDS_BETWEEN_LOOKS: u32 = 10;
@@ -67,10 +68,13 @@ impl ClashWatch {
                 return false;
             }
         };
-        for other in others.running {
-            if self.own.identity.clashes_with(&other) {
-                self.telemetry.log.clash(&other.node, other.pid, &other.client);
-            }
+        let mut clash = None;
+        for other in others.running.iter().filter(|other| self.own.identity.clashes_with(other)) {
+            self.telemetry.log.clash(&other.node, other.pid, &other.client);
+            clash = Some(format!("{} (pid {})", other.node, other.pid));
+        }
+        if clash.is_some() || others.is_complete {
+            self.telemetry.problems.set(Problem::HostClash, clash);
         }
         others.is_complete
     }

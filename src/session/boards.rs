@@ -130,6 +130,10 @@ impl Session {
                 self.answer_history(id.as_ref(), answer.get(), out);
                 None
             }
+            Question::Health { id, checkup } => {
+                self.answer_health(id.as_ref(), checkup.get(), out);
+                None
+            }
             Question::Drained { id, draining, locks, from } => {
                 let (totals, next) = self.shared.locks.shards.count_from(from);
                 let locks = locks + totals.held;

@@ -18,6 +18,7 @@ mod deadline;
 mod delay;
 mod fast_path;
 mod hand_over;
+mod health;
 mod held;
 mod history;
 mod job;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::listing::PartialListing;
 use crate::locks::CountFrom;
+use crate::monitors::storage_health::Health;
 use crate::peers::board::runs::RunsQuestion;
 use crate::peers::history::HistoryAnswer;
 use crate::peers::name_settings::Outcome;
@@ -25,6 +26,8 @@ pub(super) enum Question {
     /// How many locks are still held, for a client that drains the daemon: so many up to a place.
     /// This needs no boards, but counting all names takes more than one turn.
     Drained { id: Option<Id>, draining: bool, locks: usize, from: CountFrom },
+    /// What is wrong with the daemon: another thread checks the lock directory.
+    Health { id: Option<Id>, checkup: Arc<OnceLock<Health>> },
     /// Which settings names have.
     Settings { id: Option<Id>, query: SettingsQuery },
     /// What has come of a change of the settings.
@@ -40,6 +43,7 @@ impl Question {
             Self::Peek { .. }
             | Self::History { .. }
             | Self::Drained { .. }
+            | Self::Health { .. }
             | Self::Settings { .. }
             | Self::Configured { .. } => None,
         }

@@ -97,6 +97,7 @@ impl Session {
             Op::Settings(query) => self.answer_now(Question::Settings { id, query: *query }, out),
             Op::Configure(configure) => self.configure(id, *configure, out),
             Op::CheckHost(lock) => self.check_host(id.as_ref(), &lock, out),
+            Op::Health => self.health(id, out),
             Op::Ping => {
                 let valid_ms = self.shared.locks.storage.valid_ms();
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Pong { valid_ms }), out);

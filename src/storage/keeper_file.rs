@@ -121,12 +121,25 @@ impl KeeperFile {
     /// Writes the longest delay so far.
     fn write(&self) {
         let Some((file, path)) = &*locked(&self.file) else { return };
-        let mut record = KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed));
-        record.settings = self.settings.load(Ordering::Relaxed);
-        if let Err(error) = record.write(file) {
+        if let Err(error) = self.record().write(file) {
             tracing::warn!("cannot write {}: {error}", path.display());
             self.write_later();
         }
+    }
+
+    fn record(&self) -> KeeperRecord {
+        let settings = self.settings.load(Ordering::Relaxed);
+        KeeperRecord { settings, ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed)) }
+    }
+
+    /// Checks that the next daemon would find the file, and repeats a write that has failed. This
+    /// may wait for a file server.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        let Some((file, path)) = &*locked(&self.file) else { return Ok(()) };
+        if self.retry_at_ms.swap(0, Ordering::Relaxed) > 0 {
+            self.record().write(file).inspect_err(|_| self.write_later())?;
+        }
+        fs::symlink_metadata(path).map(drop)
     }
 
     /// No holder is left, or the next process has them all.

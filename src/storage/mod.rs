@@ -28,6 +28,7 @@ pub mod mount;
 pub mod network;
 pub(crate) mod ofd_lock;
 mod pool;
+mod probes;
 pub(crate) mod ranges;
 mod runs;
 pub mod settings_file;

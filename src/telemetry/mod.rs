@@ -6,6 +6,7 @@ pub mod counts;
 pub mod description;
 pub(crate) mod history;
 pub mod log;
+pub(crate) mod problem;
 pub(crate) mod recent;
 mod revocation;
 pub mod stalls;
@@ -17,6 +18,7 @@ use crate::settings::Settings;
 use counts::Counts;
 use history::History;
 use log::ThrottledLog;
+use problem::RecordedProblems;
 use stalls::Stalls;
 
 /// The daemon's log, metrics and history.
@@ -30,6 +32,8 @@ pub struct Telemetry {
     pub stalls: Stalls,
     /// Who held what.
     pub(crate) history: History,
+    /// What has gone wrong with the daemon, and still is.
+    pub(crate) problems: RecordedProblems,
     /// Where the log goes, if not to the journal.
     pub(crate) log_place: OnceLock<String>,
 }
@@ -44,6 +48,7 @@ impl Telemetry {
             counts: Counts::new(threads),
             stalls: Stalls::new(threads),
             history: History::new(settings.audit),
+            problems: RecordedProblems::default(),
             log_place: OnceLock::new(),
         }
     }

@@ -134,6 +134,15 @@ impl Tls {
         matches!(locked(&self.loaded).paths.clients, Some((_, ClientCertificates::Required)))
     }
 
+    /// Why the certificate in use is not valid now, if it is not.
+    pub(crate) fn invalidity(&self) -> Option<String> {
+        let validity = locked(&self.loaded).validity;
+        match validity.left() {
+            None => Some(format!("it expired at {validity}")),
+            Some(_) => validity.is_to_come().then(|| "it is not valid yet".to_owned()),
+        }
+    }
+
     /// Logs until when the certificate is valid, as a warning if that is soon. With `only_warn`, it
     /// logs nothing otherwise.
     pub fn log_validity(&self, only_warn: bool) {

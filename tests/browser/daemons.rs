@@ -30,3 +30,22 @@ fn a_dead_daemon_comes_first() {
     }
     is_content(&browser);
 }
+
+/// All names are paused, for a reason with markup: the page shows that as text, until it is over.
+#[test]
+fn the_daemons_problems_are_shown() {
+    let folder = tempfile::tempdir().unwrap();
+    let daemon = Daemon::setup().tcp(&format!("unix:{}/socket", folder.path().display())).ws("127.0.0.1:0").start();
+    let mut admin = session(&daemon, json!({}));
+    let mut change = |change| assert_eq!(admin.request(json!({"op": "configure", "changes": [change]}))["ok"], true);
+    change(json!({"do": "pause", "name": "*", "reason": "<i>freeze</i>"}));
+    let browser = open(&daemon);
+    for part in ["Every lock is paused", "<i>freeze</i>", "distrilock resume '*'"] {
+        shows(&browser, "problems", part);
+    }
+    browser.value("document.querySelector('[data-view=daemons]').click()");
+    shows(&browser, "window", "Closed");
+    change(json!({"do": "resume", "name": "*"}));
+    eventually("it is over", || browser.is("document.getElementById('problems').textContent === ''"));
+    is_content(&browser);
+}

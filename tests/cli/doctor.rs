@@ -11,7 +11,10 @@ use serde_json::Value;
 /// peer.
 #[track_caller]
 fn with_peer(directory: &Path, peer: &str) -> (i32, Value) {
-    let run = ended(command("", &["doctor", directory.to_str().expect("a path"), "--peer", peer, "--json"]));
+    let run = ended(command(
+        "unix:/nonexistent/socket",
+        &["doctor", directory.to_str().expect("a path"), "--peer", peer, "--json"],
+    ));
     let report: Value =
         serde_json::from_str(&run.out).unwrap_or_else(|error| panic!("{error}: {}{}", run.out, run.err));
     let findings = report["findings"].as_array().expect("findings");

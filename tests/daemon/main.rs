@@ -9,6 +9,7 @@ mod fence_blocks;
 mod fences;
 mod grants;
 mod hand_over;
+mod health;
 mod hints;
 mod history;
 mod http;

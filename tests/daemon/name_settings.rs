@@ -405,7 +405,7 @@ fn changing_is_a_right() {
 }
 
 fn doctor(directory: &Path) -> String {
-    ended(command("", &["doctor", &directory.display().to_string()])).out
+    ended(command("unix:/nonexistent/socket", &["doctor", &directory.display().to_string()])).out
 }
 
 /// One damaged copy refuses nothing and forgets nothing. Two refuse every name, until either

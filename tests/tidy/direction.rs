@@ -5,7 +5,7 @@ use crate::sources::{Source, mentions, none, sources, text};
 
 /// The modules of the daemon from the bottom. One may use those below, and on the lowest rung also
 /// its neighbours.
-const RUNGS: [&[&str]; 12] = [
+const RUNGS: [&[&str]; 13] = [
     &["base", "limits", "settings"],
     &["systemd"],
     &["storage"],
@@ -15,6 +15,7 @@ const RUNGS: [&[&str]; 12] = [
     &["views"],
     &["monitors", "peers"],
     &["shared"],
+    &["health"],
     &["session"],
     &["server"],
     &["daemon"],

@@ -52,6 +52,7 @@ mod driver;
 mod encoding;
 mod error;
 mod grant;
+mod health;
 mod held;
 mod history;
 #[doc(hidden)]

@@ -63,7 +63,7 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 12
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: {{ .Values.readinessPath | default "/readyz" }}, port: http}
             timeoutSeconds: 10
             # After `kubectl delete --force`, this daemon can start before the previous one is
             # killed, and then sees no reason to wait. That one's holders have stopped after 30 s.

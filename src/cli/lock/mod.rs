@@ -18,6 +18,7 @@ pub(super) mod connect;
 pub(super) mod environment;
 pub(super) mod former_names;
 pub(super) mod guard_socket;
+pub(super) mod health;
 pub(super) mod holders;
 pub(super) mod lists;
 pub(super) mod live;

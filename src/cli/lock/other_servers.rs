@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::connect::{connect_beside, servers_of};
+use super::health::DaemonHealth;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use crate::cli::text::output::escaped;
@@ -14,6 +15,8 @@ pub(crate) struct Other {
     pub(crate) server: Server,
     /// Whether it uses the same lock directory, or why it does not say.
     pub(crate) use_of_directory: Result<bool, String>,
+    /// Its problems, if it answers.
+    pub(crate) health: Option<DaemonHealth>,
 }
 
 impl Other {
@@ -24,14 +27,19 @@ impl Other {
         let mut asked = JoinSet::new();
         for (place, server) in named.iter().cloned().enumerate() {
             let servers = servers.clone();
-            asked.spawn(async move { (place, connect_beside(server, &servers).await) });
+            asked.spawn(async move {
+                let answer = connect_beside(server, &servers).await;
+                let health = if let Ok(other) = &answer { Some(DaemonHealth::ask(other).await) } else { None };
+                (place, answer, health)
+            });
         }
         let mut answers = asked.join_all().await;
-        answers.sort_by_key(|(place, _)| *place);
+        answers.sort_by_key(|(place, ..)| *place);
         let directory = client.welcome().directory_id.as_ref();
         let unknown = || "it does not say which lock directory it uses: upgrade that daemon".to_owned();
-        let others = named.into_iter().zip(answers).map(|(server, (_, answer))| Self {
+        let others = named.into_iter().zip(answers).map(|(server, (_, answer, health))| Self {
             server,
+            health,
             use_of_directory: answer.map_err(|error| error.outage()).and_then(|other| {
                 Ok(other.welcome().directory_id.as_ref().ok_or_else(unknown)? == directory.ok_or_else(unknown)?)
             }),
@@ -40,7 +48,7 @@ impl Other {
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let Self { server, use_of_directory } = self;
+        let Self { server, use_of_directory, .. } = self;
         match use_of_directory {
             Ok(true) => format!("{server}, on the same lock directory"),
             Ok(false) => format!(
@@ -52,10 +60,12 @@ impl Other {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let Self { server, use_of_directory } = self;
-        match use_of_directory {
+        let Self { server, use_of_directory, health } = self;
+        let mut object = match use_of_directory {
             Ok(same) => json!({"server": server.to_string(), "same_directory": same}),
             Err(why) => json!({"server": server.to_string(), "error": why}),
-        }
+        };
+        health.iter().for_each(|health| health.add_to(&mut object));
+        object
     }
 }

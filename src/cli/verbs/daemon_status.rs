@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::lists;
 use crate::cli::lock::other_log::described;
 use crate::cli::lock::other_servers::Other;
@@ -29,6 +30,7 @@ pub(super) fn main(options: &StatusOptions, servers: &ServerOptions) -> Result<u
         print(&if options.json { known.to_json(&client) } else { known.to_text(&client) })?;
         Ok(match &known {
             DaemonStatus { storage: Err(_), .. } => status::SYSTEM,
+            DaemonStatus { health, .. } if health.is_failing() => status::SYSTEM,
             DaemonStatus { others, .. } if others.iter().any(|other| other.use_of_directory == Ok(false)) => {
                 status::USAGE
             }
@@ -45,6 +47,7 @@ struct DaemonStatus {
     /// Why these may not be all.
     missing: Option<String>,
     others: Vec<Other>,
+    health: DaemonHealth,
 }
 
 /// The holders of a lock, without those that have only reserved it.
@@ -66,7 +69,8 @@ impl DaemonStatus {
         };
         let (locks, missing) =
             lists::known(client.list_everywhere_with_delays().await, |lock| lock).map_err(&failed)?;
-        Ok(Self { answered_us, storage, locks, missing, others: Other::ask_all(client, servers).await? })
+        let health = DaemonHealth::ask(client).await;
+        Ok(Self { answered_us, storage, health, locks, missing, others: Other::ask_all(client, servers).await? })
     }
 
     /// The sessions that hold something through this daemon, and those that wait there.
@@ -131,7 +135,11 @@ impl DaemonStatus {
         rows.extend(self.oldest().map(|lock| ["oldest".to_owned(), escaped(&sessions::summary_with_delay(lock))]));
         rows.extend(identity.as_ref().map(|identity| ["you are".to_owned(), escaped(identity)]));
         rows.extend(log.as_ref().map(|log| ["log".to_owned(), format!("goes to {}", described(log))]));
-        rows.extend(self.others.iter().map(|other| ["also".to_owned(), other.to_text()]));
+        rows.extend(self.health.rows());
+        for other in &self.others {
+            rows.push(["also".to_owned(), other.to_text()]);
+            rows.extend(other.health.iter().flat_map(DaemonHealth::rows));
+        }
         columns(&rows, None)
     }
 
@@ -148,6 +156,7 @@ impl DaemonStatus {
             Ok(us) => object["storage_answered_us"] = json!(us),
             Err(message) => object["storage_error"] = json!(message),
         }
+        self.health.add_to(&mut object);
         if !self.others.is_empty() {
             object["others"] = self.others.iter().map(Other::to_json).collect();
         }

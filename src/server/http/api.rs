@@ -12,6 +12,7 @@ use crate::access::{Demand, Identity, Right};
 use crate::base::clock::now_ms;
 use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
+use crate::health::Diagnosis;
 use crate::limits::{JOBS_PER_PAGE_MAX, SESSIONS_PER_PAGE_MAX};
 use crate::locks::storage::Server;
 use crate::monitors::storage_health::Health;
@@ -22,7 +23,7 @@ use crate::session::PartialListing;
 use crate::settings::Address;
 use distrilock_engine::{SessionId, Totals};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Attempt, Introduction, LastRun};
+use distrilock_protocol::v1::{Attempt, HealthReport, Introduction, LastRun};
 
 /// A page of sessions.
 #[derive(Serialize)]
@@ -110,7 +111,8 @@ struct Node {
     #[serde(skip_serializing_if = "Option::is_none")]
     socket: Option<String>,
     kind: &'static str,
-    ready: bool,
+    #[serde(flatten)]
+    health: HealthReport,
     draining: bool,
     sessions: usize,
     sessions_max: usize,
@@ -245,10 +247,11 @@ pub(super) async fn daemons(site: &Site) -> Response {
     let shared = &site.shared;
     let (health, others) = tokio::join!(shared.health_check.health(), shared.boards.daemons());
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
-    let state = match health.storage {
-        Err(_) => DaemonHealth::Failing,
-        Ok(_) if shared.locks.is_draining() => DaemonHealth::Draining,
-        Ok(_) => DaemonHealth::Running,
+    let error = Diagnosis::of(shared, &health, false).report(true).failure().map(|it| it.message.clone());
+    let state = match error {
+        Some(_) => DaemonHealth::Failing,
+        None if shared.locks.is_draining() => DaemonHealth::Draining,
+        None => DaemonHealth::Running,
     };
     let own = ListedDaemon {
         node: shared.node.clone(),
@@ -257,7 +260,7 @@ pub(super) async fn daemons(site: &Site) -> Response {
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         server: shared.boards.server.get().cloned(),
         state,
-        error: health.storage.err().map(|why| why.to_string()),
+        error,
         seen_ms: None,
         locks,
         waiters,
@@ -270,7 +273,9 @@ pub(super) async fn daemons(site: &Site) -> Response {
 /// What is known of this daemon and its storage.
 pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
     let shared = &site.shared;
-    let Health { storage, descriptors } = shared.health_check.health().await;
+    let checkup = shared.health_check.health().await;
+    let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(true);
+    let Health { storage, descriptors, .. } = checkup;
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
     let granted = shared.telemetry.counts.waits();
     let (calls, oldest_call_ms) = shared.locks.storage.pending();
@@ -287,7 +292,7 @@ pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
         directory: shared.locks.storage.files.directory().to_string_lossy().into_owned(),
         socket: shared.settings.tcp.iter().find_map(path),
         kind: shared.locks.storage.kind(),
-        ready: storage.is_ok() && !shared.locks.is_draining() && pool == DescriptorPool::Usual,
+        health,
         draining: shared.locks.is_draining(),
         sessions: shared.locks.mailboxes.count(),
         sessions_max: shared.settings.sessions,

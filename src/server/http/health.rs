@@ -1,4 +1,4 @@
-//! What those ask who watch over the daemon: whether it lives, and whether it can serve.
+//! The probes of orchestrators and proxies: whether the daemon lives, and whether it can serve.
 //!
 //! A daemon that lacks descriptors lives, and its sessions keep their locks. To restart it would
 //! free them all, so it has to answer then as well, and at once.
@@ -7,35 +7,38 @@ use hyper::StatusCode;
 
 use super::response::{Refusal, Response, text};
 use super::site::Site;
+use crate::access::{Demand, Identity, Right};
+use crate::health::Diagnosis;
 use crate::server::handshake_slots::DescriptorPool;
-
-const SHORT: &str = "out of file descriptors: new connections wait, and sessions keep their locks; raise LimitNOFILE= of \
-                     the service, or ulimit -n";
+use crate::telemetry::problem::Problem;
 
 /// The daemon answers, so it lives.
 pub(super) fn alive(pool: DescriptorPool) -> Response {
     match pool {
         DescriptorPool::Usual => text(StatusCode::OK, "ok"),
-        DescriptorPool::Reserve => text(StatusCode::OK, format_args!("ok, but {SHORT}")),
+        DescriptorPool::Reserve => text(StatusCode::OK, format_args!("ok, but {}", shortage())),
     }
 }
 
-/// Whether the daemon can grant locks to whoever connects now.
-pub(super) async fn ready(site: &Site, pool: DescriptorPool) -> Result<Response, Refusal> {
-    let unavailable = |why: String| Err((StatusCode::SERVICE_UNAVAILABLE, why));
-    if site.shared.locks.is_draining() {
-        return unavailable("the daemon is drained, and grants nothing new".into());
-    }
-    if pool == DescriptorPool::Reserve {
-        return Err(no_room());
-    }
-    match site.shared.health_check.health().await.storage {
-        Ok(_) => Ok(text(StatusCode::OK, "ok")),
-        Err(why) => unavailable(why.to_string()),
+/// Whether new clients should come here, and a line for each problem.
+pub(super) async fn ready(site: &Site, who: &Identity, pool: DescriptorPool) -> Result<Response, Refusal> {
+    let (shared, is_short) = (&site.shared, pool == DescriptorPool::Reserve);
+    let checkup = if is_short { shared.health_check.latest() } else { shared.health_check.health().await };
+    let may_look = shared.access.check(who, None, Demand { right: Right::Look, lock: None, want: None }).is_ok();
+    let report = Diagnosis::of(shared, &checkup, is_short).report(may_look);
+    let lines = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    match report.ready {
+        true if lines.is_empty() => Ok(text(StatusCode::OK, "ok")),
+        true => Ok(text(StatusCode::OK, format_args!("ok, but {lines}"))),
+        false => Err((StatusCode::SERVICE_UNAVAILABLE, lines)),
     }
 }
 
 /// There is no descriptor for a session.
 pub(super) fn no_room() -> Refusal {
-    (StatusCode::SERVICE_UNAVAILABLE, SHORT.to_owned())
+    (StatusCode::SERVICE_UNAVAILABLE, shortage())
+}
+
+fn shortage() -> String {
+    format!("{}; {}", Problem::Descriptors.summary(), Problem::Descriptors.remedy())
 }

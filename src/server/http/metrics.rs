@@ -19,15 +19,17 @@ use super::site::Site;
 use crate::base::clock::now_ms;
 use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
+use crate::health::Diagnosis;
 use crate::limits::METRIC_NAMES_MAX;
 use crate::monitors::storage_health::Health;
+use crate::server::handshake_slots::DescriptorPool;
 use crate::server::tls::is_by_kernel;
 use crate::server::write_batch::breathe;
 use crate::shared::Shared;
 use crate::telemetry::counts::Histogram;
 use crate::telemetry::log::Trouble;
+use crate::telemetry::problem::Problem;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::Pause;
 
 /// Metrics of one name.
 #[derive(Debug)]
@@ -140,7 +142,7 @@ fn float(count: usize) -> f64 {
 }
 
 /// All metrics.
-pub(super) async fn page(site: &Site, format: Format) -> Response {
+pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> Response {
     let health = site.shared.health_check.health().await;
     let mut families = sessions(site).await;
     families.extend(pools(&site.shared).await);
@@ -149,6 +151,7 @@ pub(super) async fn page(site: &Site, format: Format) -> Response {
     families.extend(storage(&site.shared, &health));
     families.extend(troubles(&site.shared));
     families.extend(daemon(site, &health));
+    families.push(problems(&Diagnosis::of(&site.shared, &health, pool == DescriptorPool::Reserve)));
     let mut registry = Registry::with_prefix("distrilock");
     registry.register_collector(Box::new(Scrape(families)));
     let mut body = String::new();
@@ -215,22 +218,28 @@ async fn pools(shared: &Shared) -> Vec<Family> {
     ]
 }
 
-/// When pauses began and end. The oldest are those that may have been forgotten.
+/// When pauses began and end. Stacked pauses of one name or member are one series, from the first
+/// start to the last end. The oldest are those that may have been forgotten.
 fn pauses(shared: &Shared) -> Vec<Family> {
-    let table = shared.locks.name_settings.current();
-    let mut all: Vec<_> = table.iter().flat_map(|name| name.pauses.iter().map(|pause| (&name.name, pause))).collect();
-    all.sort_by_key(|(_, pause)| pause.since_unix_ms);
-    let times = |unix_ms: fn(&Pause) -> Option<u64>| {
-        let sample = |(name, pause): &(&String, &Pause)| {
-            let mut labels = vec![("lock", String::clone(name))];
-            labels.extend(pause.member.clone().map(|member| ("member", member)));
-            Some((labels, Duration::from_millis(unix_ms(pause)?).as_secs_f64()))
-        };
-        all.iter().take(METRIC_NAMES_MAX).filter_map(sample).collect()
-    };
+    let (table, mut spans) = (shared.locks.name_settings.current(), BTreeMap::new());
+    for (name, pause) in table.iter().flat_map(|name| name.pauses.iter().map(|pause| (&name.name, pause))) {
+        let (start_ms, end_ms) = spans.entry((name, &pause.member)).or_insert((u64::MAX, Some(0)));
+        *start_ms = pause.since_unix_ms.min(*start_ms);
+        *end_ms = pause.until_unix_ms.zip(*end_ms).map(|(one, other)| one.max(other));
+    }
+    let mut spans: Vec<_> = spans.into_iter().collect();
+    spans.sort_by_key(|(_, (start_ms, _))| *start_ms);
+    let (mut starts, mut ends) = (Vec::new(), Vec::new());
+    for ((name, member), (start_ms, end_ms)) in spans.into_iter().take(METRIC_NAMES_MAX) {
+        let mut labels = vec![("lock", name.clone())];
+        labels.extend(member.clone().map(|member| ("member", member)));
+        let sample = |unix_ms| (labels.clone(), Duration::from_millis(unix_ms).as_secs_f64());
+        starts.push(sample(start_ms));
+        ends.extend(end_ms.map(sample));
+    }
     vec![
-        Family::gauges("pause_start_timestamp_seconds", "When a pause began", times(|it| Some(it.since_unix_ms))),
-        Family::gauges("pause_end_timestamp_seconds", "When it ends by itself", times(|it| it.until_unix_ms)),
+        Family::gauges("pause_start_timestamp_seconds", "When a pause began", starts),
+        Family::gauges("pause_end_timestamp_seconds", "When it ends by itself", ends),
     ]
 }
 
@@ -284,6 +293,19 @@ fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
         Family::seconds("storage_margin", "How much longer it is certain to keep all locks", millis(|it| it.margin_ms)),
         Family::seconds("storage_lease", "Its lease time", millis(|it| it.lease_ms)),
     ]
+}
+
+/// Every problem has a series, so that a graph shows when it began and ended.
+fn problems(diagnosis: &Diagnosis) -> Family {
+    let sample = |problem: &Problem| {
+        let labels = vec![("problem", problem.word().to_owned()), ("impact", problem.impact().word().to_owned())];
+        (labels, f64::from(diagnosis.problems().any(|found| found == *problem)))
+    };
+    Family::gauges(
+        "problem",
+        "1 while the daemon has this problem, 0 if not",
+        Problem::ALL.iter().map(sample).collect(),
+    )
 }
 
 /// What went wrong.

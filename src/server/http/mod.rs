@@ -141,9 +141,9 @@ impl Site {
         match route {
             Route::WebSocket => unreachable!("it has been negotiated"),
             Route::People => Ok(page::page()),
-            Route::Metrics => Ok(metrics::page(self, Format::wanted(request.headers())).await),
+            Route::Metrics => Ok(metrics::page(self, Format::wanted(request.headers()), pool).await),
             Route::Alive => Ok(health::alive(pool)),
-            Route::Ready => health::ready(self, pool).await,
+            Route::Ready => health::ready(self, &who, pool).await,
             Route::Locks => api::locks(self, &who, &query).await,
             Route::Sessions => api::sessions(self, &query).await,
             Route::Jobs => api::jobs(self, &who, &query).await,

@@ -69,6 +69,8 @@ pub(in crate::storage) struct Mark {
     used: Mutex<Option<Used>>,
     /// Until this time, another process that has the mark locked is known to be paused.
     paused_until_ms: AtomicU64,
+    /// Why the latest raise has failed, if it has.
+    last_fault: Mutex<Option<Fault>>,
 }
 
 /// The raises of this process, one after the other.
@@ -133,6 +135,7 @@ impl Mark {
             raised: Condvar::new(),
             used: Mutex::default(),
             paused_until_ms: AtomicU64::new(0),
+            last_fault: Mutex::default(),
         }
     }
 
@@ -168,6 +171,12 @@ impl Mark {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
 
+    /// Why the latest raise has failed, if somebody has to repair the mark.
+    pub(in crate::storage) fn damage(&self) -> Option<Fault> {
+        let lasts = |fault: &Fault| !matches!(fault.cause, Cause::System { .. } | Cause::MarkBusy);
+        locked(&self.last_fault).clone().filter(lasts)
+    }
+
     fn path(&self) -> PathBuf {
         daemon_dir::path(&self.directory).join(daemon_dir::FENCE_MARK)
     }
@@ -196,6 +205,7 @@ impl Mark {
             let needs = std::mem::take(&mut raises.needs);
             drop(raises);
             let done = self.raise(&needs).map_err(|refusal| self.fault(refusal));
+            *locked(&self.last_fault) = done.clone().err();
             raises = locked(&self.raises);
             raises.is_running = false;
             raise.set(done).expect("a raise is made once");

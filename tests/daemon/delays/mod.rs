@@ -93,7 +93,7 @@ fn next_event(session: &mut V1, event: &str) -> Value {
     std::iter::repeat_with(|| session.receive()).find(|object| object["event"] == event).expect("it has no end")
 }
 
-fn keeper_of(daemon: &Daemon) -> Pid {
+pub(crate) fn keeper_of(daemon: &Daemon) -> Pid {
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", daemon.pid())).expect("it lives");
     Pid::from_raw(children.trim().parse().expect("the daemon has one child"))
 }
@@ -104,7 +104,7 @@ fn has_ended(process: Pid) -> bool {
 }
 
 /// Ends a daemon as the end of its container does.
-fn kill_with_keeper(daemon: &mut Daemon) {
+pub(crate) fn kill_with_keeper(daemon: &mut Daemon) {
     let keeper = keeper_of(daemon);
     kill(keeper, Signal::SIGKILL).expect("it lives");
     eventually("the keeper ends", || has_ended(keeper));

@@ -38,6 +38,7 @@ pub use op::admin::{Drained, Kick, KickReply, Kicked, Whom};
 pub use op::change::{Change, ChangeError, is_pattern};
 pub use op::delay::{LockDelay, WithDelay};
 pub use op::detail::Detail;
+pub use op::health::{HealthReport, Impact, ProblemReport};
 pub use op::hello::{HelloReply, Introduction, Token, VERSION, Welcome};
 pub use op::history::{HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser};
 pub use op::job::{

@@ -1,11 +1,13 @@
-//! `distrilock doctor`: examines a lock directory, or a service that is bound to a lock.
+//! `distrilock doctor`: examines a lock directory and its daemon, or a service that is bound to a
+//! lock.
 
 mod unit;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::cli::error::{CommandError, VerbError, status_of_connect};
-use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask, servers_of};
+use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::other_servers::Other;
 use crate::cli::options::{DoctorOptions, ServerOptions};
 use crate::cli::status;
@@ -13,6 +15,7 @@ use crate::cli::text::output;
 use crate::doctor::{self, Finding};
 use crate::settings::Settings;
 use distrilock_client::{ConnectError, Server};
+use distrilock_protocol::v1::{Impact, ProblemReport};
 
 /// Why it is not known which directory to examine.
 #[derive(Debug, thiserror::Error)]
@@ -43,13 +46,13 @@ pub(super) fn main(options: &DoctorOptions, servers: &ServerOptions) -> Result<u
     let (directory, findings) = match (&options.unit, &options.directory) {
         (Some(name), _) => (None, unit::examine(name).map_err(CommandError::system("ask systemd about the unit"))?),
         (None, given) => {
-            let (directory, others) = match given {
-                Some(directory) => (directory.clone(), Vec::new()),
+            let (directory, of_daemons) = match given {
+                Some(directory) => (directory.clone(), ask_daemon_of(directory, servers)),
                 None => directory_of_daemon(servers)?,
             };
             let settings = Settings::for_directory(Some(directory.clone()));
             let mut findings = doctor::examine(&settings, options.peer.as_deref());
-            findings.extend(others.iter().map(compare));
+            findings.extend(of_daemons);
             (Some(directory), findings)
         }
     };
@@ -60,8 +63,41 @@ pub(super) fn main(options: &DoctorOptions, servers: &ServerOptions) -> Result<u
     Ok(status)
 }
 
+/// What a daemon says of its own problems.
+fn findings_of(server: &Server, health: &DaemonHealth) -> Vec<Finding> {
+    const CHECK: &str = "daemon";
+    const WHY: &str = "a daemon can answer and yet grant nothing, or lack a safeguard";
+    let found = |what: &str| output::escaped(&format!("{what} ({server})"));
+    let finding = |problem: &ProblemReport| {
+        let at_level = if problem.impact == Impact::Failing { Finding::wrong } else { Finding::warning };
+        at_level(CHECK, WHY, found(&problem.message), output::escaped(&problem.remedy))
+    };
+    match &health.0 {
+        Ok(report) if report.problems.is_empty() => vec![Finding::ok(CHECK, WHY, found("reports no problem"))],
+        Ok(report) => report.problems.iter().map(finding).collect(),
+        Err(why) => vec![Finding::unknown(CHECK, WHY, found(why), "read its log")],
+    }
+}
+
+/// Asks this host's daemon, if one runs on the directory. Only on a Unix socket does a daemon say
+/// where its directory is.
+fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
+    let Ok(directory) = directory.canonicalize() else { return Vec::new() };
+    let asked = block_on(async {
+        for server in servers_of(servers)?.into_iter().filter(|server| matches!(server, Server::Unix(_))) {
+            if let Ok(client) = connect_beside(server, servers).await
+                && client.welcome().path.as_ref().is_some_and(|path| Path::new(path) == directory)
+            {
+                return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
+            }
+        }
+        Ok(Vec::new())
+    });
+    asked.unwrap_or_default()
+}
+
 /// Whether another server that is named uses the same lock directory.
-fn compare(Other { server, use_of_directory }: &Other) -> Finding {
+fn compare(Other { server, use_of_directory, .. }: &Other) -> Finding {
     const WHY: &str = "locks in different directories do not exclude each other";
     match use_of_directory {
         Ok(true) => Finding::ok("servers", WHY, format!("{server} uses the same lock directory")),
@@ -73,25 +109,34 @@ fn compare(Other { server, use_of_directory }: &Other) -> Finding {
     }
 }
 
-/// Where the daemon that answers has its locks, and the other servers that are named. A directory
+/// Where the daemon that answers has its locks, and what the named servers say. A directory
 /// that no daemon uses would only look healthy.
-fn directory_of_daemon(servers: &ServerOptions) -> Result<(PathBuf, Vec<Other>), CommandError> {
-    let (client, others) = block_on(async {
+fn directory_of_daemon(servers: &ServerOptions) -> Result<(PathBuf, Vec<Finding>), CommandError> {
+    let (client, health, others) = block_on(async {
         let client = connect_to_ask(servers).await.map_err(|error| match error {
             CommandError::Connect { error } => NoDirectoryError::Daemon { error }.into(),
             error => error,
         })?;
         let others = Other::ask_all(&client, servers).await?;
-        Ok((client, others))
+        let health = DaemonHealth::ask(&client).await;
+        Ok((client, health, others))
     })?;
+    let mut findings = findings_of(client.server(), &health);
+    for other in &others {
+        findings.extend(other.health.iter().flat_map(|health| findings_of(&other.server, health)));
+        findings.push(compare(other));
+    }
     if let Some(path) = &client.welcome().path {
-        return Ok((path.into(), others));
+        return Ok((path.into(), findings));
     }
     // A daemon that was started by hand usually listens only for TCP.
     let found = match client.server() {
         Server::Tcp(address) => doctor::default_directory_of(address),
         _ => None,
     };
+    if found.is_none() {
+        health.problems().iter().for_each(|problem| output::message(&output::escaped(&problem.to_string())));
+    }
     let (server, node) = (client.server().clone(), client.welcome().node.clone());
-    found.map(|directory| (directory, others)).ok_or_else(|| NoDirectoryError::Untold { server, node }.into())
+    found.map(|directory| (directory, findings)).ok_or_else(|| NoDirectoryError::Untold { server, node }.into())
 }

@@ -11,6 +11,7 @@ pub mod admin;
 pub mod change;
 pub mod delay;
 pub mod detail;
+pub mod health;
 pub mod hello;
 pub mod history;
 pub mod job;
@@ -188,6 +189,8 @@ pub enum Op {
     Configure(Box<Configure>),
     /// Ask whether the settings of a lock allow the session's host.
     CheckHost(LockName),
+    /// Ask what is wrong with the daemon.
+    Health,
     /// Ask for a sign of life.
     Ping,
     /// Release everything and close.
@@ -253,6 +256,7 @@ ops! {
     "settings" Limited Settings,
     "configure" Limited Configure,
     "check_host" Unlimited CheckHost,
+    "health" Limited Health,
 }
 
 /// The body of the reply to `cancel`.
@@ -495,6 +499,7 @@ impl<'a> RequestObject<'a> {
             "settings" => Op::Settings(Box::new(self.settings_query()?)),
             "configure" => Op::Configure(Box::new(self.configure()?)),
             "check_host" => Op::CheckHost(self.lock()?),
+            "health" => Op::Health,
             "ping" => Op::Ping,
             "bye" => Op::Bye,
             op => return Err((ErrorWord::UnknownOp, unknown(op))),
@@ -612,6 +617,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Settings(query) => Self::of_settings_query(query),
             Op::Configure(configure) => Self::of_configure(configure),
             Op::CheckHost(lock) => Self::of_lock("check_host", lock),
+            Op::Health => Self::new("health"),
             Op::Ping => Self::new("ping"),
             Op::Bye => Self::new("bye"),
         }

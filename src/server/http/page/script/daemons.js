@@ -29,14 +29,17 @@ let daemons = { list: [], failure: "", asked: false };
 
 /** For each state of a daemon: its word, its weight, and what it means. The worst come first. */
 const DAEMON_STATES = new Map([
-  ["failing", ["Storage fails", "bad", "It cannot create files in the lock directory."]],
+  ["failing", ["Storage fails", "bad", "It grants nothing, since it cannot use the lock directory."]],
   ["silent", ["Silent", "bad", "Its process exists, but it has not renewed its board in time. It may hang, or be cut off from the storage."]],
   ["dead", ["Dead", "bad", "It ended, or lost its lease, while it held locks or waited for them. It stays on this list for a day."]],
   ["restarting", ["Restarting", "warn", "It has handed its locks over, and the next process has not taken them yet."]],
   ["draining", ["Draining", "warn", "It grants nothing new (distrilock drain)."]],
-  ["running", ["Running", "good", "Its process exists. Its own page says more about its storage."]],
+  ["running", ["Running", "good", "Its process exists. Its own page shows whether it has problems."]],
 ]);
-const stateOf = (daemon) => DAEMON_STATES.get(daemon.state) ?? [daemon.state, "", ""];
+function stateOf(daemon) {
+  const worst = daemon.here && daemon.state === "running" && node?.problems?.[0];
+  return worst ? [asSentence(worst.impact), "warn", worst.message] : DAEMON_STATES.get(daemon.state) ?? [daemon.state, "", ""];
+}
 const releaseOf = ({ version }) => version ?? "0.3 or earlier";
 
 async function readDaemons() {

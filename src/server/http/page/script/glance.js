@@ -20,7 +20,16 @@ function chart(name, samples) {
 
 const KINDS = { local: "local file system", nfs4: "NFSv4", ceph: "CephFS", unknown: "a file system on which lost locks are not noticed" };
 
+const asSentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
+
+/** Shows the daemon's problems. Text that has not changed stays, so that it can be selected, and is read aloud once. */
+function showProblems(problems) {
+  const rows = problems.map(({ impact, message, remedy }) => make("p", impact, make("b", "", asSentence(message)), asSentence(remedy)));
+  if (rows.map((row) => row.textContent).join("") !== at("problems").textContent) at("problems").replaceChildren(...rows);
+}
+
 function showDaemon() {
+  showProblems(node.problems ?? []);
   const { storage, sessions_max: most } = node;
   put(at("connected"), number(node.sessions));
   at("connected").title = `at most ${number(most)}`;
@@ -50,9 +59,7 @@ function tell() {
     ? `The daemon does not show its locks: ${link.refusal}`
     : isStale
       ? `The daemon does not answer. This is how it was at ${clock(link.known)}; the page tries again by itself.`
-      : node?.draining
-        ? "This daemon is being drained: it grants nothing new."
-        : "";
+      : "";
   at("notice").hidden = !trouble;
   put(at("notice"), trouble);
 }

@@ -1,0 +1,13 @@
+//! The daemon's own problems, for `distrilock status` and `distrilock doctor`.
+
+use crate::client::Client;
+use crate::error::RequestError;
+use distrilock_protocol::v1::{HealthReport, Op, RequestObject};
+
+impl Client {
+    /// Asks the daemon what is wrong with it. Earlier daemons refuse with `unknown_op`.
+    #[doc(hidden)]
+    pub async fn health(&self) -> Result<HealthReport, RequestError> {
+        self.ask(&RequestObject::from(&Op::Health)).await
+    }
+}
