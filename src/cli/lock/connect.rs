@@ -122,7 +122,7 @@ pub(crate) fn introduction(note: Option<&str>, command: Option<&str>) -> Introdu
     let user = process.user.clone().unwrap_or_else(|| Uid::effective().to_string());
     Introduction {
         name: Some(one_line(&format!("{user}@{}", host_name()), HELLO_NAME_BYTES_MAX)),
-        note: note.map(str::to_owned),
+        note: note.filter(|note| !note.trim().is_empty()).map(str::to_owned),
         command: command.map(|command| one_line(command, HELLO_COMMAND_BYTES_MAX)),
         ..process
     }

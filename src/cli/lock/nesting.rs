@@ -17,6 +17,7 @@ use super::holders::{ASK_INTERVAL, until_known};
 use crate::cli::options::AcquireOptions;
 use crate::cli::process::process_list;
 use crate::cli::status;
+use crate::cli::text::output::message;
 use distrilock_client::{AcquireError, Client, LockName, ModeWord, RequestError, SessionInfo, job};
 use distrilock_protocol::v1::is_held_around;
 
@@ -79,6 +80,11 @@ pub(crate) async fn reenter(
         Witness::Descriptor(_) => true,
         Witness::Nobody => false,
     };
+    if is_real && options.fence && held.iter().any(|(_, holder)| holder.fence.is_none()) {
+        message(
+            "warning: the lock was taken without a fence, so $DISTRILOCK_FENCE is not set; add --fence to the outer run",
+        );
+    }
     Ok(is_real.then(|| LockEnvironment::of_outer(run, &held)))
 }
 

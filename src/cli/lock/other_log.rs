@@ -35,7 +35,7 @@ impl OtherLog {
 
     pub(crate) fn to_text(&self) -> String {
         let Self { server, place } = self;
-        format!("the daemon at {server} does not log to the journal: its log, with the history, goes to {place}")
+        format!("the daemon at {server} does not log to the journal: its log goes to {place}")
     }
 }
 

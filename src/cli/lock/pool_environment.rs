@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::env;
 use std::process::Command;
 
+use crate::cli::text::output::{escaped, message};
 use distrilock_client::{Held, Member, Share};
 
 const POOL: &str = "DISTRILOCK_POOL";
@@ -18,10 +19,15 @@ const MEMBER: &str = "DISTRILOCK_MEMBER";
 pub(super) struct PoolEnvironment(Vec<(String, String)>);
 
 impl PoolEnvironment {
-    /// Describes the pool among these locks, if there is one.
+    /// Describes the pool among these locks, if there is one, and warns of labels that the
+    /// variables cannot express.
     pub(super) fn of(held: &Held) -> Self {
         let pool = held.locks().iter().find_map(|lock| Some((&lock.name, lock.share.as_ref()?)));
-        pool.map(|(name, share)| Self::of_share(name.as_str(), share)).unwrap_or_default()
+        let Some((name, share)) = pool else { return Self::default() };
+        if let Some(collision) = share.members.iter().find_map(|member| collision(member, share.members.len())) {
+            message(&escaped(&format!("warning: {collision}")));
+        }
+        Self::of_share(name.as_str(), share)
     }
 
     /// Several members are separated by commas, in the same order in each variable; a member
@@ -60,6 +66,23 @@ impl PoolEnvironment {
         }
         command.envs(self.0.iter().map(|(name, value)| (name, value)));
     }
+}
+
+/// Why a job with `member_count` members would misread a label of this one.
+fn collision(member: &Member, member_count: usize) -> Option<String> {
+    let name = &member.name;
+    member.labels.iter().find_map(|(key, value)| {
+        let variable = format!("${MEMBER}_{}", word(key));
+        let twin = member.labels.iter().find(|other| other.0.eq_ignore_ascii_case(key) && other.1 != value);
+        if let Some((other, _)) = twin {
+            return Some(format!(
+                "{name} has the labels {key} and {other}, and {variable} has only the first; rename one"
+            ));
+        }
+        (member_count > 1 && value.contains(',')).then(|| {
+            format!("the label {key} of {name} contains a comma, so {variable} does not line up with ${MEMBER}")
+        })
+    })
 }
 
 /// A key as a part of a variable's name.

@@ -12,11 +12,12 @@ use crate::cli::text::output::print;
 const MANUAL: &str = include_str!("../../../docs/reference/distrilock.md");
 
 /// The topics, with the headings of their sections.
-const TOPICS: [(&str, &str); 13] = [
+const TOPICS: [(&str, &str); 14] = [
     ("servers", "Where the daemon is"),
     ("names", "Names"),
     ("combining", "How options combine"),
     ("time-limits", "Time limits"),
+    ("pools", "Taking from a pool"),
     ("once-per", "Once per day"),
     ("loss", "When the lock is lost"),
     ("background", "Processes in the background"),

@@ -3,11 +3,11 @@
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
-use crate::cli::options::names::shown;
+use crate::cli::options::names::{Names, shown};
 use crate::cli::options::{SequenceOptions, ServerOptions};
 use crate::cli::status;
-use crate::cli::text::output::{escaped, print};
-use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RecordedSequence, RequestError};
+use crate::cli::text::output::{escaped, message, print};
+use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RecordedSequence, RequestError, shell};
 
 /// Prints a line for each name.
 pub(super) fn main(options: &SequenceOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -21,9 +21,27 @@ pub(super) fn main(options: &SequenceOptions, servers: &ServerOptions) -> Result
                 (None, _) => "no sequence number is recorded".to_owned(),
             };
             print(&format!("{}\n", escaped(&format!("{}: {said}", shown(name.as_str())))))?;
+            if highest.sequence.is_none() {
+                warn_of_no_record(options, name);
+            }
         }
         Ok(status::DONE)
     })
+}
+
+/// A name without a record may not be the one that was meant.
+fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
+    let path = options.names.doubtful_path().filter(|path| Names::one(path).is_ok_and(|names| names.0.contains(name)));
+    let warning = match path {
+        Some(path) => format!(
+            "{path} is taken as a path; if it is a name: distrilock sequence {}{}",
+            if options.reset { "--reset " } else { "" },
+            shell::word(&format!("name:{path}"))
+        ),
+        None if options.reset => format!("nothing was reset; check the name {}", shown(name.as_str())),
+        None => return,
+    };
+    message(&escaped(&format!("warning: {warning}")));
 }
 
 async fn ask(client: &Client, name: &LockName, reset: bool) -> Result<RecordedSequence, RequestError> {

@@ -22,8 +22,8 @@ use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::former_names::usual_present;
 use crate::cli::lock::other_log::OtherLog;
-use crate::cli::options::names::shown;
-use crate::cli::options::{HistoryOptions, ServerOptions};
+use crate::cli::options::names::{exact_names, shown};
+use crate::cli::options::{HistoryOptions, ServerOptions, values};
 use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, message, print};
 use crate::cli::text::table::columns;
@@ -62,6 +62,11 @@ impl VerbError for JournalError {
 /// Prints what both sources have, and says what may be missing.
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let HistoryOptions { machine, directory, file, unit, .. } = options;
+    if let Ok([Some(since), Some(until)]) = period(options)
+        && since > until
+    {
+        message("warning: --since is later than --until; swap them");
+    }
     if options.summary {
         return summary::main(options, servers);
     }
@@ -98,7 +103,11 @@ fn of_both(options: &HistoryOptions, mut fetched: Fetched, other_log: Option<Oth
     let incomplete = std::mem::take(&mut fetched.all.incomplete);
     merge::merge(&mut found, fetched);
     if let Some(log) = other_log.filter(|_| found.rows.is_empty()) {
+        message("the history in the lock directory has nothing that matches; it omits holds of less than a second");
         message(&log.to_text());
+    }
+    if !found.rows.iter().any(|row| is_time(&row.event.lock)) {
+        warn_of_time_as_name(options);
     }
     show(options, &found)?;
     incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
@@ -106,6 +115,18 @@ fn of_both(options: &HistoryOptions, mut fetched: Fetched, other_log: Option<Oth
         message("this host's journal cannot be read, so older and shorter holds are missing; --here says why");
     }
     Ok(status::DONE)
+}
+
+fn is_time(name: &str) -> bool {
+    ["today", "yesterday"].contains(&name) || (name.ends_with(char::is_alphabetic) && values::time(name).is_ok())
+}
+
+/// `history 2h` looks for a lock named `2h`.
+fn warn_of_time_as_name(options: &HistoryOptions) {
+    let names = exact_names(&options.names).unwrap_or_default();
+    if let Some(name) = names.iter().find(|name| is_time(name.as_str())) {
+        message(&format!("warning: {name} is taken as the name of a lock; for a time, write --since {name}"));
+    }
 }
 
 /// Prints what the journal has; and says where the log is of a daemon that does not log there.
