@@ -61,15 +61,16 @@ fn act() -> ExitCode {
             if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) =>
         {
             let grouped = CommandLine::with_grouped_verbs().try_get_matches_from(&arguments);
-            print_help_or_error(&grouped.err().unwrap_or(error), &arguments)
+            print_help_or_error(grouped.err().unwrap_or(error), &arguments)
         }
-        Err(error) => print_help_or_error(&error, &arguments),
+        Err(error) => print_help_or_error(error, &arguments),
     }
 }
 
 /// Prints help, or what is wrong with the command line. For the latter, clap's own status would be
 /// 2.
-fn print_help_or_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+fn print_help_or_error(mut error: clap::Error, arguments: &[OsString]) -> ExitCode {
+    let hint = hint::hint(&mut error, arguments);
     // Nobody may be there to read it.
     let _ = match (is_dumb(), error.use_stderr()) {
         (false, _) => error.print(),
@@ -77,7 +78,7 @@ fn print_help_or_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode 
         (true, true) => write!(io::stderr(), "{}", error.render()),
         (true, false) => output::write(&error.render().to_string()),
     };
-    if let Some(hint) = hint::hint(error, arguments) {
+    if let Some(hint) = hint {
         output::complain(&hint);
     }
     ExitCode::from(if error.use_stderr() { status::USAGE } else { status::DONE })

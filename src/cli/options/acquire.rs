@@ -98,7 +98,7 @@ pub(crate) struct AcquireOptions {
 
     /// Say on stderr how long it took to get the lock, or why it could not be acquired, and show a
     /// wait in a log as well
-    #[arg(long, help_heading = NO_HEADING)]
+    #[arg(short, long, help_heading = NO_HEADING)]
     pub(crate) verbose: bool,
 
     /// The names of the locks, separated by commas; all are taken or none. A name with a slash in
@@ -134,6 +134,19 @@ impl AcquireOptions {
     /// The locks that the job only uses.
     pub(crate) fn resources(&self) -> impl Iterator<Item = &LockName> {
         self.leases.iter().map(|lease| &lease.name).chain(self.pool_as_resource())
+    }
+
+    /// The names, and the options that say what to take of them, as they can be typed into a shell.
+    pub(crate) fn typed(&self) -> String {
+        let flags = [(self.shared, "-s"), (self.any, "--any"), (self.fence, "--fence")];
+        let mut words: Vec<String> =
+            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| (*flag).to_owned()).collect();
+        words.extend(self.slots.map(|slots| format!("-N {slots}")));
+        words.extend(self.sequence.map(|number| format!("--sequence {number}")));
+        words.extend(self.leases.iter().map(SlotLease::typed));
+        words.push(self.names.typed());
+        words.extend(self.pool.typed());
+        words.join(" ")
     }
 
     /// The exit status if the lock cannot be acquired.

@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use super::names::Names;
+use super::names::{Names, as_argument};
 use super::values::ValueError;
 use distrilock_client::TEXT_PREFIX;
-use distrilock_client::Wanted;
+use distrilock_client::{Wanted, shell};
 use distrilock_protocol::limits::SLOTS_MAX;
 use distrilock_protocol::name::LockName;
 
@@ -21,6 +21,12 @@ pub(crate) struct SlotLease {
 }
 
 impl SlotLease {
+    /// The option as it can be typed into a shell.
+    pub(super) fn typed(&self) -> String {
+        let count = self.slots.map(|slots| format!("={}:{slots}", self.take)).unwrap_or_default();
+        format!("--lease {}", shell::word(&(as_argument(self.name.as_str()) + &count)))
+    }
+
     /// What is asked of the daemon.
     pub(crate) fn wanted(&self) -> Wanted {
         let wanted = Wanted::new(self.name.as_str());
@@ -44,7 +50,12 @@ impl FromStr for SlotLease {
         if take > slots {
             return Err(ValueError::Lease);
         }
-        let names = Names::one(name)?;
+        let names = Names::one(name).map_err(|error| match error {
+            // Its advice, name:TEXT, would take another lock than the one that was meant.
+            ValueError::Name(_) if name.contains(',') => ValueError::SeveralLeases,
+            ValueError::Name(_) if name.contains(':') && !name.starts_with(TEXT_PREFIX) => ValueError::Lease,
+            error => error,
+        })?;
         let doubtful_path = names.doubtful_path().map(str::to_owned);
         Ok(Self { name: names.0[0].clone(), take, slots: counted.map(|_| slots), doubtful_path })
     }

@@ -7,11 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use clap::{Args, Command};
 
 use super::headings::OF_LOCK;
-use super::names::Names;
+use super::names::{Names, as_argument};
 use super::usage_error::UsageError;
 use super::values::ValueError;
 use crate::base::human_values;
-use distrilock_client::{LockName, Wanted};
+use distrilock_client::{LockName, Wanted, shell};
 use distrilock_protocol::limits::{POOL_TAKE_MAX, WHERE_BYTES_MAX};
 
 /// Which part of a pool to take.
@@ -44,6 +44,13 @@ impl PoolChoice {
         self.labels.iter().fold(wanted, |wanted, (key, value)| wanted.matching(key, value))
     }
 
+    /// The options as they can be typed into a shell.
+    pub(super) fn typed(&self) -> impl Iterator<Item = String> {
+        let pool = self.name.iter().map(|name| format!("--pool {}", shell::word(&as_argument(name.as_str()))));
+        let labels = self.labels.iter().map(|(key, value)| format!("--where {key}={}", shell::word(value)));
+        pool.chain(self.take.map(|take| format!("--take {take}"))).chain(labels)
+    }
+
     /// Checks what clap cannot.
     pub(super) fn check(&self) -> Result<(), UsageError> {
         let labels = &self.labels;
@@ -58,7 +65,10 @@ impl PoolChoice {
 }
 
 fn name(text: &str) -> Result<LockName, ValueError> {
-    Ok(Names::one(text)?.0[0].clone())
+    match Names::one(text) {
+        Err(ValueError::Name(_)) if text.contains(',') => Err(ValueError::SeveralPools),
+        names => Ok(names?.0[0].clone()),
+    }
 }
 
 fn label(text: &str) -> Result<(String, String), UsageError> {

@@ -3,7 +3,8 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use clap::Args;
+use clap::error::ContextKind;
+use clap::{Args, Command};
 use nix::sys::signal::Signal;
 
 use super::acquire::AcquireOptions;
@@ -32,7 +33,7 @@ pub(crate) struct RunOptions {
 
     /// Run this string with $SHELL, or with /bin/sh if that is not set
     #[arg(short, long, value_name = "STRING", help_heading = OF_COMMAND)]
-    command: Option<OsString>,
+    pub(crate) command: Option<OsString>,
 
     /// Become CMD, without a process that supervises it: CMD inherits the connection, and the lock
     /// lasts as long as any process keeps it open. Nothing ends CMD if the lock is lost
@@ -129,7 +130,7 @@ pub(crate) struct RunOptions {
 
     /// The command to run and its arguments; or -c STRING
     #[arg(value_name = "CMD", trailing_var_arg = true, allow_hyphen_values = true, help_heading = NO_HEADING)]
-    words: Vec<OsString>,
+    pub(crate) words: Vec<OsString>,
 }
 
 /// Which earlier runs keep CMD from running.
@@ -226,7 +227,15 @@ impl RunOptions {
             (None, Some("-c" | "--command"), [_, string]) => Ok(with_shell(string)),
             (Some(_), Some(_), _) | (None, Some("-c" | "--command"), _) => Err(UsageError::OneString),
             (None, Some(late), _) if late.starts_with('-') && words.len() == self.words.len() => {
-                Err(UsageError::LateOption { names: self.acquire.names.typed(), late: late.to_owned() })
+                let late = late.to_owned();
+                Err(match has_dashes_before(words) {
+                    true => UsageError::OptionAsCommand(late),
+                    false => UsageError::UnknownOption {
+                        names: self.acquire.names.typed(),
+                        similar: similar_option(&late),
+                        late,
+                    },
+                })
             }
             (None, Some(name), [_, dashes, ..])
                 if dashes == "--" && self.acquire.name_is_pool() && !has_dashes_before(words) =>
@@ -238,10 +247,16 @@ impl RunOptions {
                 [name] if name.as_str().bytes().all(|byte| byte.is_ascii_digit()) => {
                     Err(UsageError::Descriptor(name.to_string()))
                 }
-                _ => Err(UsageError::NoCommand { names: self.acquire.names.typed() }),
+                _ => Err(UsageError::NoCommand { names: self.acquire.names.typed(), locks: self.acquire.typed() }),
             },
         }
     }
+}
+
+/// The option of `run` that clap suggests for this unknown one.
+fn similar_option(unknown: &str) -> Option<String> {
+    let error = RunOptions::augment_args(Command::new("run")).try_get_matches_from(["run", unknown]).err()?;
+    error.get(ContextKind::SuggestedArg).map(ToString::to_string)
 }
 
 /// Whether the command line has a `--` before these last words of it. clap does not say that.

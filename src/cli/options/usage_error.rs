@@ -35,9 +35,9 @@ pub(crate) enum UsageError {
     Reason,
     #[error(
         "there is no command to run under the lock {names}, as in: distrilock run nightly ./backup.sh; to hold it without \
-         one, use: distrilock lock {names}"
+         one, use: distrilock lock {locks}"
     )]
-    NoCommand { names: String },
+    NoCommand { names: String, locks: String },
     #[error(
         "there is no command to run, and {0} looks like a file descriptor: a network lock cannot be put on one; put the \
          commands that follow into a script and run that, or hold a lock, as in: exec 9< <(distrilock lock --until-closed \
@@ -45,10 +45,15 @@ pub(crate) enum UsageError {
     )]
     Descriptor(String),
     #[error(
-        "options must come before the name {names}, but {} comes after it; write a command that begins with a dash as ./{}",
-        .late.escape_debug(), .late.escape_debug()
+        "options go after or before the name {names}, but {} is not one of them{}", .late.escape_debug(),
+        .similar.as_ref().map(|option| format!("; you may mean {option}")).unwrap_or_default()
     )]
-    LateOption { names: String, late: String },
+    UnknownOption { names: String, late: String, similar: Option<String> },
+    #[error(
+        "options must come before --, but {word} comes after it; write a command that begins with a dash as ./{word}",
+        word = .0.escape_debug()
+    )]
+    OptionAsCommand(String),
     #[error(
         "--only-on has {pattern}, but the name of this host, {host}, has no domain, so it may be that host or another one; \
          write {host} into the list, or the whole name into /etc/hosts"
@@ -58,15 +63,19 @@ pub(crate) enum UsageError {
     NoProcess(Pid),
     #[error("elect waits for the lock again and again, and ends its command whenever it is lost: {0} does not fit")]
     NotInElect(&'static str),
-    #[error("try does not wait; use: distrilock lock -w {wait:?} {names}")]
-    TryWaits { names: String, wait: Duration },
+    #[error("try does not wait; use: distrilock lock -w {}s {locks}", .wait.as_secs_f64())]
+    TryWaits { locks: String, wait: Duration },
     #[error(
         "hold is for units of systemd with Type=notify, such as distrilock-hold@{names}.service; elsewhere, use: distrilock \
-         lock {names}"
+         lock {locks}"
     )]
-    NoService { names: String },
+    NoService { names: String, locks: String },
     #[error("this is neither a verb nor a topic; the topics are: {topics}")]
     NoTopic { topics: String },
+    #[error("man writes the man pages into a directory; to read about {0}, use: distrilock help {0}")]
+    ManOfVerb(String),
+    #[error("--seconds has to be more than 0")]
+    NoBenchTime,
     #[error("--join says what to do with the result of another run, and needs --once-per TIME")]
     JoinsNothing,
     #[error("--replace has to wait for the lock, so it does not fit try, -n, -w 0, or --once-per without --join")]

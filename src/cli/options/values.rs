@@ -24,6 +24,12 @@ pub(crate) enum ValueError {
     Fence,
     #[error("expected RES=COUNT:TOTAL, with COUNT from 1 to TOTAL and TOTAL at most {SLOTS_MAX}, as in licence=1:4")]
     Lease,
+    #[error("expected one resource; repeat --lease for each")]
+    SeveralLeases,
+    #[error("expected one pool; to use two, nest two runs")]
+    SeveralPools,
+    #[error("expected one fence, but $DISTRILOCK_FENCE has one for each name; the first is ${{DISTRILOCK_FENCE%%,*}}")]
+    SeveralFences,
     #[error("{0}{remedy}", remedy = if *.0 == NameError::Empty { "" } else { "; to use any text as a name, write name:TEXT" })]
     Name(#[from] NameError),
     #[error("the text after name: is not UTF-8")]
@@ -97,7 +103,7 @@ impl FromStr for ServerList {
 
 /// Parses a fence.
 pub(crate) fn fence(text: &str) -> Result<u64, ValueError> {
-    text.parse().map_err(|_| ValueError::Fence)
+    text.parse().map_err(|_| if text.contains(',') { ValueError::SeveralFences } else { ValueError::Fence })
 }
 
 /// Parses the address of another host's daemon, and returns it as `HOST:PORT`.

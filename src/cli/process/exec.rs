@@ -118,8 +118,13 @@ fn execute(command: &Command) -> io::Result<Infallible> {
 /// Says why a program did not run, and returns the exit status for that.
 pub(crate) fn report_not_run(program: &OsStr, error: &io::Error) -> u8 {
     let remedy = match error.kind() {
+        _ if program.is_empty() => "the command is an empty word: is a variable empty?",
         io::ErrorKind::NotFound if program.as_bytes().contains(&b' ') => {
             "it was taken as the name of one program: leave out the quotes, or let a shell run it (-c)"
+        }
+        io::ErrorKind::NotFound if program.as_bytes().contains(&b'=') => "to set a variable, write env before it",
+        io::ErrorKind::NotFound if ["cd", "source", "export", "exec", "eval"].iter().any(|word| program == *word) => {
+            "it is built into the shell: let a shell run the whole command (sh -c)"
         }
         io::ErrorKind::NotFound => "is it installed, and is its folder in PATH?",
         io::ErrorKind::PermissionDenied => "it must be a file that you may execute (chmod +x)",

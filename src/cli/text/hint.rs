@@ -1,64 +1,165 @@
-//! What people may have meant by a command line, where clap cannot know it.
+//! What people may have meant by a command line that clap refuses. A corrected line is recommended
+//! only if it parses.
 
-use std::env;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 
-use clap::Error;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Command, CommandFactory, Error, Parser};
 
-use super::output::{escaped, message};
-use crate::cli::options::AcquireOptions;
+use super::output::escaped;
+use super::programs::is_program;
+use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use distrilock_client::shell;
 
-/// Variables that CI systems set for their jobs: most of them, Jenkins, Azure Pipelines, TeamCity.
-const CI_VARIABLES: [&str; 4] = ["CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION"];
+/// Verbs, and what other tools call them.
+const SYNONYMS: [(&str, &[&str]); 13] = [
+    ("run", &["exec", "with"]),
+    ("lock", &["acquire", "take"]),
+    ("try", &["trylock", "try-lock"]),
+    ("who", &["show", "get", "info", "inspect", "describe", "owner", "check"]),
+    ("ls", &["list", "locks", "ps", "show", "get", "info", "status"]),
+    ("kick", &["kill", "stop", "cancel", "break", "steal", "revoke", "force-unlock"]),
+    ("pause", &["freeze", "disable", "suspend"]),
+    ("resume", &["unpause", "unfreeze", "enable"]),
+    ("history", &["log", "logs"]),
+    ("status", &["health", "stats"]),
+    ("set", &["create", "new"]),
+    ("rm", &["remove", "delete", "del"]),
+    ("apply", &["import"]),
+];
 
-/// Warns of a relative path that was probably meant as a name: each checkout would have a lock of
-/// its own. A cron job always runs in the same directory, and would mail the warning every time.
-pub(crate) fn warn_of_relative_path(options: &AcquireOptions) {
-    let leased = options.leases.iter().filter_map(|lease| lease.doubtful_path.as_deref());
-    let Some(path) = options.names.doubtful_path().into_iter().chain(leased).next() else { return };
-    let is_ci = CI_VARIABLES.iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
-    if is_ci || options.verbose || io::stderr().is_terminal() {
-        message(&escaped(&format!(
-            "warning: {path} is taken as a path, so a run in another directory takes another lock; write {} for a name, \
-             or {} for the path",
-            shell::word(&format!("name:{path}")),
-            shell::word(&format!("./{path}")),
-        )));
-    }
-}
-
-/// What to write instead of these arguments, if there is a guess.
-pub(crate) fn hint(error: &Error, arguments: &[OsString]) -> Option<String> {
-    match error.kind() {
-        ErrorKind::InvalidSubcommand => {
-            let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return None };
-            let after = arguments.iter().skip_while(|argument| *argument != word.as_str()).skip(1);
-            let after: Vec<String> = after.map(|word| shell::word(&word.to_string_lossy()).into_owned()).collect();
-            // Options would be those of the verb that was meant.
-            let after = after.first().filter(|first| !first.starts_with('-')).map(|_| after.join(" "));
-            Some(escaped(&match (word.as_str(), after) {
-                ("unlock" | "release", name) => {
-                    let who = name.map_or("ls".to_owned(), |name| format!("who {name}"));
-                    format!(
-                        "a lock is released when the distrilock run or lock that holds it ends; distrilock {who} says which \
-                         one that is"
-                    )
-                }
-                (word, command) => {
-                    let command = command.as_deref().unwrap_or("./backup.sh");
-                    format!(
-                        "to run a command under a lock with this name: distrilock run {} {command}",
-                        shell::word(word)
-                    )
-                }
-            }))
-        }
-        ErrorKind::MissingRequiredArgument if arguments.get(1).is_some_and(|verb| verb == "fence") => {
+/// Returns what to write instead of these arguments, if there is a guess, and removes clap's tips
+/// where they would mislead.
+pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> {
+    // Its tip for an unknown option, `-- -u`, would take a lock named `-u`.
+    error.remove(ContextKind::Suggested);
+    let words: Vec<&str> = arguments.iter().skip(1).map(|word| word.to_str()).collect::<Option<_>>()?;
+    let fails_alike = |at: &usize| parse(&words[..=*at]).is_err_and(|other| other.kind() == error.kind());
+    let culprit = || (0..words.len()).find(fails_alike);
+    let hint = match error.kind() {
+        ErrorKind::InvalidSubcommand => for_unknown_verb(&words, culprit()?),
+        ErrorKind::UnknownArgument => for_unknown_argument(&words, culprit()?),
+        ErrorKind::ValueValidation => for_text_as_name(&words, &error.get(ContextKind::InvalidValue)?.to_string()),
+        ErrorKind::MissingRequiredArgument if verb_of(&words)? == "fence" => {
             Some("if NUMBER is $DISTRILOCK_FENCE, it is empty here: distrilock run sets it with --fence".to_owned())
         }
         _ => None,
+    }?;
+    error.remove(ContextKind::SuggestedSubcommand);
+    Some(escaped(&hint))
+}
+
+fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
+    let (before, word, after) = (&words[..at], words[at], &words[at + 1..]);
+    let root = CommandLine::command();
+    let parent = verb_of(before);
+    let similar = similar_verb(parent.as_ref().map_or(Some(&root), |parent| root.find_subcommand(parent))?, word);
+    if let Some(line) = similar.and_then(|verb| valid(&[before, &[verb], after])) {
+        return Some(format!("you may mean: {line}"));
     }
+    if let Some(parent) = parent {
+        return Some(format!("to see what {parent} can do: distrilock help {parent}"));
+    }
+    match (word, valid(&[before, &["run", word], after]), similar) {
+        ("unlock" | "release" | "free" | "rm" | "remove" | "delete", ..) => Some(how_to_release(before, after)),
+        ("version", ..) => Some("you may mean: distrilock --version".to_owned()),
+        (_, None, Some(verb)) => Some(format!("you may mean {verb}; see: distrilock help {verb}")),
+        (_, line, _) => {
+            // A bare word may be a name, unless it is the beginning of a verb.
+            let is_name = after.is_empty() && !root.get_subcommands().any(|verb| verb.get_name().starts_with(word));
+            let line = line.or_else(|| valid(&[before, &["run", word, "./backup.sh"]]).filter(|_| is_name))?;
+            Some(format!("to run a command under a lock with this name: {line}"))
+        }
+    }
+}
+
+fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
+    let as_run = |line| format!("to run a command under a lock: {line}");
+    let verb = verb_of(&words[..at]);
+    if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
+        return Some(how_to_release(&[], &words[at + 1..]));
+    }
+    let Some(verb) = verb else {
+        // The verb comes after its options, or there is none, as with flock(1).
+        let root = CommandLine::command();
+        let mut verbs = (at..words.len()).filter(|at| root.find_subcommand(words[*at]).is_some());
+        let moved = verbs.next().and_then(|at| valid(&[&[words[at]], &words[..at], &words[at + 1..]]));
+        return moved
+            .map(|line| format!("the verb comes first: {line}"))
+            .or_else(|| valid(&[&["run"], words]).map(as_run));
+    };
+    if let ["help", verbs @ ..] = words {
+        let is_known = parse(&[verbs, &["--help"]].concat()).is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
+        return is_known.then(|| format!("you may mean: {} --help", quoted(verbs)));
+    }
+    let run: &[&str] = match verb.as_str() {
+        "lock" | "hold" | "wait" => &["run"],
+        "try" => &["run", "-n"],
+        _ => return None,
+    };
+    let at = words.iter().position(|word| *word == verb)?;
+    let line = valid(&[&words[..at], run, &words[at + 1..]]).map(as_run);
+    line.or_else(|| {
+        let is_option = words.iter().any(|word| word.starts_with('-'));
+        (!is_option).then(|| format!("{verb} takes no command, unlike run; separate several names with commas"))
+    })
+}
+
+/// Messages show the lock `name:shop/main` as `shop/main`, and people type what they see.
+fn for_text_as_name(words: &[&str], value: &str) -> Option<String> {
+    let is_text = value.contains('/') && !value.starts_with(['/', '.', '~', '$']) && !value.contains([',', '=']);
+    let at = words.iter().position(|word| is_text && *word == value)?;
+    let line = valid(&[&words[..at], &[&format!("name:{value}")], &words[at + 1..]])?;
+    Some(format!("if {value} is a name: {line}"))
+}
+
+fn how_to_release(global_options: &[&str], names: &[&str]) -> String {
+    let who = valid(&[global_options, &["who"], names]).or_else(|| valid(&[global_options, &["ls"]]));
+    let who = who.unwrap_or_else(|| "distrilock ls".to_owned());
+    format!("a lock is released when the distrilock run or lock that holds it ends; {who} says which one that is")
+}
+
+/// The verb of `parent` of which this word is a synonym or a misspelling.
+fn similar_verb<'a>(parent: &'a Command, word: &str) -> Option<&'a str> {
+    let word = word.to_ascii_lowercase();
+    let verbs = || parent.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name);
+    let mut meant = SYNONYMS.iter().filter(|(_, others)| others.contains(&word.as_str())).map(|(verb, _)| *verb);
+    let synonym = meant.find(|meant| verbs().any(|verb| verb == *meant));
+    synonym.or_else(|| verbs().find(|verb| is_typo(word.as_bytes(), verb.as_bytes())))
+}
+
+/// Whether at most one letter was added, dropped, changed, or swapped with the next.
+fn is_typo(typed: &[u8], meant: &[u8]) -> bool {
+    let same = typed.iter().zip(meant).take_while(|(a, b)| a == b).count();
+    match (&typed[same..], &meant[same..]) {
+        ([a, b, typed @ ..], [c, d, meant @ ..]) if (a, b, typed) == (d, c, meant) => true,
+        (typed, meant) => {
+            typed.get(1..) == meant.get(1..) || typed.get(1..) == Some(meant) || meant.get(1..) == Some(typed)
+        }
+    }
+}
+
+/// The verb among these words, which need not be a whole command line.
+fn verb_of(words: &[&str]) -> Option<String> {
+    let command = CommandLine::command().no_binary_name(true).ignore_errors(true);
+    command.try_get_matches_from(words).ok()?.subcommand_name().map(str::to_owned)
+}
+
+fn parse(words: &[&str]) -> Result<CommandLine, Error> {
+    let arguments = ["distrilock"].iter().chain(words).map(OsString::from).collect();
+    CommandLine::try_parse_from(with_pool_as_name(arguments, CommandLine::command))
+}
+
+/// The command line made of these parts, quoted for a shell, unless it would be refused.
+fn valid(parts: &[&[&str]]) -> Option<String> {
+    let words = parts.concat();
+    if let Verb::Run(options) = parse(&words).ok()?.verb {
+        let command = options.check().and_then(|()| options.words()).ok()?;
+        command.first()?.to_str().filter(|program| program.contains('/') || is_program(program))?;
+    }
+    Some(quoted(&words))
+}
+
+fn quoted(words: &[&str]) -> String {
+    format!("distrilock {}", words.iter().copied().map(shell::word).collect::<Vec<_>>().join(" "))
 }

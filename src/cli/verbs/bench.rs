@@ -15,6 +15,7 @@ use tungstenite::{Message, WebSocket};
 use crate::base::sync::locked;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::servers_of;
+use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{BenchOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
@@ -106,6 +107,9 @@ fn connect(host: &str) -> io::Result<TcpStream> {
 
 /// Loads the first server, and prints the results.
 pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    if options.seconds.is_zero() {
+        return Err(UsageError::NoBenchTime.into());
+    }
     let servers = servers_of(servers)?;
     let Some(server) = servers.first() else { return Err(CommandError::Connect { error: ConnectError::NoServer }) };
     let failed = |error| CommandError::File { what: "load", path: server.to_string(), error };

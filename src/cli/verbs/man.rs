@@ -9,6 +9,7 @@ use clap_mangen::Man;
 
 use crate::cli::error::CommandError;
 use crate::cli::options::CommandLine;
+use crate::cli::options::usage_error::UsageError;
 use crate::cli::status;
 use crate::settings::Settings;
 
@@ -20,6 +21,9 @@ const SEE_ALSO: &str =
 pub(super) fn main(directory: &Path) -> Result<u8, CommandError> {
     let mut line = CommandLine::command();
     line.build();
+    if let Some(verb) = line.find_subcommand(directory).filter(|_| !directory.is_dir()) {
+        return Err(UsageError::ManOfVerb(verb.get_name().to_owned()).into());
+    }
     for verb in line.get_subcommands().filter(|verb| !verb.is_hide_set()) {
         let name = format!("distrilock-{}.1", verb.get_name());
         write(directory, &name, |page| {

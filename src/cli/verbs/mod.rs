@@ -34,18 +34,14 @@ use std::process::ExitCode;
 
 use super::options::{CommandLine, Verb};
 use super::status;
-use super::text::{hint, output};
+use super::text::{output, warnings};
 
 pub(super) use run::run_as_helper;
 
 /// Does what the command line says. `arguments` are its words.
 pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     output::be_quiet(line.quiet);
-    match &line.verb {
-        Verb::Run(options) | Verb::Elect(options) => hint::warn_of_relative_path(&options.acquire),
-        Verb::Lock(options) | Verb::Try(options) => hint::warn_of_relative_path(&options.acquire),
-        _ => {}
-    }
+    warnings::warn(&line, arguments);
     let servers = &line.servers;
     let ended = match line.verb {
         Verb::Run(options) => return run::main(&options, servers, &arguments[1..]),

@@ -3,4 +3,7 @@
 //! rows of one area.
 
 mod correct_use;
+mod empty_variables;
 mod harness;
+mod hints;
+mod options;

@@ -57,7 +57,9 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
         });
     }
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return Err(UsageError::NoService { names: options.acquire.names.typed() }.into());
+        return Err(
+            UsageError::NoService { names: options.acquire.names.typed(), locks: options.acquire.typed() }.into()
+        );
     }
     let notifier = Arc::new(Notifier::from_env().map_err(CommandError::system("notify systemd"))?);
     let names: Vec<String> = options.acquire.names.0.iter().map(|name| shown(name.as_str())).collect();

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getppid};
 use rustix::process::{self, PidfdFlags};
 use tokio::sync::oneshot;
 
@@ -82,9 +82,35 @@ impl HoldEnd {
     }
 }
 
+/// Why the input cannot keep the lock held, if that is likely to be a surprise.
+pub(super) fn why_input_ends_at_once() -> Option<&'static str> {
+    let input = io::stdin();
+    if is_null(&input) {
+        return Some("the input is /dev/null, as it is for jobs in the background");
+    }
+    let own = metadata(&input).ok()?;
+    if own.is_file() {
+        return Some("the input is a file");
+    }
+    // A pipe that was made for this command is closed on purpose; an inherited one is not.
+    let parents = fs::metadata(format!("/proc/{}/fd/0", getppid())).ok()?;
+    let mut polled = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
+    poll(&mut polled, PollTimeout::ZERO).ok()?;
+    let has_ended = polled[0].revents() == Some(PollFlags::POLLHUP);
+    (has_ended && (own.dev(), own.ino()) == (parents.dev(), parents.ino())).then_some("the script's input has ended")
+}
+
+/// Whether this is a regular file or /dev/null, which have no reader who could close them.
+pub(super) fn is_file_or_null(descriptor: impl AsFd) -> bool {
+    is_null(&descriptor) || metadata(descriptor).is_ok_and(|file| file.is_file())
+}
+
+fn metadata(descriptor: impl AsFd) -> io::Result<fs::Metadata> {
+    fs::File::from(descriptor.as_fd().try_clone_to_owned()?).metadata()
+}
+
 /// Whether this is /dev/null.
-pub(super) fn is_null(descriptor: impl AsFd) -> bool {
+fn is_null(descriptor: impl AsFd) -> bool {
     let device = |found: io::Result<fs::Metadata>| found.ok().map(|metadata| metadata.rdev()).filter(|rdev| *rdev != 0);
-    let open = descriptor.as_fd().try_clone_to_owned().and_then(|descriptor| fs::File::from(descriptor).metadata());
-    device(open).is_some_and(|open| Some(open) == device(fs::metadata("/dev/null")))
+    device(metadata(descriptor)).is_some_and(|open| Some(open) == device(fs::metadata("/dev/null")))
 }

@@ -29,7 +29,7 @@ use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
 use distrilock_client::{Client, DisconnectedError, LostError, RequestError};
-use hold_end::{GivenProcess, HoldEnd, is_null};
+use hold_end::{GivenProcess, HoldEnd, is_file_or_null, why_input_ends_at_once};
 
 /// How much of an input line is kept: more than the longest command has.
 const LINE_BYTES_MAX: u64 = 64;
@@ -59,10 +59,25 @@ pub(super) fn main(options: &LockOptions, servers: &ServerOptions) -> Result<u8,
 /// `try`: the same without waiting.
 pub(super) fn main_of_try(mut options: LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     if let Some(wait) = options.acquire.wait {
-        return Err(UsageError::TryWaits { names: options.acquire.names.typed(), wait }.into());
+        return Err(UsageError::TryWaits { locks: typed(&options), wait }.into());
     }
     options.acquire.nonblock = true;
     main(&options, servers)
+}
+
+/// What to hold and for how long, as it can be typed into a shell.
+fn typed(options: &LockOptions) -> String {
+    let flags = [
+        (options.until_signal, "--until-signal "),
+        (options.until_closed, "--until-closed "),
+        (options.json, "--json "),
+    ];
+    let mut text: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag).collect();
+    text.extend(options.pid.map(|pid| format!("--pid {pid} ")));
+    if let Some(OnLost::Signal(signal)) = options.on_lost {
+        text.push_str(&format!("--on-lost signal:{signal} "));
+    }
+    text + &options.acquire.typed()
 }
 
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -94,11 +109,14 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     if process.as_ref().is_some_and(GivenProcess::has_ended) {
         return release(lock).await;
     }
+    // Whoever reads the line may close the input in response, so look first.
+    let early_end = reads_input.then(why_input_ends_at_once).flatten();
     print(&json::held(&lock, &options.acquire))?;
-    if reads_input && is_null(io::stdin()) {
+    if let Some(why) = early_end {
+        output::message(&format!("{why}, so the lock is released at once; to hold it, use --until-signal or --pid $$"));
+    } else if options.until_closed && !options.until_signal && process.is_none() && is_file_or_null(io::stdout()) {
         output::message(
-            "the input is /dev/null, as it is for jobs in the background, so the lock is released at once; to hold it, use \
-             --until-signal or --pid $$",
+            "warning: --until-closed needs a pipe as its output, so the lock is held until a signal arrives",
         );
     } else if is_typed() {
         output::message(&escaped(&how_to_release(&lock, options)));

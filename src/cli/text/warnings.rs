@@ -1,0 +1,207 @@
+//! Warnings about command lines that are valid, but probably not what their user meant.
+//!
+//! A *mistake* is always reported. A *doubt* concerns a line that may well be right, and is
+//! reported only where somebody reads along: cron would mail it every time.
+
+use std::env;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+
+use super::output::{complain, escaped, message};
+use super::programs::{file_name, is_program, launches};
+use crate::cli::options::names::Names;
+use crate::cli::options::{AcquireOptions, CommandLine, RunOptions, ServerOptions, Verb};
+use distrilock_client::{Server, shell};
+
+/// Variables that CI systems set for their jobs: most of them, Jenkins, Azure Pipelines, TeamCity.
+const CI_VARIABLES: [&str; 4] = ["CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION"];
+
+/// Options of `run` that other programs are unlikely to have.
+const DISTINCTIVE_OPTIONS: [&str; 6] =
+    ["--once-per", "--once-per-success", "--skip-if-busy", "--ok-if-busy", "--max-hold", "--min-hold"];
+
+/// Usual names of jobs that happen to be programs as well.
+const JOB_NAMES: [&str; 6] = ["test", "sync", "install", "cron", "backup", "deploy"];
+
+/// A period up to this number, without a unit, probably means hours or days.
+const BARE_PERIOD_MAX: u8 = 24;
+
+/// Prints the warnings about a command line. `arguments` are its words.
+pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
+    let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut mistakes = vec![unused_tls_files(&line.servers)];
+    let mut doubts = Vec::new();
+    let mut acquire = None;
+    match &line.verb {
+        Verb::Run(options) | Verb::Elect(options) => {
+            let run = RunLine::new(options, &words);
+            let missing = run.missing_value().or_else(|| run.missing_name());
+            mistakes.extend([missing, run.second_name(), run.late_option(), run.ignored_string()]);
+            doubts.extend([run.bare_period(), run.unset_variable()]);
+            acquire = Some(&options.acquire);
+        }
+        Verb::Lock(options) | Verb::Try(options) => acquire = Some(&options.acquire),
+        Verb::Peek(options) | Verb::Who(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
+        Verb::Wait(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
+        Verb::LastRun(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
+        Verb::Pool(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Kick(_) | Verb::Drain(_) => {
+            doubts.push(empty_server(&line.servers));
+        }
+        _ => {}
+    }
+    if let Some(options) = acquire {
+        let leased = || options.leases.iter().find_map(|lease| lease.doubtful_path.as_deref());
+        let path = options.names.doubtful_path().or_else(leased).map(relative_path);
+        doubts.extend([path, unfinished_name(options, &words), empty_server(&line.servers)]);
+    }
+    let warning = |text: String| escaped(&format!("warning: {text}"));
+    mistakes.into_iter().flatten().for_each(|text| complain(&warning(text)));
+    let is_verbose = acquire.is_some_and(|options| options.verbose);
+    doubts.into_iter().flatten().filter(|_| is_verbose || has_reader()).for_each(|text| message(&warning(text)));
+}
+
+/// Whether stderr is a terminal or the log of a CI job.
+fn has_reader() -> bool {
+    CI_VARIABLES.iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
+        || io::stderr().is_terminal()
+}
+
+/// `envs/prod`: each checkout would have a lock of its own.
+fn relative_path(path: &str) -> String {
+    format!(
+        "{path} is taken as a path, so a run in another directory takes another lock; write {} for a name, or {} for the path",
+        shell::word(&format!("name:{path}")),
+        shell::word(&format!("./{path}")),
+    )
+}
+
+/// `deploy-$STAGE` with an empty variable.
+fn unfinished_name(options: &AcquireOptions, words: &[String]) -> Option<String> {
+    let is_typed = |name: &str| words.iter().flat_map(|word| word.split(',')).any(|word| word == name);
+    let name = options.names.0.iter().find(|name| name.as_str().ends_with(['-', '.']) && is_typed(name.as_str()))?;
+    Some(format!("the name \"{name}\" looks unfinished: is a variable empty? If it is right, write name:{name}"))
+}
+
+/// `DISTRILOCK_SERVER=$HOST` with an empty variable: the default daemon may have other locks.
+fn empty_server(servers: &ServerOptions) -> Option<String> {
+    let is_empty = servers.named.is_empty() && env::var("DISTRILOCK_SERVER").is_ok_and(|text| text.trim().is_empty());
+    is_empty
+        .then(|| "$DISTRILOCK_SERVER is empty, so the default server is used; if you mean that, unset it".to_owned())
+}
+
+/// `--ca FILE --server HOST`, without `tls://`.
+fn unused_tls_files(options: &ServerOptions) -> Option<String> {
+    let option = options.ca.as_ref().map(|_| "--ca").or(options.cert.as_ref().map(|_| "--cert"))?;
+    let servers = match &options.named[..] {
+        [] => Server::defaults().ok()?,
+        named => named.iter().flat_map(|list| list.0.clone()).collect(),
+    };
+    let is_plain = |server: &Server| matches!(server, Server::Tcp(_) | Server::WebSocket { .. });
+    let server = servers.first().filter(|_| servers.iter().all(is_plain))?;
+    Some(format!("{option} has no effect, since {server} is not encrypted; for TLS, write tls://HOST or wss://HOST"))
+}
+
+/// The command line of `run` or `elect`, split where CMD starts.
+struct RunLine<'a> {
+    options: &'a RunOptions,
+    own: &'a [String],
+    command: &'a [String],
+}
+
+impl<'a> RunLine<'a> {
+    fn new(options: &'a RunOptions, words: &'a [String]) -> Self {
+        let (own, command) = words.split_at(words.len().saturating_sub(options.words.len()));
+        Self { options, own, command }
+    }
+
+    /// Whether a `--` says where CMD starts.
+    fn is_delimited(&self) -> bool {
+        self.own.last().into_iter().chain(self.command.first()).any(|word| word == "--")
+    }
+
+    /// `run $LOCK -- sh deploy.sh` with an empty variable. `run -- NAME CMD` is valid, as with
+    /// flock(1), so only the name can show the mistake.
+    fn missing_name(&self) -> Option<String> {
+        if self.is_delimited() || self.options.acquire.name_is_pool() {
+            return None;
+        }
+        let next = self.command.first().map_or("", String::as_str);
+        let is_name = |word: &str| Names::one(word).is_ok_and(|names| names == self.options.acquire.names);
+        let names_job = |name: &str| JOB_NAMES.contains(&name) || file_name(next).starts_with(file_name(name));
+        let name = match self.own {
+            [.., dashes, name] if dashes == "--" && !names_job(name) && is_program(name) => name,
+            own => own.iter().find(|word| launches(word, next) && is_name(word))?,
+        };
+        Some(format!(
+            "{name} is taken as the name of the lock, not as the command: is the name missing, or a variable empty? If \
+             you mean this lock, put -- after its name"
+        ))
+    }
+
+    /// `run NAME --only-on $HOSTS sh deploy.sh` with an empty variable.
+    fn missing_value(&self) -> Option<String> {
+        let [.., option, value] = self.own else { return None };
+        let takes_any_word = ["--lease", "--note", "--only-on"].contains(&option.as_str());
+        (takes_any_word && launches(value, self.command.first()?)).then(|| {
+            format!(
+                "{value} is taken as the value of {option}, not as the command: is a variable empty? If you mean this \
+                 value, put -- after it"
+            )
+        })
+    }
+
+    /// `run db cache -- CMD`, or a pattern that the shell has expanded.
+    fn second_name(&self) -> Option<String> {
+        let more = &self.command[..self.command.iter().position(|word| word == "--")?];
+        let first = more.first().filter(|_| !self.is_delimited() && !self.options.acquire.name_is_pool())?;
+        let are_names = more.iter().all(|word| !word.starts_with('-') && !word.contains('/'));
+        (are_names && !is_program(first)).then(|| {
+            format!("{first} is taken as the command; to take several locks, separate their names with commas")
+        })
+    }
+
+    /// `run NAME ./backup.sh --once-per 1d`, unless CMD is another run.
+    fn late_option(&self) -> Option<String> {
+        let outer = self.command.iter().take_while(|word| !word.ends_with("run") && *word != "elect");
+        let mut options = outer.skip(1).filter_map(|word| word.split('=').next());
+        let option = options.find(|word| !self.is_delimited() && DISTINCTIVE_OPTIONS.contains(word))?;
+        let program = self.command.first()?;
+        Some(format!("{option} is passed to {program}; move it before {program}, or put -- there if you mean that"))
+    }
+
+    /// The string of `-c`.
+    fn string(&self) -> Option<String> {
+        match self.command {
+            [option, string] if option == "-c" || option == "--command" => Some(string.clone()),
+            _ => self.options.command.as_ref().map(|string| string.to_string_lossy().into_owned()),
+        }
+    }
+
+    /// `-c "$JOB"` with an empty variable, or `-c` in an account that has no login shell.
+    fn ignored_string(&self) -> Option<String> {
+        if self.string()?.trim().is_empty() {
+            return Some("the string of -c is empty, so nothing is run: is a variable empty?".to_owned());
+        }
+        let shell = env::var("SHELL").ok().filter(|shell| ["true", "false", "nologin"].contains(&file_name(shell)))?;
+        Some(format!("$SHELL is {shell}, which does not run the string of -c; write sh -c in place of -c"))
+    }
+
+    /// `--once-per 24`.
+    fn bare_period(&self) -> Option<String> {
+        let words: Vec<&str> = self.own.iter().flat_map(|word| word.splitn(2, '=')).collect();
+        let pair = words.windows(2).find(|pair| pair[0].starts_with("--once-per"))?;
+        let number = pair[1].parse::<u8>().ok().filter(|number| (1..=BARE_PERIOD_MAX).contains(number))?;
+        Some(format!("{} {number} counts in seconds; add a unit, as in {number}s, {number}h or {number}d", pair[0]))
+    }
+
+    /// `-c 'write $DISTRILOCK_FENCE'` without the option that sets the variable.
+    fn unset_variable(&self) -> Option<String> {
+        let acquire = &self.options.acquire;
+        let string = self.string().filter(|string| !self.options.reenter && !string.contains("distrilock run"))?;
+        let has_slots = acquire.slots.is_some() || acquire.resources().next().is_some() || acquire.name_is_pool();
+        let variables =
+            [("$DISTRILOCK_FENCE", acquire.fence, "--fence"), ("$DISTRILOCK_SLOT", has_slots, "--slots or --pool")];
+        let (variable, _, option) = variables.into_iter().find(|(name, is_set, _)| !is_set && string.contains(name))?;
+        Some(format!("the command uses {variable}, which is not set without {option}"))
+    }
+}

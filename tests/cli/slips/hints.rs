@@ -1,0 +1,87 @@
+//! A command line is refused, and the command that the message recommends does what was meant.
+
+use super::harness::{Row, advice, check, typed};
+
+fn refused(arguments: &str, message: &str) -> Row {
+    typed(&format!("distrilock {arguments}")).status(64).says(message)
+}
+
+/// A guessed or mistyped verb leads to the real one, and is not taken for a lock.
+#[test]
+fn guessed_verbs_lead_to_real_ones() {
+    check([
+        refused("list", "you may mean").given("holding backup").then(advice("distrilock ls").prints("backup")),
+        refused("pool list", "you may mean")
+            .given("distrilock pool set rig rig1")
+            .then(advice("distrilock pool ls").prints("rig")),
+        refused("pool add rig rig6", "pool").never("distrilock run").then(advice("distrilock help").prints("apply")),
+        refused("kill backup", "kick").never("distrilock run").then(advice("distrilock help").prints("--reason")),
+        refused("rnu backup ./job", "run backup ./job").then(advice("distrilock run").runs_job()),
+        refused("--server $TCP show backup", "who backup").then(advice("distrilock --server").prints("free")),
+        refused("version", "you may mean").then(advice("distrilock --version").prints("distrilock")),
+        refused("frobnicate nightly", "frobnicate").never("distrilock run"),
+        refused("hist", "history").never("distrilock run"),
+        refused("'' ./job", "unrecognized").never("distrilock run"),
+        refused("help pool set", "you may mean").then(advice("distrilock pool set").prints("--hosts")),
+        refused("man run", "man pages").then(advice("distrilock help").prints("--once-per")),
+    ]);
+}
+
+/// The habits of flock(1) and `consul lock` lead to `run`, with all options.
+#[test]
+fn habits_of_other_tools_lead_to_run() {
+    let habits = [
+        ("backup ./job", "run backup ./job"),
+        ("backup -c ./job", "run backup -c ./job"),
+        ("-n ./backup.lock ./job", "run -n ./backup.lock ./job"),
+        ("-w 5 run backup ./job", "run -w 5 backup ./job"),
+        ("lock -s backup ./job 'a b'", "run -s backup ./job 'a b'"),
+        ("lock backup -c ./job", "run backup -c ./job"),
+        ("try backup -- ./job", "run -n backup -- ./job"),
+    ];
+    check(habits.map(|(habit, meant)| refused(habit, meant).then(advice("distrilock run").runs_job())));
+}
+
+/// Advice is left out where following it would take another lock, or fail again.
+#[test]
+fn refusals_name_the_real_mistake() {
+    check([
+        refused("run backup --wiat 5 ./job", "you may mean --wait").never("must come before"),
+        refused("run backup -- -n ./job", "options must come before --"),
+        refused("run -u backup", "distrilock who backup").never("-- -u"),
+        refused("lock db cache", "with commas"),
+        refused("run --lease tape,disk backup ./job", "repeat --lease").never("name:"),
+        refused("run --lease cpu:4 backup ./job", "licence=1:4").never("name:"),
+        refused("run --pool rig,gpu ./job", "nest two runs").never("name:"),
+        refused("run --fence a,b -c 'distrilock fence file $DISTRILOCK_FENCE'", "${DISTRILOCK_FENCE%%,*}").then(
+            typed("distrilock run --fence a,b -c 'distrilock fence file ${DISTRILOCK_FENCE%%,*} ./job'").runs_job(),
+        ),
+        typed("distrilock run backup LEVEL=0 ./job").status(69).says("write env before it"),
+        typed("distrilock run backup cd /").status(69).says("built into the shell"),
+    ]);
+}
+
+/// A recommended `lock` takes what the refused line would have taken.
+#[test]
+fn advice_keeps_the_options() {
+    let lock = |held: &str| advice("distrilock lock").says("released at once").prints(held);
+    check([
+        refused("try -s -w 0 db", "does not wait").given("holding -s db").then(lock("db")),
+        refused("hold --unit a.service -N 2 --lease cpu=1:4 db", "systemd").given("holding -N 2 db").then(lock("cpu")),
+        refused("run --pool rig --where board=b", "no command")
+            .given("distrilock pool set rig rig1 board=a rig2 board=b")
+            .then(lock("rig2")),
+    ]);
+}
+
+/// A name is typed as messages show it, without `name:`.
+#[test]
+fn a_shown_name_leads_to_its_lock() {
+    let deployed = "distrilock run --sequence 5 name:shop/main true";
+    let rows = [
+        refused("sequence --reset shop/main", "is a name"),
+        typed("distrilock sequence --reset shop/main").given("mkdir shop").says("taken as a path"),
+    ];
+    check(rows.map(|row| row.given(deployed).then(advice("distrilock sequence").prints("the number was 5"))));
+    check([typed("CI=1 distrilock wait shop/main").given("mkdir shop").says("write name:shop/main")]);
+}
