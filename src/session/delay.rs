@@ -18,7 +18,7 @@ use std::time::Instant;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::work::Work;
-use super::{End, Session};
+use super::{End, Kind, Session};
 use crate::base::clock::now_ms;
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
@@ -27,7 +27,7 @@ use crate::telemetry::description::{Cause, Revocation};
 use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, Event, Id, Reply, Timing, TimingReply};
+use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, Reply, Timing, TimingReply};
 
 /// What clients are told when the daemon stops.
 const STOPS: &str = "the daemon stops";
@@ -39,6 +39,8 @@ pub(super) struct Revoked {
     pub(super) until: Instant,
     /// The session is over, and has its locks all the same.
     pub(super) is_keeping: bool,
+    /// The client has sent `stopping` while none of its releases was under way.
+    is_stopping: bool,
 }
 
 /// How the connection of a session has ended.
@@ -64,6 +66,9 @@ impl Session {
     pub(super) fn stopping(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         if let Some(revoked) = &self.revoked {
             self.set_revocation(revoked.why.acknowledged());
+        }
+        if let Some(revoked) = &mut self.revoked {
+            revoked.is_stopping = revoked.is_stopping || self.asking.iter().all(|it| it.kind != Kind::Release);
         }
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
@@ -111,8 +116,9 @@ impl Session {
     fn set_revocation(&mut self, revocation: Revocation) -> Arc<Revocation> {
         let why = Arc::new(revocation);
         let is_keeping = self.revoked.as_ref().is_some_and(|old| old.is_keeping);
+        let is_stopping = self.revoked.as_ref().is_some_and(|old| old.is_stopping);
         self.mailbox.revoke(Arc::clone(&why));
-        self.revoked = Some(Revoked { why: Arc::clone(&why), until: why.deadline(), is_keeping }.into());
+        self.revoked = Some(Revoked { why: Arc::clone(&why), until: why.deadline(), is_keeping, is_stopping }.into());
         why
     }
 
@@ -157,6 +163,19 @@ impl Session {
         self.shorten_to(revocation.fitted(self.mailbox.facts.timing(), delay_max_ms));
         self.keep_locks();
         true
+    }
+
+    /// Whether the daemon's stop has cut the session's work short. Earlier libraries take a
+    /// confirmed release for success. The release of a client that knows `stopping`, and has not
+    /// sent it, has only crossed the `revoke`.
+    pub(super) fn is_cut_short(&self) -> bool {
+        let is_told = |revoked: &Revoked| revoked.is_stopping || self.mailbox.facts.timing().is_none();
+        self.revoked.as_ref().is_some_and(|revoked| revoked.why.cause == Cause::Stop && is_told(revoked))
+    }
+
+    /// Answers a release of a session whose work was cut short. The locks are free all the same.
+    pub(super) fn released_as_lost(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
+        self.refuse(id, ErrorWord::Lost, STOPS, out);
     }
 
     /// Ends a holder that has released everything, if the daemon only waits for that.

@@ -374,6 +374,9 @@ impl Session {
         self.releases[place].left -= 1;
         if self.releases[place].left == 0 {
             let release = self.releases.remove(place);
+            if self.is_cut_short() {
+                return self.released_as_lost(release.id.as_ref(), out);
+            }
             let locks = release.locks.iter().map(Grant::of).collect();
             self.codec.send_v1(&Reply::yes(release.id.as_ref(), Grants { locks, valid_ms: None }), out);
         }

@@ -220,6 +220,7 @@ impl Session {
                 let grant = Grant { mode, already, fence, valid_ms, ..Grant::of(name) }.with_slots(&slots);
                 self.codec.send_v1(&Reply::yes(id, grant), out);
             }
+            Answer::Released { .. } if self.is_cut_short() => self.released_as_lost(id, out),
             Answer::Released { .. } | Answer::Real => self.codec.send_yes(id, name, None, out),
             Answer::RealWith { slots, fence } => {
                 let grant = Grant { fence, ..Grant::of(name) }.with_slots(&slots);

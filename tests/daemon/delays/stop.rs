@@ -34,6 +34,27 @@ fn a_stop_waits_for_the_holders() {
     }
 }
 
+/// A client without `timing`, and one that has said that it is stopping, release one lock and
+/// several. The locks are free then, but the work was cut short, which is no success.
+#[test]
+fn a_release_after_the_stop_is_no_success() {
+    let other = Daemon::start();
+    let mut daemon = patient().directory(other.directory()).flag("--stop-time", "60").start();
+    let mut timed = Holder::new(&daemon.tcp(), "job", Route::Proxied, LONG).session;
+    let mut plain = V1::connect(&daemon.tcp());
+    assert_eq!(plain.request(json!({"op": "acquire", "locks": ["a", "b", "c"]}))["ok"], true);
+    daemon.signal(Signal::SIGTERM);
+    next_event(&mut timed, "revoke");
+    next_event(&mut plain, "revoke");
+    assert_eq!(timed.request(json!({"op": "stopping"}))["ok"], true);
+    assert_eq!(timed.request(json!({"op": "release", "lock": "job"}))["error"], "lost");
+    assert_eq!(plain.request(json!({"op": "release", "locks": ["a", "b"]}))["error"], "lost");
+    let mut rival = V1::connect(&other.tcp());
+    assert_eq!(["job", "a", "b", "c"].map(|lock| rival.gets(lock)), [true, true, true, false]);
+    assert_eq!(plain.request(json!({"op": "release", "lock": "c"}))["error"], "lost");
+    assert!(daemon.wait().success());
+}
+
 /// A holder that never releases has until its own deadline, and those that have not said what they
 /// need have `--stop-time`, in either version of the protocol.
 #[test]

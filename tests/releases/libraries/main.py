@@ -30,8 +30,8 @@ def check_surface(release: Release, today: Tree, language: str) -> str:
 
 
 @contextmanager
-def daemon(folder: Path) -> Iterator[str]:
-    """A daemon, and its address."""
+def daemon(folder: Path) -> Iterator[tuple[str, int]]:
+    """A daemon: its address and its process."""
     (folder / "locks").mkdir()
     command: list[str | Path] = [PROGRAMS / "distrilockd", "-d", folder / "locks", "--tcp", "127.0.0.1:0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
@@ -39,7 +39,7 @@ def daemon(folder: Path) -> Iterator[str]:
             words = process.stdout.readline().split() if process.stdout else []
             if not words:
                 raise Failed(f"{command[0]} does not start")
-            yield f"tcp://{words[1]}"
+            yield f"tcp://{words[1]}", process.pid
         finally:
             process.terminate()
 
@@ -56,9 +56,49 @@ def check_program(release: Release, today: Tree, language: str) -> str:
         options = "--strict --skipDefaultLibCheck --target es2022 --module nodenext --types node".split()
         output("node", *tsc, *options, "program.mts", cwd=folder)
         command = ["node", "program.mjs"]
-    with daemon(folder) as server:
+    with daemon(folder) as (server, _):
         output("timeout", "300", *command, cwd=folder, DISTRILOCK_SERVER=server, XDG_CONFIG_HOME="/nonexistent")
     return "it compiles and runs"
+
+
+#: Programs that stop their daemon, end their work when they are told, and print the loss that the
+#: release reports.
+CUT_SHORT = {
+    "python": """
+import os, signal, distrilock
+try:
+    with distrilock.lock("a") as held:
+        os.kill(int(os.environ["DAEMON"]), signal.SIGTERM)
+        held.wait_lost()
+except distrilock.LostError as lost:
+    print(lost)
+""",
+    "js": """
+import { lock } from "distrilock";
+const held = await lock(["a", "b"]);
+process.kill(Number(process.env.DAEMON));
+await held.waitLost();
+await held.release().catch((lost) => console.log(lost.message));
+""",
+}
+
+
+def check_stop(release: Release, _today: Tree, language: str) -> str:
+    """Runs the release's own library against today's daemon. In Rust and Go, the release of a
+    revoked lock fails whatever the daemon answers."""
+    folder = release.scratch / f"stop-{language}"
+    if language == "python":
+        # The check "tests" puts today's package into the release's tree.
+        Release(release.commit, folder)
+        place, command = folder / "tree/clients/python", [sys.executable, "-c"]
+    else:
+        place, command = release.install(folder), ["node", "--input-type=module", "-e"]
+    with daemon(folder) as (server, pid):
+        command = ["timeout", "300", *command, CUT_SHORT[language]]
+        said = output(*command, cwd=place, DAEMON=str(pid), DISTRILOCK_SERVER=server, XDG_CONFIG_HOME="/nonexistent")
+    if "the daemon stops" not in said:
+        raise Failed(f"work that was cut short passes for a success: {said!r}")
+    return "it reports the loss"
 
 
 def check_tests(release: Release, today: Tree, language: str) -> str:
@@ -70,6 +110,7 @@ def check_tests(release: Release, today: Tree, language: str) -> str:
 CHECKS = {
     "surface": (check_surface, list(TESTS)),
     "programs": (check_program, ["go", "js"]),
+    "stop": (check_stop, list(CUT_SHORT)),
     "tests": (check_tests, list(TESTS)),
 }
 
