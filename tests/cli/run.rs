@@ -384,6 +384,8 @@ fn cron_helpers() {
     let server = daemon.tcp();
     let elsewhere = ended(command(&server, &["run", "--only-on", "no-such-host,*.invalid", "x", "echo", "ran"]));
     assert_eq!((elsewhere.code(), elsewhere.out.as_str()), (0, ""));
+    let nowhere = ended(command(&server, &["run", "--only-on", "192.0.2.1", "x", "echo", "ran"]));
+    assert!(nowhere.code() == 0 && nowhere.err.contains("matches no host"), "{}", nowhere.err);
     let here = ended(command(&server, &["run", "--only-on", "no-such-host,*", "--jitter", "50ms", "x", "echo", "ran"]));
     assert_eq!((here.code(), here.out.as_str()), (0, "ran\n"));
 

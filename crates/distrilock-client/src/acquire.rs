@@ -297,7 +297,9 @@ impl Acquire {
                     let _waiting = Waiting { shared: Arc::clone(shared), id };
                     let dropped = AcquireError::Disconnected(DisconnectedError::Dropped);
                     let grant = answer.await.unwrap_or(Err(dropped))?;
-                    return Held::new(grant, Arc::clone(&self.handle));
+                    // `distrilock hold` marks its resources with stamps too.
+                    let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
+                    return Held::new(grant, Arc::clone(&self.handle), resources);
                 }
                 Err(StartError::Refused(error)) => return Err(error),
                 Err(StartError::Leaving) => freed.await,

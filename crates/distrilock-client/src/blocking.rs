@@ -470,6 +470,7 @@ impl Acquire {
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
+#[must_use = "dropping it releases the locks at once"]
 pub struct Held(held::Held);
 
 impl Held {

@@ -42,22 +42,25 @@ use distrilock_protocol::want::Run;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
+#[must_use = "dropping it releases the locks at once"]
 pub struct Held {
     standing: watch::Receiver<Standing>,
     /// Dropped before the handle, the last one of which closes the connection.
     grant: GrantGuard,
     handle: Arc<Handle>,
+    /// The names that get no stamps.
+    resources: Vec<LockName>,
 }
 
 impl Held {
-    pub(crate) fn new(grant: GrantGuard, handle: Arc<Handle>) -> Result<Self, AcquireError> {
+    pub(crate) fn new(grant: GrantGuard, handle: Arc<Handle>, resources: Vec<LockName>) -> Result<Self, AcquireError> {
         let standing = handle.shared.with(|session, _| session.watch(grant.key));
         let dropped = AcquireError::Disconnected(DisconnectedError::Dropped);
         let standing = standing.ok_or(dropped)?;
         if let Standing::Lost(lost) = &*standing.borrow() {
             return Err(AcquireError::Lost(lost.clone()));
         }
-        Ok(Self { standing, grant, handle })
+        Ok(Self { standing, grant, handle, resources })
     }
 
     /// What is held, in the order requested. See [`HeldLock`] for an example.
@@ -391,10 +394,10 @@ impl Held {
         }
     }
 
-    /// Asks for the stamp of each name, or writes it.
+    /// Asks for the stamp of each name that is not a resource, or writes it.
     async fn stamp(&self, run: Option<Run>) -> Result<Vec<Option<Duration>>, RequestError> {
         let mut ages = Vec::new();
-        for name in self.names() {
+        for name in self.names().filter(|name| !self.resources.contains(name)) {
             let op = Op::Stamp { lock: name.clone(), run };
             let answer = self.handle.shared.with(|session, now| session.ask(now, &RequestObject::from(&op)));
             let text = answer.await.map_err(|_| DisconnectedError::Dropped)??;

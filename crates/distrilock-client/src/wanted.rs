@@ -108,7 +108,7 @@ impl Wanted {
 
     /// Marks a lock that the work only uses, such as a pool of machines:
     /// [`replace`](crate::Acquire::replace) and [`sequence`](crate::Acquire::sequence) apply to the
-    /// other locks of the acquire, and not to this one.
+    /// other locks of the acquire, and not to this one. So do the records of runs.
     ///
     /// ```
     /// let wanted = distrilock_client::Wanted::new("gpu").slots(4).resource();
@@ -241,6 +241,12 @@ impl Asked {
 
     pub(crate) fn names(&self) -> Vec<LockName> {
         self.locks.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The names that are resources, unless all of them are.
+    pub(crate) fn resources(&self) -> Vec<LockName> {
+        let has_own = self.locks.iter().any(|(_, wanted)| !wanted.is_resource);
+        self.locks.iter().filter(|(_, wanted)| has_own && wanted.is_resource).map(|(name, _)| name.clone()).collect()
     }
 
     pub(crate) fn locks(&self) -> &[(LockName, Wanted)] {

@@ -1,6 +1,7 @@
 //! The client library against the real daemon over every transport, and against daemons that follow
 //! a script.
 
+mod slips;
 mod waits;
 
 use std::fs;
@@ -136,7 +137,7 @@ async fn the_daemon_dies() -> Outcome {
         let busy = anew.lock("a").acquire().await;
         assert!(matches!(busy, Err(AcquireError::Busy { .. })), "its last holder still works: {busy:?}");
         drop((held, twins));
-        due("the end of the lock delay", anew.lock("a").wait().acquire()).await?;
+        drop(due("the end of the lock delay", anew.lock("a").wait().acquire()).await?);
         let before = std::mem::replace(&mut daemon, next);
         // The next daemon uses its directory, so it must not be deleted.
         std::mem::forget(before);
@@ -180,7 +181,7 @@ async fn the_daemon_falls_silent() -> Outcome {
         // stopped. That the program still has the clients keeps nothing.
         drop(held);
         let again = Client::connect(from_ref(server)).await?;
-        due("what the silent clients left", again.lock("a").wait().acquire()).await?;
+        drop(due("what the silent clients left", again.lock("a").wait().acquire()).await?);
     }
     Ok(())
 }
@@ -277,7 +278,7 @@ async fn a_client_holds_a_lock_once() -> Outcome {
         assert!(waiting.await.is_err_and(|error| error.is_cancelled()), "it was granted what another one holds");
     }
     drop(held);
-    due("the last one", client.lock("a").wait().acquire()).await?;
+    drop(due("the last one", client.lock("a").wait().acquire()).await?);
     Ok(())
 }
 
@@ -912,6 +913,6 @@ fn the_runtime_ends() -> Outcome {
     assert!(held.is_lost());
     assert_eq!(client.ended(), Some(DisconnectedError::Dropped));
     drop((held, client));
-    blocking::Client::connect(&servers)?.lock("a").wait().acquire()?;
+    drop(blocking::Client::connect(&servers)?.lock("a").wait().acquire()?);
     Ok(())
 }

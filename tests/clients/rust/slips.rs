@@ -1,0 +1,46 @@
+//! Mistakes with which a call might end normally without having done what was meant.
+
+use std::time::Duration;
+
+use distrilock_client::{Client, Replace, Wanted};
+use distrilock_testing::Daemon;
+
+use super::{Outcome, server};
+
+/// Each acquire with an empty value or a forgotten option is refused, and its error says why.
+#[tokio::test]
+async fn slips_are_refused() -> Outcome {
+    let daemon = Daemon::start();
+    let client = Client::connect(&[server(&daemon.tcp())]).await?;
+    for (acquire, advice) in [
+        (client.lock(""), "name"),
+        (client.lock("a,b"), "name"),
+        (client.locks(Vec::<String>::new()), "this one has 0"),
+        (client.locks(["a", "a"]), "twice"),
+        (client.lock("a").take(2), "slots"),
+        (client.lock("a").slots(0), "slots"),
+        (client.lock("a").slots(4).shared(), "slots"),
+        (client.lock("a").matching("board", "rpi4"), "add `pool`"),
+        (client.lock("a").pool(1).take(2), "how much to take"),
+        (client.lock("a").pool(1), "pool"),
+        (client.lock("a").replace(Replace::All), "add `wait`"),
+    ] {
+        let error = acquire.acquire().await.expect_err(advice).to_string();
+        assert!(error.contains(advice), "{advice}: {error}");
+    }
+    Ok(())
+}
+
+/// Two jobs use one resource. The run of the first does not make the second look done.
+#[tokio::test]
+async fn a_resource_has_no_record_of_runs() -> Outcome {
+    let daemon = Daemon::start();
+    let client = Client::connect(&[server(&daemon.tcp())]).await?;
+    for (job, has_run) in [("backup", false), ("report", false), ("backup", true)] {
+        let held = client.locks([Wanted::new(job), Wanted::new("disk").resource()]).acquire().await?;
+        assert_eq!(held.last_run().await?.is_some(), has_run, "{job}");
+        held.record_run(Duration::ZERO, None).await?;
+        held.release().await?;
+    }
+    Ok(())
+}
