@@ -90,12 +90,12 @@ def no_lock_delay_is_announced(stage: Stage) -> None:
     stage.client.lost(LATE)
     stage.client.tell("release")
     stage.peer.yes(stage.peer.expect("release"), lock="a")
-    stage.client.answer("released", "lost")
+    stage.client.answer("lost")
 
 
 def stopping_answers_a_revoke(stage: Stage) -> None:
     """The daemon stops in order. The client reports the loss, says that its program is stopping,
-    and keeps the lock until the program releases it."""
+    and keeps the lock until the program releases it. That release is no success."""
     stage.hold(lock_delay_ms=DELAY_MS)
     stage.peer.say(REVOKE, LOST)
     stage.peer.no(stage.peer.expect("stopping", LATE), "bad_request")
@@ -103,7 +103,19 @@ def stopping_answers_a_revoke(stage: Stage) -> None:
     _stays_open(stage)
     stage.client.tell("release")
     _answer_the_release(stage)
-    stage.client.answer("released", "lost")
+    stage.client.answer("lost")
+
+
+def a_stop_is_no_success(stage: Stage) -> None:
+    """The daemon stops, and the program ends its work early. Its release reports the loss, whether
+    the daemon confirms it, as in the scenario above, or refuses it."""
+    stage.hold(lock_delay_ms=DELAY_MS)
+    stage.peer.say(REVOKE, LOST)
+    stage.peer.yes(stage.peer.expect("stopping", LATE))
+    stage.client.lost(LATE)
+    stage.client.tell("release")
+    stage.peer.no(stage.peer.expect("release"), "lost")
+    stage.client.answer("lost")
 
 
 def _answer_the_release(stage: Stage) -> None:
@@ -178,6 +190,7 @@ SCENARIOS = [
     timing_is_not_waited_for,
     no_lock_delay_is_announced,
     stopping_answers_a_revoke,
+    a_stop_is_no_success,
     no_close_after_the_daemon_has_died,
     no_close_after_nonsense,
     bye_on_close,

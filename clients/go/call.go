@@ -57,6 +57,7 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		defer time.AfterFunc(minOf(*a.wait, durationMax)+probeInterval, k.watchSilence).Stop()
 	}
 	lock, err := k.serve(t)
+	a.warnIfNotWaited(err)
 	k.mutex.Lock()
 	defer k.mutex.Unlock()
 	if err == context.Canceled && ctx.Err() == nil && k.aborted != nil {

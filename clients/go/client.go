@@ -111,7 +111,7 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 
 // TryLock is like Lock, but fails with [ErrBusy] instead of waiting.
 func (c *Client) TryLock(ctx context.Context, name string, options ...Option) (*Lock, error) {
-	return c.Lock(ctx, name, append(append([]Option{}, options...), Wait(0))...)
+	return c.Lock(ctx, name, append(append([]Option{}, options...), tryOnce)...)
 }
 
 // LockAll is like Lock for up to 64 names, which are acquired together or not at all. If one of

@@ -133,6 +133,11 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 		return nil, err
 	}
 	c := newConnection(socket, stream, lines, daemon, t)
+	if member[bool](welcome, "host_names") {
+		if names := hostNames(); len(names) > 1 {
+			c.with(func(s *session) { s.send(object{"op": "host_names", "names": names}, func(*message, instant) {}) })
+		}
+	}
 	if c.hasJobs = member[bool](welcome, "jobs"); c.hasJobs {
 		if keys := jobKeys(); keys != nil {
 			c.with(func(s *session) { s.send(object{"op": "job", "within": keys}, func(*message, instant) {}) })
@@ -171,7 +176,7 @@ func (d *dialer) hello() object {
 			hello[name] = text
 		}
 	}
-	host, _ := os.Hostname() // It is only shown.
+	host, _ := os.Hostname() // Without it, the daemon assumes its own host.
 	say("name", "somebody@"+host, 128)
 	if me, err := user.Current(); err == nil {
 		say("user", me.Username, 64)

@@ -37,6 +37,7 @@ type acquireParams struct {
 	priority                      int
 	replace                       Replacing
 	shared, fence, sameConnection bool
+	ignoresWait                   bool
 }
 
 func newAcquireParams(wanted []Wanted, options []Option) (*acquireParams, error) {

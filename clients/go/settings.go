@@ -74,7 +74,14 @@ func SetPause(name string, pause Pause) Change {
 	return change
 }
 
-// Resume ends the pause of a member or, if that is empty, of the name or the pattern.
+// LiftPause ends only the pause that has exactly this Reason and this Member.
+func LiftPause(name string, pause Pause) Change {
+	change := Resume(name, pause.Member)
+	change.members["do"], change.members["reason"] = "lift", pause.Reason
+	return change
+}
+
+// Resume ends all pauses of a member or, if that is empty, of the name or the pattern.
 func Resume(name, member string) Change {
 	members := object{"do": "resume", "name": name}
 	if member != "" {

@@ -5,10 +5,11 @@ import { DeadlockError, type LostError } from "./errors.js";
 import { copyOf, type Grant, type PendingAcquire } from "./grant.js";
 import { isJobDeadlock, type OuterRuns } from "./job.js";
 import { WaitLimit } from "./limit.js";
-import { Lock } from "./lock.js";
+import { Lock, throwsItsLoss } from "./lock.js";
 import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
+import { checkFinished } from "./slips.js";
 import { isObject, messageOf } from "./wire.js";
 
 /** Work under a lock. It has to stop when the signal aborts. */
@@ -119,11 +120,13 @@ export async function workUnder<T>(
   const controller = new AbortController();
   const { signal } = controller;
   connection.keepCurrent(signal);
+  throwsItsLoss.add(lock);
   const listeners = [lock.signal, outer].map((each) => onAbort(each, (reason) => controller.abort(reason)));
   let result: T;
   try {
     signal.throwIfAborted();
     result = await connection.during(work(signal, lock));
+    checkFinished(result);
   } catch (error) {
     // Node's functions wrap the reason in an AbortError.
     const why = signal.aborted && isObject(error) && error.name === "AbortError" ? signal.reason : error;

@@ -16,8 +16,16 @@ import { WaitLimit } from "./limit.js";
 import { connectionOf, Lock } from "./lock.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, SIGNAL, TEXT } from "./options.js";
-import { AcquireParams, LOCK_RULES, type LockOptions, type Names, withoutSelfReplace } from "./params.js";
+import {
+  AcquireParams,
+  checkModeApplies,
+  LOCK_RULES,
+  type LockOptions,
+  type Names,
+  withoutSelfReplace,
+} from "./params.js";
 import { type Change, type Configured, configure, readSettings, type Settings } from "./settings.js";
+import { checkSkip, refuseWork } from "./slips.js";
 import {
   type History,
   LIST_MAX,
@@ -69,7 +77,10 @@ export class Client implements AsyncDisposable {
 
   /** Acquires the locks, all or none. Rejects with a BusyError if `waitMs` runs out. */
   async lock(names: Names, options: LockOptions = {}): Promise<Lock> {
+    // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
+    refuseWork(arguments);
     const { session } = this.#connection;
+    checkModeApplies(names, options);
     options = withoutSelfReplace(names, options, this.#route.outerRuns);
     const params = new AcquireParams(names, options, this.stopWithinMs);
     const context = { limit: new WaitLimit(options.waitMs), outerRuns: this.#route.outerRuns };
@@ -131,12 +142,15 @@ export class Client implements AsyncDisposable {
 
   /** Like `lock`, but `waitMs` defaults to 0, and the result is null if the lock is busy. */
   async tryLock(names: Names, options: LockOptions = {}): Promise<Lock | null> {
+    // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
+    refuseWork(arguments);
     checkOptions(options, LOCK_RULES);
     try {
       return await this.lock(names, { ...options, waitMs: options.waitMs ?? 0 });
     } catch (error) {
-      if (error instanceof BusyError) return null;
-      throw error;
+      if (!(error instanceof BusyError)) throw error;
+      checkSkip(error);
+      return null;
     }
   }
 

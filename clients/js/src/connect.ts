@@ -9,6 +9,7 @@ import type { Link, LinkEvent } from "./link.js";
 import type { Lock } from "./lock.js";
 import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options.js";
 import { Session } from "./session.js";
+import { checkStopTime } from "./slips.js";
 import { SILENCE_MS_MIN, Timing } from "./timing.js";
 import { view, type Welcome } from "./views.js";
 import { decode, type Message, messageOf, refused } from "./wire.js";
@@ -59,6 +60,8 @@ export interface Route {
   options: ConnectOptions;
   /** The fields of hello that describe the process. */
   process?: Message;
+  /** The names of this host, its own first. */
+  hostNames?: () => string[];
   dial(server: Server): Link;
   /** Whether to try the next server after a failure with this system error. Default: yes. */
   triesNext?: (code: string | undefined) => boolean;
@@ -102,6 +105,7 @@ export function checkToken(token: string, source: string): string {
 export async function open(route: Route, signal: AbortSignal | undefined, withinMs = Infinity): Promise<Opened> {
   const { token, connectTimeoutMs } = route.options;
   if (token !== undefined) checkToken(token, "the option token");
+  checkStopTime(route.options.stopWithinMs);
   const failures: string[] = [];
   let Kind: typeof DistrilockError = ConnectError;
   const end = monotonic() + withinMs;
@@ -169,8 +173,11 @@ async function attempt(
     const session = new Session(server.text, new Timing(welcome, silenceMaxMs, stopWithinMs));
     const connection = new Connection(link, session, address);
     connection.hasJobs = welcome.jobs === true;
+    const tell = (request: Message) => connection.step(() => session.ask(request, { resolve() {}, reject() {} }));
+    const names = (welcome.host_names === true && route.hostNames?.()) || [];
+    if (names.length > 1) tell({ op: "host_names", names });
     const within = (connection.hasJobs && route.outerRuns?.keys()) || [];
-    if (within.length > 0) connection.step(() => session.ask({ op: "job", within }, { resolve() {}, reject() {} }));
+    if (within.length > 0) tell({ op: "job", within });
     return {
       connection,
       welcome: view(welcome),

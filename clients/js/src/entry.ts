@@ -5,8 +5,9 @@ import { Client } from "./client.js";
 import { type ConnectOptions, open, type Route } from "./connect.js";
 import { connectionOf } from "./lock.js";
 import { checkOptions, type Rules } from "./options.js";
-import { LOCK_RULES, type LockOptions, type Names } from "./params.js";
+import { checkModeApplies, LOCK_RULES, type LockOptions, type Names } from "./params.js";
 import { acquireInTurn } from "./queue.js";
+import { refuseWork } from "./slips.js";
 
 export function entry<Options extends ConnectOptions>(
   rules: Rules<Options>,
@@ -15,7 +16,10 @@ export function entry<Options extends ConnectOptions>(
   type Both = Partial<Options> & LockOptions;
 
   async function lock(names: Names, options: Both = {}) {
+    // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
+    refuseWork(arguments);
     checkOptions(options, { ...LOCK_RULES, ...rules });
+    checkModeApplies(names, options);
     const forLock = Object.fromEntries(Object.entries(options).filter(([name]) => name in LOCK_RULES));
     return acquireInTurn(routeOf(options), names, { ...forLock, signal: options.signal });
   }

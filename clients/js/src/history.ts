@@ -3,6 +3,7 @@
 import { DistrilockError, IncompleteHistoryError } from "./errors.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, milliseconds, type Rules, TEXT } from "./options.js";
+import { checkAge, checkTimestamp } from "./slips.js";
 import { type History, LIST_MAX, view } from "./views.js";
 import { type Ask, type Message, printable } from "./wire.js";
 
@@ -26,6 +27,9 @@ export async function readHistory(ask: Ask, server: string, options: HistoryOpti
   checkOptions(options, RULES);
   const { name, ageMs, sinceMs, untilMs, summary } = options;
   if (ageMs !== undefined && sinceMs !== undefined) throw new TypeError("give either ageMs or sinceMs");
+  checkAge(ageMs);
+  checkTimestamp("sinceMs", sinceMs);
+  checkTimestamp("untilMs", untilMs);
   const whole = (ms: number | undefined) => ms && Math.round(ms);
   const request = { op: "history", lock: name === undefined ? name : lockName(name), summary: summary || undefined };
   let period: Message = { age_ms: whole(ageMs), since_ms: whole(sinceMs), until_ms: whole(untilMs) };

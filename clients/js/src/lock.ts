@@ -5,6 +5,7 @@ import { type LostError, NotHeldError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
 import type { HeldLock } from "./params.js";
+import { checkAge, warn } from "./slips.js";
 import type { Member, SlotRange } from "./views.js";
 import type { Message } from "./wire.js";
 
@@ -31,6 +32,9 @@ export function connectionOf(lock: Lock): Connection {
   return connections.get(lock) as Connection;
 }
 
+/** Locks whose loss reaches the program as an error, so that their release need not warn of it. */
+export const throwsItsLoss = new WeakSet<Lock>();
+
 /** One or more locks that were acquired together. `await using` releases them. */
 export class Lock implements AsyncDisposable {
   /** What is held, in the order requested. */
@@ -54,6 +58,8 @@ export class Lock implements AsyncDisposable {
   /** All calls of `waitLost` share it, since a loop may race each of its steps against one. */
   #over: Promise<LostError | undefined> | undefined;
   #onReleased: (() => void) | undefined;
+  /** Whether the program has the signal or has seen the loss, and so may stop its work early. */
+  #isTold = false;
 
   /** Use `lock()` or `Client.lock()` to get one. */
   constructor(connection: Connection, grant: Grant, afterRelease?: () => void) {
@@ -75,12 +81,14 @@ export class Lock implements AsyncDisposable {
   /** Aborts with a LostError when the lock is lost. A release does not abort it. */
   get signal(): AbortSignal {
     this.#connection.step();
+    this.#isTold = true;
     return this.#grant.controller.signal;
   }
 
   /** Why the lock is lost, if it is. A lost lock stays lost. */
   get lost(): LostError | undefined {
     this.#connection.step();
+    if (this.#grant.lost) this.#isTold = true;
     return this.#grant.lost;
   }
 
@@ -99,7 +107,10 @@ export class Lock implements AsyncDisposable {
   /** Throws unless the lock is held. It sends no request, and works in code that never awaits. */
   check(): void {
     const { lost } = this;
-    if (lost) throw lost;
+    if (lost) {
+      throwsItsLoss.add(this);
+      throw lost;
+    }
     if (this.#releasing) throw new NotHeldError(`the lock ${this.names.join(", ")} was released`, this.names[0]);
   }
 
@@ -132,6 +143,7 @@ export class Lock implements AsyncDisposable {
    */
   async stamp(ageMs?: number): Promise<number | undefined> {
     checkOptions({ ageMs }, { ageMs: milliseconds() });
+    checkAge(ageMs);
     const replies = await this.#stamp({ age_ms: ageMs && Math.min(Math.round(ageMs), AGE_MS_MAX) });
     const ages = replies.map((reply) => reply.age_ms).filter((age) => typeof age === "number");
     const youngest = Math.min(...ages);
@@ -168,17 +180,23 @@ export class Lock implements AsyncDisposable {
 
   /**
    * Releases the lock, and waits until the daemon has done so. Rejects with a LostError if it was
-   * lost before, unless it is revoked and this is in time, and if the daemon does not confirm the
-   * release. Either way it is no longer held, and further calls only wait for the first.
+   * lost before, if the daemon stops, or if the daemon does not confirm the release. Either way it
+   * is no longer held, and further calls only wait for the first. If somebody has revoked the lock
+   * and this is in time, it only warns; call `check()` first to get the error.
    */
   async release(): Promise<void> {
     if (this.#releasing) return this.#releasing.catch(() => {});
+    const lost = this.#isTold && !throwsItsLoss.has(this) ? this.#grant.lost : undefined;
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
     this.#onReleased?.();
     try {
       await this.#releasing;
     } finally {
       this.#afterRelease?.();
+    }
+    if (lost) {
+      const text = `the work under the lock ${this.names.join(", ")} may have been cut short`;
+      warn(`${text}; call check() before the release to throw this: ${lost.message}`);
     }
   }
 

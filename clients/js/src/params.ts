@@ -5,6 +5,7 @@ import { jobDeadlock, type OuterRuns } from "./job.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, integer, milliseconds, type Rules, SIGNAL, TEXT } from "./options.js";
 import { shareOf, sorted, TAKE_MAX, WHERE } from "./share.js";
+import { warn } from "./slips.js";
 import type { Labels, Member, SlotRange } from "./views.js";
 import { isObject, type Message, printable, refused, unsigned } from "./wire.js";
 
@@ -95,6 +96,13 @@ function wantedOf(each: string | Wanted, options: Sharing): Wanted {
     throw new TypeError("take needs at least as many slots, as in { slots: 4, take: 2 }");
   const { name, resource, noWait }: Wanted = hasMode ? each : { name: each };
   return { name: lockName(name), shared, slots, pool, take, where: sorted(where), resource, noWait };
+}
+
+/** Warns of a mode in the options of a call that applies to none of its names. */
+export function checkModeApplies(names: Names, options: Sharing): void {
+  if (typeof names === "string" || !isObject(options) || ![names].flat().every(isObject)) return;
+  const unused = Object.keys(SHARING).find((option) => options[option]);
+  if (unused) warn(`the option ${unused} applies only to names that are strings; write { name, ${unused} }`);
 }
 
 /** A valid acquire. */

@@ -402,6 +402,9 @@ export class Session {
     const isKept = grant.lost instanceof RevokedError && !this.#unusable() && this.#now < grant.until;
     const finish = () => (grant.lost ? outcome?.reject(grant.lost) : outcome?.resolve());
     if (grant.lost && !isKept) finish();
+    // Nobody has chosen to end this work if the daemon stops, so that is a loss in any case.
+    const isStopped = grant.lost instanceof RevokedError && grant.lost.by === "the daemon";
+    const confirmed = () => (isStopped ? finish() : outcome?.resolve());
     // The end may be old news, and somebody else may have had the lock since.
     const ended = (why: DisconnectedError) => {
       const text = `the lock ${names[0]} may have been lost, since its release was not confirmed: ${why.message}`;
@@ -414,14 +417,14 @@ export class Session {
       // Others keep the lock. The daemon would report its loss before it answers.
       const replied = () => {
         grant.claim.grants.delete(grant);
-        if (grant.lost instanceof RevokedError) outcome?.resolve();
+        if (grant.lost instanceof RevokedError) confirmed();
         else finish();
       };
       this.#send({ op: "ping" }, replied, ended);
     } else {
       for (const name of names) this.#names.set(name, "leaving");
       const replied: Replied = (reply) => {
-        if (reply.ok) outcome?.resolve();
+        if (reply.ok) confirmed();
         else {
           const error = this.#failure(reply, names[0]);
           if (error instanceof LostError) this.#lose(grant, error);

@@ -36,7 +36,10 @@ export type Change =
   /** Removes the sizes, members and hosts of all names. */
   | { do: "clear" }
   | { do: "pause"; name: string; member?: string; reason: string; untilUnixMs?: number }
-  | { do: "resume"; name: string; member?: string };
+  /** Ends all pauses of the name or the member. */
+  | { do: "resume"; name: string; member?: string }
+  /** Ends only the pause that has exactly this reason. */
+  | { do: "lift"; name: string; member?: string; reason: string };
 
 export interface Configured {
   /** How many changes the settings have had. */
@@ -70,6 +73,7 @@ const FIELDS = new Map<unknown, Record<string, Rule>>([
   ["clear", {}],
   ["pause", { name: TEXT, member: TEXT, reason: TEXT, untilUnixMs: integer(0, Number.MAX_SAFE_INTEGER) }],
   ["resume", { name: TEXT, member: TEXT }],
+  ["lift", { name: TEXT, member: TEXT, reason: TEXT }],
 ]);
 
 export async function configure(ask: Ask, changes: readonly Change[]): Promise<Configured> {

@@ -61,4 +61,7 @@ test("a program is killed behind a proxy: the delay is shown", async (t) => {
   const [listed] = await a.list();
   assert.equal(listed?.delay?.cause, "connection");
   assert(listed.delay.leftMs > waitMs);
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  assert.equal(await a.tryLock("x"), null);
+  assert.match(String(mock.calls[0]?.arguments[0]), /perhaps nobody does the work/);
 });

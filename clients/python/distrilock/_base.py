@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _config, _job
+from . import _config, _host_names, _job, _slips
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Path, Servers, connect, client_info, servers_of
@@ -90,7 +90,10 @@ class BaseClient:
             10, as fits the daemon.
         """
         timing = Timing(silence_max=silence_max, heartbeat=silence_max / 4)
+        _slips.check_flag("token_in_clear", token_in_clear)
         if stop_within is not None:
+            if not stop_within >= 0:
+                raise ValueError(f"stop_within={stop_within!r}: give a number of seconds, or None for the default")
             timing = timing._replace(stop_min=stop_within, stop_max=stop_within)
         config = _config.read()
         credentials = Credentials(token, token_file, token_in_clear, ca, cert, key, config)
@@ -113,6 +116,8 @@ class BaseClient:
         self._note = note
         self._connection = Connection(opened)
         try:
+            if self.welcome.get("host_names") is True and len(names := _host_names.of_this_host()) > 1:
+                self._ask("host_names", names=names)
             if _job.has_jobs(self.welcome) and (keys := _job.keys()):
                 self._ask("job", within=keys)
             self._connection.start()
@@ -189,6 +194,10 @@ class BaseHeld:
     _warns = True
     #: Whether a release has already arranged to recycle the connection.
     _is_recycled = False
+    #: Whether the program has learnt of a loss without an exception, or has asked to.
+    _is_told = False
+    #: Whether an exception has shown the program that its work did not finish.
+    _has_raised = False
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:
         # This reference keeps the client and its connection alive.
@@ -239,6 +248,11 @@ class BaseHeld:
     def lost(self) -> Optional[LostError]:
         """Why the locks are lost, according to the daemon or to this host's clock; None while they
         are held. It sends no request. A lost lock stays lost."""
+        lost = self._loss()
+        self._is_told |= lost is not None
+        return lost
+
+    def _loss(self) -> Optional[LostError]:
         grant, connection = self._grant, self._connection
         if grant.lost is None and not self._released:
             if connection.has_no_thread:
@@ -257,7 +271,7 @@ class BaseHeld:
     @property
     def is_suspected(self) -> bool:
         """Whether the daemon doubts that the storage still keeps the locks."""
-        return bool(self._grant.suspects) and self.lost is None
+        return bool(self._grant.suspects) and self._loss() is None
 
     @property
     def valid_for(self) -> float:
@@ -280,6 +294,7 @@ class BaseHeld:
         request, so it is cheap."""
         lost = self.lost
         if lost:
+            self._has_raised = True
             raise lost._refreshed()
         if self._released:
             raise LostError(f"the lock {', '.join(self.names)} was released")
@@ -296,6 +311,18 @@ class BaseHeld:
         if not has_block and self._warns:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             warnings.warn(text, RuntimeWarning, stacklevel=2)
+
+    def _check_unreleased(self) -> None:
+        """A second `with` block would run without the locks."""
+        if self._released:
+            raise LostError(f"the lock {', '.join(self.names)} was released; call lock() again for each `with` block")
+
+    def _warn_if_cut_short(self) -> None:
+        """A revoked lock that is released in time is no error, but its work may have stopped
+        early."""
+        if self._grant.lost and self._is_told and not self._has_raised:
+            text = f"the work under the lock {', '.join(self.names)} may have been cut short"
+            _slips.warn(f"{text}; call check() before the release to raise this: {self._grant.lost}")
 
     def _release(self) -> Future[None]:
         future: Future[None] = Future()
@@ -321,11 +348,13 @@ class BaseHeld:
 
     def _stamps(self, age: Optional[float]) -> List[Future[Reply]]:
         self.check()
+        _slips.check_age(age)
         age_ms = None if age is None else min(int(age * 1000), 2**32 - 1)
         return [self._client._ask("stamp", lock=name, age_ms=age_ms) for name in self._params.own_names]
 
     def _records(self, status: Optional[int], age: float, period: Optional[float]) -> List[Future[Reply]]:
         self.check()
+        _slips.check_age(age)
         # The status is there even when it is null: the run has not ended.
         record: Dict[str, object] = {"op": "stamp", "age_ms": min(int(age * 1000), 2**32 - 2), "status": status}
         if period is not None:

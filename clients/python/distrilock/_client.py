@@ -10,7 +10,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Callable, Dict, List, Optional, Tuple, Type, cast
 
-from . import _nesting, _threads
+from . import _nesting, _slips, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
@@ -70,7 +70,10 @@ class Held(ReleasedByBlock, BaseHeld):
         """Releases the locks, and waits until the daemon has done so. Raises LostError if they were
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
         held. Releasing them again does nothing."""
+        is_first = not self._released
         self._connection.result(self._release())
+        if is_first:
+            self._warn_if_cut_short()
 
     def wait_lost(self, timeout: Optional[float] = None) -> Optional[LostError]:
         """Waits until the locks are lost, and returns the reason; None if they are released, or not
@@ -98,6 +101,7 @@ class Held(ReleasedByBlock, BaseHeld):
             self._connection.result(future)
 
     def __enter__(self) -> Held:
+        self._check_unreleased()
         self._block = _nesting.with_frame()
         return self
 
@@ -219,6 +223,7 @@ class Client(BaseClient):
 
 def _run(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Optional[Poll] = None) -> Held:
     """Runs the steps of a call in this thread."""
+    _slips.check_on_lost(on_lost, can_await=False)
     try:
         for future, within in steps:
             if poll:
@@ -236,7 +241,9 @@ def _run(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Opt
             if not client._connection.has_no_thread:
                 raise RuntimeError("Python ends and starts no more threads: on_lost could not be called")
             grant.on_lost = on_lost
-        return Held(client, grant, call.params)
+        held = Held(client, grant, call.params)
+        held._is_told = on_lost is not None
+        return held
     except BaseException:
         call.abandon()
         raise

@@ -199,8 +199,8 @@ class LostError(DistrilockError):
 
 
 class RevokedError(LostError):
-    """An administrator takes the locks away, or a newer request does (`replaced`). Stop the work
-    and release them within `time_left` seconds."""
+    """An administrator, a daemon that stops or a newer request (`replaced`) takes the locks away.
+    Stop the work and release them within `time_left` seconds."""
 
     #: Who does it, if the daemon says so.
     by: Optional[str] = None

@@ -8,6 +8,7 @@ from typing import Any, Dict, List, Mapping, Optional, Set
 from ._errors import DistrilockError, IncompleteHistoryError, printable
 from ._names import lock_name
 from ._pages import LIST_MAX, unix_ms
+from ._slips import check_age
 
 #: The highest whole number that all readers of JSON keep exact.
 AGE_MS_MAX = 2**53 - 1
@@ -27,6 +28,7 @@ class HistoryPages:
     ) -> None:
         if age is not None and (since is not None or not age >= 0):
             raise ValueError("give either age=, a number of seconds, or since=")
+        check_age(age)
         #: The members of the request for the next page.
         self.request: Dict[str, object] = {
             "lock": None if name is None else lock_name(name),

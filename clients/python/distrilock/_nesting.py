@@ -15,7 +15,7 @@ import time
 import warnings
 from concurrent.futures import Future
 from types import FrameType
-from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple, Type
+from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 
 from ._params import AcquireParams, Claim, Wanted, is_exclusive
 from . import _job
@@ -94,8 +94,9 @@ def detect_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bool) -
 
 
 def _warn_of_wait(name: str) -> None:
+    text = f"this thread holds the lock {name} already, and waits for itself unless somebody else releases it"
     try:
-        warn(f"this thread holds the lock {name} already, and waits for itself unless somebody else releases it")
+        warnings.warn_explicit(text, RuntimeWarning, *_where())
     except RuntimeWarning as warning:
         # Warnings are errors here, but a suspicion must not end a wait that may succeed.
         warnings.showwarning(warning, RuntimeWarning, *_where())
@@ -104,11 +105,6 @@ def _warn_of_wait(name: str) -> None:
 def _where() -> Tuple[str, int]:
     frame = caller()
     return (frame.f_code.co_filename, frame.f_lineno) if frame else ("<unknown>", 1)
-
-
-def warn(text: str, kind: Type[Warning] = RuntimeWarning) -> None:
-    """Issues a warning that points to the caller's line, outside this package."""
-    warnings.warn_explicit(text, kind, *_where())
 
 
 # What this process holds

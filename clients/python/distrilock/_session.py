@@ -498,6 +498,8 @@ class Session:
         # A revoked lock that is released in time was held until then. The daemon knows.
         kept = not self.ended and len(grant.names) == len(grant.locks)
         lost = None if isinstance(grant.lost, RevokedError) and kept else grant.lost
+        # Nobody has chosen to end this work if the daemon stops, so that is a loss in any case.
+        stopped = grant.lost if isinstance(grant.lost, RevokedError) and grant.lost.by == "the daemon" else None
         if lost:
             fail(future, lost)
             future = None
@@ -505,7 +507,7 @@ class Session:
         grant.reported.set()  # Nobody has to wait for a loss any more.
         names = grant.names
         if self.ended or not names or self._leaving:
-            settle(future, None)
+            fail(future, stopped) if stopped else settle(future, None)
         else:
             self._names.update(dict.fromkeys(names, True))
 
@@ -517,7 +519,7 @@ class Session:
                 else:
                     self._free(now, names)
                 if reply["ok"]:
-                    return settle(future, None)
+                    return fail(future, stopped) if stopped else settle(future, None)
                 error = refused(self.server, reply)
                 if isinstance(error, (LostError, NotHeldError)):  # so it was lost before
                     grant.lose(LostError(str(error), error.lock or names[0]))

@@ -69,8 +69,13 @@ class Change:
 
     @classmethod
     def resume(cls, name: str, *, member: Optional[str] = None) -> Change:
-        """Ends the pause of a name, a pattern or one member."""
+        """Ends all pauses of a name, a pattern or one member."""
         return cls("resume", name=name, member=member)
+
+    @classmethod
+    def lift(cls, name: str, reason: str, *, member: Optional[str] = None) -> Change:
+        """Ends only the pause that has exactly this reason."""
+        return cls("lift", name=name, member=member, reason=reason)
 
 
 class Configured(NamedTuple):

@@ -26,13 +26,15 @@ from typing import (
     Generic,
     List,
     Optional,
+    Set,
+    Tuple,
     Type,
     TypeVar,
     Union,
     cast,
 )
 
-from . import _nesting, _threads
+from . import _nesting, _slips, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -52,6 +54,9 @@ __all__ = ["Client", "Held", "Watch", "connect", "lock"]
 OnLost = Optional[Callable[[LostError], object]]
 T = TypeVar("T", bound=AsyncContextManager[Any])
 R = TypeVar("R")
+
+#: The calls of `on_lost` that are under way. A loop keeps only weak references to its tasks.
+_callbacks: Set[asyncio.Task[Any]] = set()
 
 
 async def _answer(connection: Connection, future: Future[R]) -> R:
@@ -103,7 +108,10 @@ class Held(BaseHeld):
         """Releases the locks, and waits until the daemon has done so. Raises LostError if they were
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
         held. Releasing them again does nothing."""
+        is_first = not self._released
         await _answer(self._connection, self._release())
+        if is_first:
+            self._warn_if_cut_short()
 
     async def verify(self) -> None:
         """Asks the daemon, which asks the storage, whether all the locks are still real. Raises
@@ -121,6 +129,7 @@ class Held(BaseHeld):
             await _answer(self._connection, future)
 
     async def __aenter__(self) -> Held:
+        self._check_unreleased()
         self._task, self._block = asyncio.current_task(), _nesting.with_frame()
         if sys.version_info >= (3, 11) and self._task:
             self._cancelling = self._task.cancelling()
@@ -139,6 +148,7 @@ class Held(BaseHeld):
         if sys.version_info >= (3, 11) and ours and task:
             ours = task.uncancel() <= self._cancelling
         cancelled = ours and isinstance(error, asyncio.CancelledError)
+        self._has_raised |= isinstance(error, asyncio.CancelledError)
         try:
             await self.release()
             if cancelled:
@@ -150,7 +160,7 @@ class Held(BaseHeld):
 
 def _interrupt(held: Optional[Held]) -> None:
     if held and held._task and not held._interrupted:
-        held._interrupted = True
+        held._interrupted = held._is_told = True
         held._task.cancel()
 
 
@@ -316,22 +326,38 @@ class Opening(Generic[T]):
 
     def __init__(self, begin: Callable[[], Coroutine[Any, Any, T]]) -> None:
         self._begin = begin
-        self._opened: Optional[T] = None
+        self._is_used = False
+        #: What each block has opened. Several tasks may use one object, as with asyncio.Semaphore.
+        self._blocks: List[Tuple[object, T]] = []
+
+    def __del__(self) -> None:
+        if not self._is_used and not sys.is_finalizing():
+            _slips.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
 
     def __await__(self) -> Generator[Any, None, T]:
+        self._is_used = True
         return self._begin().__await__()
 
     async def __aenter__(self) -> T:
-        self._opened = await self._begin()
-        await self._opened.__aenter__()
-        return self._opened
+        self._is_used = True
+        opened = await self._begin()
+        await opened.__aenter__()
+        self._blocks.append((_current_task(), opened))
+        return opened
 
     async def __aexit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        opened, self._opened = self._opened, None
-        if opened is not None:
-            await opened.__aexit__(kind, error, trace)
+        # A generator's block may end in another task than it began in.
+        task = _current_task()
+        blocks = [block for block in self._blocks if block[0] is task] or self._blocks[:1]
+        if blocks:
+            self._blocks.remove(blocks[-1])
+            await blocks[-1][1].__aexit__(kind, error, trace)
+
+
+def _current_task() -> Optional[asyncio.Task[Any]]:
+    return asyncio.current_task() if asyncio._get_running_loop() else None
 
 
 def _locking(
@@ -343,8 +369,9 @@ def _locking(
     on_lost: OnLost,
 ) -> Opening[Held]:
     """Acquires locks over a client, or over a connection of their own with these options."""
+    _slips.check_on_lost(on_lost, can_await=True)
     # wait_for() and gather() acquire in another task, on behalf of this one.
-    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    task = _current_task()
     caller = weakref.ref(task) if task else None
 
     async def acquire() -> Held:
@@ -353,10 +380,14 @@ def _locking(
         held: List[weakref.ref[Held]] = []
 
         def lost(lost: LostError) -> None:
-            if on_lost:
-                on_lost(lost._refreshed())  # The loop may have been blocked.
-            for each in held:
-                _interrupt(each())
+            try:
+                # The error is refreshed, since the loop may have been blocked.
+                if on_lost and asyncio.iscoroutine(result := on_lost(lost._refreshed())):
+                    _callbacks.add(callback := loop.create_task(result))
+                    callback.add_done_callback(_callbacks.discard)
+            finally:
+                for each in held:
+                    _interrupt(each())
 
         call = Call(
             AcquireParams(wanted, wait, fence, queueing),
@@ -369,7 +400,7 @@ def _locking(
         else:
             with closing(Shortcut(call, over, partial(_connecting, over), loop)) as shortcut:
                 acquired = await _run(call, shortcut.steps())
-        acquired._caller = caller
+        acquired._caller, acquired._is_told = caller, on_lost is not None
         held.append(weakref.ref(acquired))
         return acquired
 

@@ -19,12 +19,13 @@ import inspect
 import logging
 import math
 import os
+import re
 import sys
 import threading
 import time
 import warnings
 from types import TracebackType
-from typing import Any, Callable, Dict, Optional, SupportsFloat, Tuple, Type, Union
+from typing import Any, Callable, Dict, Optional, SupportsFloat, Tuple, Type, TypeVar, Union
 from weakref import WeakValueDictionary
 
 from ._params import AcquireParams, Wanted
@@ -34,11 +35,12 @@ from ._config import Config
 from ._connect import servers_of
 from ._errors import BusyError, DeniedError, LimitError, LostError
 from ._names import NAME_BYTES_MAX, escape
-from ._nesting import warn
+from ._slips import warn
 
 __all__ = ["BaseFileLock", "FileLock", "Timeout", "name_of_path"]
 
 Path = Union[str, "os.PathLike[str]"]
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 #: As filelock does, so that a program's settings for its messages apply.
@@ -50,6 +52,9 @@ _CLIENT_OPTIONS = set(inspect.signature(Client.__init__).parameters) - {"self"}
 #: A singleton keeps its own, whatever a later call says. Functions are made anew for each call, and
 #: the others do not change who waits for whom.
 _NOT_COMPARED = {"on_lost", "mode", "fallback_to_soft", "preserve_lock_file"}
+
+#: How a refusal says that a lock stays closed although its holder has lost it.
+_HOLDER_IS_GONE = re.compile(r"lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)")
 
 _POLICIES = {"context_error_policy": ("chain", "group"), "close_error_policy": ("default", "raise", "suppress")}
 
@@ -433,6 +438,10 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
                 held = acquire(name)
         except BusyError as error:
             _logger.debug("Timeout on acquiring lock %s on %s", id(self), self._lock_file)
+            # Programs take a Timeout to mean that another one does the work.
+            if error.paused or _HOLDER_IS_GONE.search(str(error)):
+                why = "is paused" if error.paused else "is in a lock delay"
+                warn(f"{self._lock_file} {why}, so perhaps nobody does its work; see `distrilock who {name}`")
             raise Timeout(self._lock_file) from error
         held._warns = False  # as filelock
         _thread_local.held[name] = held
@@ -466,6 +475,17 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
             # By default, as in filelock, FUSE's EIO means nothing.
             if self.close_error_policy == "raise" or self.close_error_policy == "default" and error.errno != errno.EIO:
                 raise
+
+    def __call__(self, func: _Function) -> _Function:
+        """Decorates a function, so that each call holds the lock."""
+        if inspect.iscoroutinefunction(func) or inspect.isasyncgenfunction(func):
+            raise TypeError(
+                "an async function would run only after the release: "
+                "use `async with distrilock.aio.lock(name_of_path(path))` inside it"
+            )
+        if inspect.isgeneratorfunction(func):
+            raise TypeError("a generator would run only after the release: use `with` inside it")
+        return super().__call__(func)
 
     def __enter__(self) -> BaseFileLock:
         self.acquire()

@@ -66,12 +66,13 @@ class DelayTest(unittest.TestCase):
         return ended.stdout
 
     def test_the_daemon_stops(self) -> None:
-        """The holder of a FileLock is told, and keeps the lock until its block ends. That is no
-        error, and the daemon ends then."""
+        """The holder of a FileLock is told, and keeps the lock until its block ends. That end
+        raises the loss, and the daemon ends then."""
         daemon = self.daemon()
         rival, path = self.rival(daemon), daemon.directory / "index"
         reported: List[distrilock.LostError] = []
-        with FileLock(path, server=daemon.server, on_lost=reported.append, stop_within=STOP_WITHIN):
+        lock = FileLock(path, server=daemon.server, on_lost=reported.append, stop_within=STOP_WITHIN)
+        with self.assertRaises(distrilock.RevokedError), lock:
             daemon.process.terminate()
             eventually("on_lost is called", lambda: reported)
             self.assertIsInstance(reported[0], distrilock.RevokedError)
@@ -130,6 +131,16 @@ class DelayTest(unittest.TestCase):
         with distrilock.Client(daemon.server) as client:
             eventually("the lock is delayed", lambda: "delay" in client.peek("a"))
             self.assertEqual([each["delay"]["cause"] for each in client.ls()], ["connection"])
+
+    def test_a_file_lock_warns_of_a_delay(self) -> None:
+        """Its Timeout would pass for another program that does the work."""
+        daemon = self.daemon()
+        path = daemon.directory / "index"
+        self.behind_a_proxy(daemon, f"import os; LOCK; both = held._client.lock({name_of_path(path)!r}); os._exit(0)")
+        with distrilock.Client(daemon.server) as client:
+            eventually("the lock is delayed", lambda: "delay" in client.peek(name_of_path(path)))
+        with self.assertWarnsRegex(RuntimeWarning, "lock delay"), self.assertRaises(TimeoutError):
+            FileLock(path, server=daemon.server).acquire(0)
 
 
 class LossTest(unittest.TestCase):

@@ -11,6 +11,7 @@ import { type Rules, TEXT } from "../options.js";
 import { tlsOptions } from "./certificates.js";
 import { type Config, readConfig, type Variables } from "./config.js";
 import { orNothing, readText, within } from "./files.js";
+import { hostNames } from "./host-names.js";
 import { outerRuns } from "./outer-runs.js";
 import { SocketLink } from "./socket.js";
 
@@ -65,6 +66,7 @@ export function routeOf(options: ConnectOptions, env: Variables = process.env): 
       command: truncated(command(), 256),
       pid: process.pid,
     },
+    hostNames,
     certificates: JSON.stringify([ca, cert, key]),
     outerRuns: outerRuns(env),
     enclosingLocks,

@@ -1,0 +1,65 @@
+// Checks for mistakes with which a call would end normally without doing what was meant.
+
+import type { BusyError } from "./errors.js";
+import { isObject } from "./wire.js";
+
+const YEAR_MS = 365 * 86_400_000;
+/** No work stops this fast, so a smaller number was meant as seconds. */
+const STOP_MS_MIN = 100;
+const WARNED_MAX = 1000;
+/** How a refusal says that a lock stays closed although its holder has lost it. */
+const HOLDER_IS_GONE = /lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)/;
+
+const warned = new Set<string>();
+
+/** Warns once for each `key`, so that a loop does not fill the log. */
+export function warn(text: string, key = text): void {
+  if (warned.has(key)) return;
+  if (warned.size >= WARNED_MAX) warned.clear();
+  warned.add(key);
+  const { process } = globalThis as { process?: { emitWarning?(text: string, type: string): void } };
+  if (process?.emitWarning) process.emitWarning(text, "DistrilockWarning");
+  else console.warn(`DistrilockWarning: ${text}`);
+}
+
+/** Refuses the arguments of `run` in a call of `lock`, which would never do the work. */
+export function refuseWork(given: ArrayLike<unknown>): void {
+  if (typeof given[1] === "function" || typeof given[2] === "function") {
+    throw new TypeError("lock() and tryLock() call no function; use run(name, options, work)");
+  }
+}
+
+/** Warns of seconds in place of milliseconds, with which the next holder would start too early. */
+export function checkStopTime(ms: number | undefined): void {
+  if (ms && ms < STOP_MS_MIN) warn(`stopWithinMs is in milliseconds; for ${ms} seconds, give ${ms * 1000}`);
+}
+
+/** Warns of a timestamp in place of an age. */
+export function checkAge(ms: number | undefined): void {
+  if (ms && Math.abs(ms - Date.now()) < YEAR_MS) {
+    warn("ageMs is how long ago, not a point in time; give 0 for now, or Date.now() - then");
+  }
+}
+
+/** Warns of a point in time that is in seconds. */
+export function checkTimestamp(option: string, ms: number | undefined): void {
+  if (ms && Math.abs(ms * 1000 - Date.now()) < YEAR_MS) warn(`${option} is in milliseconds since 1970, not seconds`);
+}
+
+/** Warns if the result of some work shows that it goes on after the release. */
+export function checkFinished(result: unknown): void {
+  const what = "the work goes on without its lock, since it has returned";
+  if (Array.isArray(result) && result[0] instanceof Promise) {
+    warn(`${what} an array of promises; return Promise.all() of it`);
+  } else if (Object.prototype.toString.call(result).endsWith("Generator]")) {
+    warn(`${what} a generator; iterate over it inside the work`);
+  } else if (isObject(result) && "spawnfile" in result && result.exitCode === null && result.signalCode === null) {
+    warn(`${what} a running child process; await once(child, "close")`);
+  }
+}
+
+/** Programs take null from `tryLock` to mean that another one does the work. Warns if none may. */
+export function checkSkip({ lock, message, paused }: BusyError): void {
+  if (!paused && !HOLDER_IS_GONE.test(message)) return;
+  warn(`tryLock returns null, but perhaps nobody does the work of ${lock}: ${message}`, `${lock} ${paused}`);
+}

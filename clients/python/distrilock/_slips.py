@@ -1,0 +1,55 @@
+"""Checks for mistakes with which a call would end normally without doing what was meant."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import time
+import warnings
+from typing import Optional, Type
+
+#: An age that is this close to the present time, in seconds, is a point in time: a year.
+TIMESTAMP_WITHIN = 365 * 86_400
+
+
+def warn(text: str, kind: Type[Warning] = RuntimeWarning) -> None:
+    """Issues a warning that points to the caller's line, outside this package. By default, Python
+    shows it once for that line."""
+    frame, level = sys._getframe(), 1
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, kind, stacklevel=level)
+
+
+def check_flag(argument: str, value: object) -> None:
+    """Refuses a "no" from a variable or a file, which Python would take for True."""
+    if isinstance(value, str) and value.strip().lower() in ("0", "false", "no", "off"):
+        raise TypeError(f"{argument}={value!r} would count as True: give True or False, not a string")
+
+
+def check_age(age: Optional[float]) -> None:
+    """Warns of a timestamp in place of an age."""
+    if age and abs(age - time.time()) < TIMESTAMP_WITHIN:
+        warn("age= is how many seconds ago, not a point in time: give 0 for now, or time.time() - then")
+
+
+def check_on_lost(on_lost: object, can_await: bool) -> None:
+    """Warns now of a callback that would fail only when the lock is lost."""
+    if on_lost is None:
+        return
+    if not can_await and inspect.iscoroutinefunction(on_lost):
+        warn("on_lost= is an async function, which would never run: give a plain one, or use distrilock.aio")
+    elif not _takes_one_argument(on_lost):
+        warn("on_lost= must be a function that takes the error, as in on_lost=lambda lost: stop.set()")
+
+
+def _takes_one_argument(function: object) -> bool:
+    if not callable(function):
+        return False
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(None)
+    except TypeError:
+        return False
+    except ValueError:
+        pass  # Some built-in functions have no signature.
+    return True
