@@ -28,6 +28,7 @@ use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;
 pub use certificate::Validity;
 use clients::Clients;
+pub(crate) use name::hosts_of;
 pub use name::{OwnerName, name_of};
 pub use paths::{DEFAULT_FOLDER, TlsPaths};
 pub use revocation::{revoked_by, serial_of};

@@ -1,5 +1,7 @@
 //! The name in a certificate by which access rules know a client.
 
+use std::net::IpAddr;
+
 use rustls::pki_types::CertificateDer;
 
 use crate::base::pem::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
@@ -19,6 +21,7 @@ const EXTENSIONS: u8 = 0xa3;
 const MAIL: u8 = 0x81;
 const DNS: u8 = 0x82;
 const URI: u8 = 0x86;
+const IP_ADDRESS: u8 = 0x87;
 
 /// The name of a certificate's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +49,18 @@ pub fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
     };
     let can_be_shown = !text.is_empty() && text.len() <= NAME_BYTES_MAX && !text.contains(char::is_control);
     can_be_shown.then(|| OwnerName { text: text.into(), is_of_host })
+}
+
+/// The host names, in lower case, and the IP addresses for which a certificate is valid.
+pub(crate) fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let names = || alternative_names(Elements(certificate).next()?.elements().next()?);
+    let text = |name: Element<'_>| match (name.tag, name.content) {
+        (DNS, host) => Some(String::from_utf8_lossy(host).to_ascii_lowercase()),
+        (IP_ADDRESS, &[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+        (IP_ADDRESS, bytes) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
+        _ => None,
+    };
+    names().into_iter().flatten().filter_map(text).collect()
 }
 
 /// The subject of a certificate: the fifth field, after a version that may be absent.

@@ -15,7 +15,7 @@ use rcgen::{
 };
 
 use data_encoding::BASE64;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::{CertificateDer, ServerName};
 
 use crate::base::host::host_name;
 use crate::base::pem::{self, Contents, PemError};
@@ -116,6 +116,7 @@ fn make_authority(directory: &Path) -> Result<(), CertError> {
 }
 
 fn sign_host(directory: &Path, names: &[String]) -> Result<(), CertError> {
+    check_host_names(names)?;
     let mut params = valid_for(SIGNED_DAYS, &names[0]);
     params.subject_alt_names = CertificateParams::new(names)
         .map_err(|_| CertError::Name(format!("{} are no names of a host", escaped(&names.join(", ")))))?
@@ -123,13 +124,53 @@ fn sign_host(directory: &Path, names: &[String]) -> Result<(), CertError> {
     // Programs on that host may show it as well.
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let hosts = || read_certificate(&certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default();
+    let mut dropped = hosts();
     let until = sign(directory, params, &certificate, &key, Readers::Daemon)?;
+    let kept = hosts();
+    dropped.retain(|host| !kept.contains(host));
+    if !dropped.is_empty() {
+        let dropped = escaped(&dropped.join(" "));
+        message(&format!(
+            "the previous certificate was also for {dropped}; if this host still needs them, list all names"
+        ));
+    }
     message(&format!(
         "made {}, valid until {until}; if the daemon serves TLS already: systemctl reload distrilock, otherwise: \
          systemctl restart distrilock.socket",
         shown(&certificate)
     ));
     Ok(())
+}
+
+/// Warns of names by which no client can connect. A certificate that has no other must not replace
+/// a good one.
+fn check_host_names(names: &[String]) -> Result<(), CertError> {
+    let is_useless = |name: &&String| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_err();
+    let useless: Vec<_> = names.iter().filter(is_useless).collect();
+    let Some(first) = useless.first() else { return Ok(()) };
+    let why = format!(
+        "{first:?} is no host name or IP address; give each as its own argument, without scheme and port, as in: db1 192.0.2.7"
+    );
+    if useless.len() == names.len() {
+        return Err(CertError::Name(why));
+    }
+    message(&why);
+    Ok(())
+}
+
+/// The file with the certificates that renewals have replaced. They stay valid, so `revoke` needs
+/// them.
+fn replaced_file(certificate: &Path) -> PathBuf {
+    certificate.with_extension("replaced")
+}
+
+fn replaced_certificates(certificate: &Path) -> Result<Vec<CertificateDer<'static>>, CertError> {
+    let path = replaced_file(certificate);
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    pem::certificates(&read(&path)?).map_err(|error| CertError::Pem { path, error })
 }
 
 /// The files of a client's certificate and its key.
@@ -150,6 +191,10 @@ fn sign_client(directory: &Path, name: &str) -> Result<(), CertError> {
     params.subject_alt_names =
         vec![if name.contains('@') { SanType::Rfc822Name(text()?) } else { SanType::DnsName(text()?) }];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if let Ok(previous) = read_certificate(&certificate) {
+        let all = replaced_certificates(&certificate)?.into_iter().chain([previous]);
+        write_public(&replaced_file(&certificate), &all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())?;
+    }
     let until = sign(directory, params, &certificate, &key, Readers::Nobody)?;
     message(&format!(
         "made {} and {}, valid until {until}; the client's host needs both, and {}",
@@ -160,7 +205,8 @@ fn sign_client(directory: &Path, name: &str) -> Result<(), CertError> {
     Ok(())
 }
 
-/// Adds a client's certificate to the list of those that daemons refuse.
+/// Adds a client's certificates, also those from before a renewal, to
+/// the list of those that daemons refuse.
 fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");
@@ -179,15 +225,17 @@ fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
             match tls::revoked_by(&own, one) {
                 Some(more) => revoked.extend(more),
                 // That of another authority stays as it is.
-                None => others.push_str(&pem_of(one)),
+                None => others.push_str(&pem_of("X509 CRL", one)),
             }
         }
         revoked.sort();
         revoked.dedup_by(|later, earlier| later.0 == earlier.0);
     }
     let now = SystemTime::now();
-    if !revoked.iter().any(|(known, _)| *known == serial) {
-        revoked.push((serial, now));
+    for serial in replaced_certificates(&certificate)?.iter().filter_map(tls::serial_of).chain([serial]) {
+        if !revoked.iter().any(|(known, _)| *known == serial) {
+            revoked.push((serial, now));
+        }
     }
     let params = CertificateRevocationListParams {
         this_update: now.into(),
@@ -207,10 +255,10 @@ fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     Ok(())
 }
 
-fn pem_of(list: &CertificateRevocationListDer<'_>) -> String {
-    let text = BASE64.encode(list);
+fn pem_of(label: &str, der: &[u8]) -> String {
+    let text = BASE64.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(64).filter_map(|line| str::from_utf8(line).ok()).collect();
-    format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", lines.join("\n"))
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 fn revoked_since((serial, since): (Vec<u8>, SystemTime)) -> RevokedCertParams {
