@@ -62,14 +62,21 @@ impl DaemonStatus {
         client.ping().await.map_err(&failed)?;
         let answered_us = micros_since(began);
         let began = Instant::now();
-        let storage = match client.peek(PROBE).await {
+        let probe = match client.peek(PROBE).await {
             Ok(_) => Ok(micros_since(began)),
-            Err(RequestError::Refused { message, .. }) => Err(message),
+            Err(RequestError::Refused { word, message }) => Err((word, message)),
             Err(error) => return Err(failed(error)),
         };
         let (locks, missing) =
             lists::known(client.list_everywhere_with_delays().await, |lock| lock).map_err(&failed)?;
+        let began = Instant::now();
         let health = DaemonHealth::ask(client).await;
+        let storage = match (health.problems().iter().find(|it| it.problem == "storage"), probe) {
+            (Some(fault), _) => Err(fault.message.clone()),
+            // The access rules hide that name, but the daemon has just checked its storage.
+            (None, Err((word, _))) if word == "denied" && health.0.is_ok() => Ok(micros_since(began)),
+            (None, probe) => probe.map_err(|(_, message)| message),
+        };
         Ok(Self { answered_us, storage, health, locks, missing, others: Other::ask_all(client, servers).await? })
     }
 

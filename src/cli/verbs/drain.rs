@@ -7,15 +7,17 @@ use nix::unistd::getpgrp;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::lock::connect::{block_on, connect_to_ask, servers_of};
+use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::waiting::{self, Audience};
 use crate::cli::options::{DrainOptions, ServerOptions};
 use crate::cli::status;
-use crate::cli::text::output::{escaped, print};
+use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::sessions;
 use distrilock_client::{Client, Listed};
+use distrilock_protocol::v1::Impact;
 
-/// How often the daemon is asked what is left. (To ask with `drain` would undo a `--end` of
+/// How often the daemon is asked what is left. (To ask only with `drain` would undo a `--end` of
 /// somebody else.)
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -26,10 +28,22 @@ const LOCKS_SHOWN_MAX: usize = 20;
 pub(super) fn main(options: &DrainOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(async {
         let client = connect_to_ask(servers).await?;
-        client.drain(options.end).await.map_err(CommandError::request(&client))?;
+        let held_count = client.drain(options.end).await.map_err(CommandError::request(&client))?.locks;
         let node = escaped(&client.welcome().node);
+        if servers_of(servers)?.len() > 1 {
+            message(&format!(
+                "of the servers that are named, this affects only {}; choose one with --server",
+                client.server()
+            ));
+        }
         if options.end {
-            print(&format!("the daemon at {node} grants locks again\n"))?;
+            let health = DaemonHealth::ask(&client).await;
+            match health.problems().iter().find(|problem| problem.impact != Impact::Degraded) {
+                Some(problem) => {
+                    message(&format!("the drain of {node} has ended, but {}", escaped(&problem.to_string())))
+                }
+                None => print(&format!("the daemon at {node} grants locks again\n"))?,
+            }
             return Ok(status::DONE);
         }
         print(&format!(
@@ -39,27 +53,45 @@ pub(super) fn main(options: &DrainOptions, servers: &ServerOptions) -> Result<u8
         print(&left.iter().take(LOCKS_SHOWN_MAX).map(line).collect::<String>())?;
         let drained = async {
             tokio::select! {
-                drained = until_nothing_is_held(&client) => drained,
+                drained = until_nothing_is_held(&client, held_count) => drained,
                 never = waiting::show_with(Audience::Job(getpgrp()), async |_| describe(&held(&client).await.ok()?)) => match never {},
             }
         };
-        match options.wait {
+        let is_drained = match options.wait {
             Some(time) => match timeout(time, drained).await {
                 Ok(drained) => drained?,
                 Err(_) => return Ok(status::BUSY),
             },
             None => drained.await?,
+        };
+        if !is_drained {
+            message(
+                "the daemon grants locks again, since the drain was ended or the daemon restarted; do not stop it yet",
+            );
+            return Ok(status::BUSY);
         }
         print("nothing is held any more: the daemon can be stopped\n")?;
         Ok(status::DONE)
     })
 }
 
-async fn until_nothing_is_held(client: &Client) -> Result<(), CommandError> {
-    while !held(client).await?.is_empty() {
+/// Waits until nothing is held, and returns whether the daemon is still drained. A list lacks the
+/// locks that this client may not look at, so the daemon's own count has the last word.
+async fn until_nothing_is_held(client: &Client, mut held_count: usize) -> Result<bool, CommandError> {
+    loop {
+        if held(client).await?.is_empty() {
+            if client.health().await.is_ok_and(|health| health.problems.iter().all(|it| it.problem != "draining")) {
+                return Ok(false);
+            }
+            if held_count > 0 {
+                held_count = client.drain(false).await.map_err(CommandError::request(client))?.locks;
+            }
+            if held_count == 0 {
+                return Ok(true);
+            }
+        }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// The locks that are held through this daemon.

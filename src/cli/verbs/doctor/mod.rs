@@ -84,14 +84,19 @@ fn findings_of(server: &Server, health: &DaemonHealth) -> Vec<Finding> {
 fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let Ok(directory) = directory.canonicalize() else { return Vec::new() };
     let asked = block_on(async {
+        let mut elsewhere = None;
         for server in servers_of(servers)?.into_iter().filter(|server| matches!(server, Server::Unix(_))) {
-            if let Ok(client) = connect_beside(server, servers).await
-                && client.welcome().path.as_ref().is_some_and(|path| Path::new(path) == directory)
-            {
+            let Ok(client) = connect_beside(server, servers).await else { continue };
+            let Some(path) = &client.welcome().path else { continue };
+            if Path::new(path) == directory {
                 return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
             }
+            let found = output::escaped(&format!("{} uses another directory, {path}", client.server()));
+            let remedy = "if it should use this one, set its --directory; to examine its own, leave DIR out";
+            elsewhere =
+                Some(Finding::unknown("daemon", "a directory that no daemon uses only looks healthy", found, remedy));
         }
-        Ok(Vec::new())
+        Ok(elsewhere.into_iter().collect())
     });
     asked.unwrap_or_default()
 }
