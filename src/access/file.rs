@@ -9,6 +9,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::globs::Globs;
+use super::lint;
 use super::pattern::{Glob, Who, WhoError};
 use super::quota::Limits;
 use super::rule_set::RuleSet;
@@ -44,24 +45,24 @@ struct File {
     #[serde(default, rename = "rule")]
     rules: Vec<Spanned<FileRule>>,
     #[serde(default, rename = "limit")]
-    limits: Vec<FileLimit>,
+    limits: Vec<Spanned<FileLimit>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FileRule {
-    who: Vec<Spanned<String>>,
-    names: Option<Vec<Spanned<String>>>,
-    may: Vec<Right>,
-    modes: Option<Vec<ModeName>>,
-    slots_max: Option<u32>,
-    priority_max: Option<Spanned<i64>>,
+pub(super) struct FileRule {
+    pub(super) who: Vec<Spanned<String>>,
+    pub(super) names: Option<Vec<Spanned<String>>>,
+    pub(super) may: Vec<Right>,
+    pub(super) modes: Option<Vec<ModeName>>,
+    pub(super) slots_max: Option<u32>,
+    pub(super) priority_max: Option<Spanned<i64>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FileLimit {
-    who: Vec<Spanned<String>>,
+pub(super) struct FileLimit {
+    pub(super) who: Vec<Spanned<String>>,
     sessions: Option<usize>,
     locks: Option<usize>,
     waits: Option<usize>,
@@ -255,7 +256,7 @@ impl Rules {
         }
         let mut limits = Vec::new();
         for (number, limit) in (0..).zip(limits_of_file) {
-            let &FileLimit { ref who, sessions, locks, waits, requests_per_second, ref hold_max } = limit;
+            let &FileLimit { ref who, sessions, locks, waits, requests_per_second, ref hold_max } = limit.get_ref();
             let hold_max = hold_max.as_ref().map(|text| {
                 human_values::time(text.get_ref(), HOLD_MAX)
                     .map_err(|error| reader.wrong(text.span(), format!("hold_max: {error}")))
@@ -271,7 +272,9 @@ impl Rules {
             of_name.dedup();
             RuleSet::new(&of_name, count)
         };
+        let warnings = lint::warnings(of_file, limits_of_file).into_iter();
         Ok(Self {
+            warnings: warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.of_place(at))).collect(),
             contact: contact.clone(),
             tokens,
             subjects: Subjects::new(reader.subjects.mentions, count),
@@ -288,7 +291,7 @@ impl Rules {
 
 /// `names = ["*"]` says the same as no names: a rule is then also for what is no lock, such as
 /// `drain`.
-fn is_every_name(name: &str) -> bool {
+pub(super) fn is_every_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte == b'*')
 }
 

@@ -8,6 +8,7 @@
 mod file;
 mod globs;
 mod identity;
+mod lint;
 mod pattern;
 mod quota;
 mod rule_set;
@@ -35,6 +36,7 @@ pub use token::TokenHash;
 use crate::base::sync::locked;
 use crate::limits::ACCESS_BYTES_MAX;
 use crate::settings::Settings;
+use distrilock_client::shell;
 use distrilock_client::text::decoded;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Token;
@@ -51,6 +53,11 @@ pub enum AccessError {
     Read { path: PathBuf, error: io::Error },
     #[error("others can change the access rules {}: remove their write permission (chmod go-w)", path.display())]
     Writable { path: PathBuf },
+    #[error(
+        "others can change the access rules {}: they belong to user {uid}; give them to root (chown root), or run this \
+         as that user", path.display()
+    )]
+    Owner { path: PathBuf, uid: u32 },
     #[error("the access rules {} have {bytes} bytes, and the daemon takes {ACCESS_BYTES_MAX}: {}", path.display(), file::FEWER_RULES)]
     Large { path: PathBuf, bytes: u64 },
     #[error("access rules {}: {error}", path.display())]
@@ -76,6 +83,8 @@ pub struct Access {
     /// What the sessions of an identity have together.
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
     tokens_in_clear: bool,
+    /// The daemon's Unix socket, to which a denial points administrators.
+    pub(crate) socket: Option<PathBuf>,
 }
 
 impl Access {
@@ -91,6 +100,7 @@ impl Access {
             generation: AtomicU32::new(1),
             quotas: Mutex::default(),
             tokens_in_clear: settings.tokens_in_clear,
+            socket: None,
         };
         access.reload()?;
         Ok(access)
@@ -129,6 +139,11 @@ impl Access {
     #[must_use]
     pub fn has_rules(&self) -> bool {
         locked(&self.rules).is_some()
+    }
+
+    /// What is valid in the rules, but cannot be meant.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.rules().map(|rules| rules.warnings(&self.path)).unwrap_or_default()
     }
 
     /// Which rules are in force. Whoever has asked before under the same number need not ask again.
@@ -174,7 +189,9 @@ impl Access {
     /// # Errors
     /// Why not, and whom to ask.
     pub fn check(&self, who: &Identity, picked: Option<&Arc<Picked>>, demand: Demand<'_>) -> Result<(), String> {
-        let Some(allowed) = self.allowed(who, picked) else { return check_without_rules(who, demand.right) };
+        let Some(allowed) = self.allowed(who, picked) else {
+            return check_without_rules(who, demand.right, self.socket.as_deref());
+        };
         if allowed.allows(demand) {
             return Ok(());
         }
@@ -195,7 +212,11 @@ impl Access {
                 "{who} may not {what}: the priority can be {most} at most (priority_max in the access rules); lower it, or ask {contact}"
             ));
         }
-        Err(format!("{who} may not {what}: no access rule allows it; ask {contact}"))
+        let right = match demand.right {
+            Right::Look | Right::Lock => String::new(),
+            right => format!(" for the right \"{right}\""),
+        };
+        Err(format!("{who} may not {what}: no access rule allows it; ask {contact}{right}"))
     }
 
     /// Who a session is that presents a token.
@@ -303,7 +324,7 @@ impl Allowed {
 
 /// What is allowed where no rules are: locks to everybody, and the rest to those whom the kernel
 /// vouches for.
-fn check_without_rules(who: &Identity, right: Right) -> Result<(), String> {
+fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> Result<(), String> {
     let is_trusted = match &who.origin {
         Origin::Unix(peer) => peer.uid == 0 || peer.uid == Uid::effective().as_raw() || peer.through_private_socket,
         Origin::Loopback | Origin::Proxy | Origin::Network => false,
@@ -315,10 +336,18 @@ fn check_without_rules(who: &Identity, right: Right) -> Result<(), String> {
         Right::Admin => "change what the daemon does",
         Right::Configure => "pause locks or change their settings",
     };
-    Err(format!(
-        "{who} may not {what}: use the daemon's Unix socket, as root, as the daemon's user or in the socket's group, or \
-         write an access rule ({DEFAULT_FILE})"
-    ))
+    let remedy = match (&who.origin, socket) {
+        (Origin::Unix(_), _) => "use this Unix socket as root or as the daemon's user".to_owned(),
+        (_, Some(socket)) => format!(
+            "only its Unix socket tells the daemon who you are; on its host, as root or as the daemon's user, use --server {}",
+            shell::word(&format!("unix:{}", socket.display()))
+        ),
+        (_, None) => {
+            "only a Unix socket tells the daemon who you are, and it has none; add --tcp unix:PATH to its options"
+                .to_owned()
+        }
+    };
+    Err(format!("{who} may not {what}: {remedy}; or write access rules ({DEFAULT_FILE})"))
 }
 
 /// Reads a file of rules that only root and the daemon's user can change.
@@ -330,7 +359,10 @@ pub fn read(path: &Path) -> Result<Rules, AccessError> {
     let failed = |error| AccessError::Read { path: path.into(), error };
     let file = std::fs::metadata(path).map_err(failed)?;
     let is_ours = file.uid() == 0 || file.uid() == Uid::effective().as_raw();
-    if !is_ours || file.permissions().mode() & OTHERS_WRITE != 0 {
+    if !is_ours {
+        return Err(AccessError::Owner { path: path.into(), uid: file.uid() });
+    }
+    if file.permissions().mode() & OTHERS_WRITE != 0 {
         return Err(AccessError::Writable { path: path.into() });
     }
     if file.len() > ACCESS_BYTES_MAX {
@@ -351,6 +383,7 @@ impl Access {
             generation: AtomicU32::new(1),
             quotas: Mutex::default(),
             tokens_in_clear: false,
+            socket: None,
         }
     }
 }

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -96,6 +97,8 @@ pub struct Rules {
     pub(super) id: RulesId,
     /// Whom to ask, for those who are refused.
     pub(super) contact: Option<String>,
+    /// What is valid in the file, but cannot be meant.
+    pub(super) warnings: Vec<String>,
     pub(super) tokens: Vec<(Box<str>, TokenHash)>,
     pub(super) rules: Vec<Rule>,
     pub(super) limits: Vec<Limits>,
@@ -217,6 +220,11 @@ impl Rules {
         });
         let number = first(&self.everywhere).into_iter().chain(of_names).min()?;
         Some(self.rules[number as usize].line)
+    }
+
+    /// What is valid in the file at `path`, from which they were read, but cannot be meant.
+    pub(crate) fn warnings(&self, path: &Path) -> Vec<String> {
+        self.warnings.iter().map(|warning| format!("access rules {}: {warning}", path.display())).collect()
     }
 
     /// Whom to ask.

@@ -69,7 +69,8 @@ impl Keeper {
             tracing::error!(
                 MESSAGE_ID = ids::NO_KEEPER,
                 "if this daemon dies, other daemons grant its locks while their holders still work, since {why}; \
-                 restart the daemon"
+                 {}",
+                Problem::NoKeeper.remedy()
             );
             problems.set(Problem::NoKeeper, Some(why));
         }

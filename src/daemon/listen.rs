@@ -153,7 +153,7 @@ impl Listeners {
                     _ => error.to_string(),
                 };
                 tracing::warn!(
-                    "no Unix socket in {}: {why}; kick and drain need one: name it with --tcp unix:PATH",
+                    "no Unix socket in {}: {why}; kick and drain need one: name it with --tcp unix:PATH, beside the other addresses",
                     folder.display()
                 );
             }
@@ -237,6 +237,14 @@ impl Listeners {
                 true => format!("{scheme}://{node}:{}", address.port()),
                 false => format!("{scheme}://{address}"),
             })
+        })
+    }
+
+    /// The first Unix socket that the command can use.
+    pub(super) fn unix_socket(&self) -> Option<PathBuf> {
+        self.tcp.iter().find_map(|listener| match listener {
+            Listener::Unix(listener) => std::path::absolute(listener.local_addr().ok()?.as_pathname()?).ok(),
+            Listener::Tcp(_) => None,
         })
     }
 

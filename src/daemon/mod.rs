@@ -12,6 +12,7 @@ mod clean_up;
 mod hand_over;
 mod keeper;
 mod listen;
+mod option_warnings;
 mod report;
 
 use std::io;
@@ -80,8 +81,8 @@ pub enum StartError {
     Access(#[from] AccessError),
     #[error(
         "everyone who reaches {address} could take locks; write access rules (/etc/distrilock/access.toml, see \
-         distrilockd(8)), demand certificates of clients (--tls-client-ca), listen on 127.0.0.1 or a Unix socket, or say \
-         --open if that is meant"
+         distrilockd(8)), serve only TLS there and demand certificates of clients (--tls with --tls-client-ca), \
+         listen on 127.0.0.1 or a Unix socket, or say --open if that is meant"
     )]
     Open { address: SocketAddr },
     #[error(
@@ -205,8 +206,11 @@ fn start_and_serve(
     warn_of_few_descriptors(descriptors_max);
     let directory = Directory::find(&settings)?;
     let kept = Stored::of(&mut passed);
-    let access = Access::open(&settings)?;
+    let mut access = Access::open(&settings)?;
     let mut listeners = Listeners::open(&settings, passed)?;
+    access.socket = listeners.unix_socket();
+    access.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    option_warnings::log(&settings, &listeners, &directory, access.has_rules());
     let telemetry = Arc::new(Telemetry::new(&settings));
     let tls = listeners.secure(&settings, settings.open || access.has_rules(), &telemetry.problems)?;
     let files = directory.files()?;
@@ -547,7 +551,10 @@ fn reload(shared: &Shared) -> bool {
     shared.telemetry.problems.set(Problem::AccessRules, rules.as_ref().err().map(ToString::to_string));
     match &rules {
         Ok(false) => {}
-        Ok(true) => tracing::info!("the access rules were read anew"),
+        Ok(true) => {
+            shared.access.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+            tracing::info!("the access rules were read anew");
+        }
         Err(error) => tracing::error!(MESSAGE_ID = ids::RELOAD_FAILED, "the old access rules stay in force: {error}"),
     }
     if let Some(tls) = shared.tls.get() {

@@ -80,6 +80,9 @@ fn access(settings: &Settings) -> Finding {
         Err(error) => {
             Finding::wrong(CHECK, WHY, error.to_string(), "correct the file; a daemon does not start with it")
         }
+        Ok(access) if !access.warnings().is_empty() => {
+            Finding::warning(CHECK, WHY, access.warnings().join("; "), "correct the file, and reload the daemon")
+        }
         Ok(access) if access.has_rules() => Finding::ok(CHECK, WHY, "by access rules"),
         Ok(_) if settings.open => {
             Finding::warning(CHECK, WHY, "open to everyone who can connect", "write access rules")
@@ -97,7 +100,7 @@ fn access(settings: &Settings) -> Finding {
                 let found = "everyone on this host; systemctl does not say where the service's sockets listen";
                 Finding::unknown(CHECK, WHY, found, "run this as root")
             }
-            _ => Finding::ok(CHECK, WHY, "everyone on this host"),
+            _ => Finding::ok(CHECK, WHY, "everyone on this host, unless the daemon is given --access or --open"),
         },
     }
 }

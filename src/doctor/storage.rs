@@ -88,7 +88,7 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     const VERSION: &str = "4.1 and 4.2 wake waiters, and make it safe to delete lock files from this host";
     let version = format!("4.{}", nfs.minor);
     findings.push(if nfs.minor == 0 {
-        let remedy = "mount it with vers=4.2; until then, run distrilock gc on the server";
+        let remedy = "mount it with vers=4.2; until then, run distrilock gc DIR on the server";
         Finding::warning("version", VERSION, version, remedy)
     } else {
         Finding::ok("version", VERSION, version)

@@ -51,7 +51,7 @@ problems! {
         "check the network and the file server; the daemon's log has the cause",
     SettingsDamaged "settings_damaged" Failing
         "nothing is granted, since the settings of names cannot be read"
-        "repair them on the daemon's host, without restarting it",
+        "repair the files; the daemon then recovers by itself, and holders keep their locks",
     SettingsStale "settings_stale" Failing
         "nothing is granted, since the file server has not confirmed the settings of names lately"
         "check the network and the file server; the daemon then recovers by itself",

@@ -39,6 +39,10 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     let AccessVerb::Test { access, who, name, what, shared, slots, priority } = &options.verb;
     let path = access.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
     let rules = access::read(&path)?;
+    rules.warnings(&path).iter().for_each(|warning| message(&escaped(warning)));
+    if what == "lock" && RIGHTS.iter().any(|(word, _)| word == name) {
+        message(&format!("{name} is taken as the name of a lock; to test that right, put a lock's name before it"));
+    }
     let identity = Identity::parse(who).map_err(QuestionError)?;
     if let Some(token) = identity.token.as_ref().filter(|token| !rules.has_token(token)) {
         return Err(QuestionError(format!("the rules have no token {token:?}")).into());
@@ -57,7 +61,9 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     let want = extent.map(|extent| Want { extent, priority: priority.unwrap_or_default(), ..Want::PLAIN });
     let how = want.and(*priority).map_or_else(|| how.to_owned(), |priority| format!("{how} at priority {priority}"));
     let (file, who) = (escaped(&path.display().to_string()), escaped(who));
-    match rules.allows(&rules.picked(&identity), Demand { right, lock: Some(&lock), want }) {
+    // The daemon asks for this right without a name, so a rule with names never gives it.
+    let lock = (right != Right::Admin).then_some(&lock);
+    match rules.allows(&rules.picked(&identity), Demand { right, lock, want }) {
         Some(line) => {
             print(&format!("{who} may {right} {name}{how}: the rule in line {line} of {file} says so\n"))?;
             Ok(status::DONE)
@@ -74,9 +80,12 @@ pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> 
     let name = LockName::parse(options.name.as_bytes()).map_err(|error| QuestionError(error.to_string()))?;
     let token = HEXLOWER.encode(&rand::random::<[u8; TOKEN_BYTES]>());
     message(&format!(
-        "the token follows; only its owner should see it. For the daemon, add this under [tokens] in {DEFAULT_FILE}:"
+        "the token follows; only its owner should see it. For the daemon, add this under [tokens] in {DEFAULT_FILE}, and reload it:"
     ));
-    message(&format!("{name} = [\"{}\"]", TokenHash::of(&token)));
+    // In a bare key of TOML, a dot begins a table.
+    let is_bare = name.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let key = if is_bare { name.to_string() } else { format!("\"{name}\"") };
+    message(&format!("{key} = [\"{}\"]", TokenHash::of(&token)));
     print(&format!("{token}\n"))?;
     Ok(status::DONE)
 }

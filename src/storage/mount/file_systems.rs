@@ -357,7 +357,7 @@ pub(super) static UNCONFIRMED: FileSystem = FileSystem {
     verdict: Verdict::Unproven,
     why: "/proc/fs/beegfs does not confirm that this mount has tuneUseGlobalFileLocks, without which two hosts can be \
           granted the same lock; lost locks are not noticed",
-    remedy: "mount it again if the setting is newer than the mount, and run distrilock doctor --peer",
+    remedy: "mount it again if the setting is newer than the mount, and run distrilock doctor DIR --peer HOST",
 };
 
 impl FileSystem {

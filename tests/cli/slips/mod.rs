@@ -3,6 +3,7 @@
 //! rows of one area.
 
 mod correct_use;
+mod daemon;
 mod empty_variables;
 mod harness;
 mod hints;
