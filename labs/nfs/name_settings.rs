@@ -61,8 +61,9 @@ pub(crate) fn on_two_hosts(server: &Server, report: &Report) {
     for file in ["settings", "settings.copy"] {
         fs::remove_file(format!("/export/{FOLDER}/.distrilock/{file}")).expect("the server has it");
     }
-    let is_gone = comes_true(|| [&first, &second].iter().all(|node| node.session().gets("deploy")));
-    report.check("deleting both copies on the server removes the settings", is_gone, "");
+    let is_gone = comes_true(|| [&first, &second].iter().all(|node| members(node).is_null()));
+    report.check("deleting both copies on the server removes the pools", is_gone, "");
+    report.check("but it ends no pause", [&first, &second].iter().all(|node| is_paused(node, "deploy")), "");
 }
 
 /// A lock is paused and released while a host that waits for it is cut off.

@@ -9,6 +9,8 @@ pub mod host;
 pub mod host_list;
 pub mod human_values;
 pub mod kept;
+pub mod moment;
+pub mod name_pattern;
 pub mod omit;
 pub mod origin;
 pub mod pem;

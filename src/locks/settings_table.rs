@@ -4,8 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::base::wildcard::matches;
-use distrilock_client::text_of_name;
+use crate::base::name_pattern;
 use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
@@ -102,12 +101,10 @@ impl SettingsTable {
         self.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// As in the access rules, a pattern matches the name or the text that the name stands for.
+    /// The pauses of a whole lock, each with the name or the pattern that has it.
     fn pauses<'a>(&'a self, lock: &'a LockName) -> impl Iterator<Item = (&'a str, &'a Pause)> {
-        let text = if self.patterns.is_empty() { None } else { text_of_name(lock.as_str()) };
-        let fits = move |pattern: &&str| {
-            matches(pattern, lock.as_str()) || text.as_ref().is_some_and(|text| matches(pattern, text))
-        };
+        let matcher = (!self.patterns.is_empty()).then(|| name_pattern::matcher(lock.as_str()));
+        let fits = move |pattern: &&str| matcher.as_ref().is_some_and(|fits| fits(pattern));
         let names = self.patterns.iter().map(String::as_str).filter(fits).chain([lock.as_str()]);
         let settings = names.filter_map(move |name| self.get(name));
         settings.flat_map(|it| it.pauses_of(None).iter().map(move |pause| (it.name.as_str(), pause)))

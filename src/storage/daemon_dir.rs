@@ -15,7 +15,7 @@
 //! - [`QUEUE`]: a page for each daemon whose sessions wait (`peers::queue`). The first daemon that
 //!   looks for them creates it. `QUEUE.N` has what does not fit into page N.
 //! - [`SETTINGS`]: pools, hosts and pauses, in two copies (`settings_file`). The first change
-//!   creates them.
+//!   creates them, and [`SETTINGS_NOTE`].
 //! - [`STAMPS`]`/NAME.run`: when a run began that asked to be remembered (`stamp`). The first
 //!   daemon that writes a stamp creates the directory.
 //! - [`ENDS`]`/NAME.end`: how the latest run went, in the same way (`run_end`).
@@ -67,6 +67,9 @@ pub(crate) const LOCAL_QUEUE: &str = "queue-local";
 
 /// The two copies of the settings of names.
 pub(super) const SETTINGS: [&str; 2] = ["settings", "settings.copy"];
+
+/// The note that settings were written, unless it is empty.
+pub(super) const SETTINGS_NOTE: &str = "settings-note";
 
 /// The directory of the stamps.
 pub(super) const STAMPS: &str = "stamps";

@@ -5,6 +5,9 @@
 //! whole. A rename would be simpler, but that of a host which is cut off may take effect after
 //! another host's change (decision 8); a file server refuses the write of a host that has lost its
 //! lock. Readers take no lock unless they find no whole copy.
+//!
+//! An empty first copy without a second is what a refused first change leaves behind, but also what
+//! is left of lost settings. A note, written after each change, tells the two apart.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read};
@@ -15,7 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, openat, statx};
 use rustix::io::Errno;
 
-use super::daemon_dir::{self, SETTINGS};
+use super::daemon_dir::{self, SETTINGS, SETTINGS_NOTE};
 use super::{framed_text, ofd_lock};
 use crate::base::checksum::{checked_line, number_of};
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
@@ -93,7 +96,7 @@ impl<'a> SettingsFiles<'a> {
     pub fn damage(&self) -> String {
         format!(
             "{} and {} are both damaged, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
-             delete both to do without settings",
+             delete both to do without pools and hosts",
             self.path(0).display(),
             SETTINGS[1]
         )
@@ -109,6 +112,29 @@ impl<'a> SettingsFiles<'a> {
             None if self.is_on_network => self.forget_absences().and_then(|()| look()),
             found => Ok(found),
         }
+    }
+
+    /// The version of the second copy on a local file system, so that damage to it is noticed.
+    #[must_use]
+    pub fn local_copy_version(&self) -> Option<FileVersion> {
+        if self.is_on_network { None } else { version_of(&self.path(1)).ok()? }
+    }
+
+    /// Whether the folder of the files exists.
+    #[must_use]
+    pub fn has_folder(&self) -> bool {
+        daemon_dir::open(self.directory).is_ok()
+    }
+
+    fn is_noted(&self) -> bool {
+        let note = version_of(&daemon_dir::path(self.directory).join(SETTINGS_NOTE));
+        note.is_ok_and(|note| note.is_some_and(|note| note.bytes > 0))
+    }
+
+    /// Accepts that both copies were deleted. Returns whether there was a note of them. The note is
+    /// emptied, because only its owner could delete it from a sticky directory.
+    pub fn clear_note(&self) -> bool {
+        self.is_noted() && self.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(0)).is_ok()
     }
 
     /// An NFS client remembers that a name does not exist until it sees the directory change
@@ -147,6 +173,7 @@ impl<'a> SettingsFiles<'a> {
             }
             (Found::Whole(one), _) => Copies { content: Some(one), bad: Some(1) },
             (_, Found::Whole(other)) => Copies { content: Some(other), bad: Some(0) },
+            (Found::Empty, Found::Nothing) if self.is_noted() => Copies { content: None, bad: Some(0) },
             (Found::Nothing | Found::Empty, Found::Nothing) => Copies { content: Some(Content::default()), bad: None },
             _ => Copies { content: None, bad: Some(0) },
         })
@@ -164,13 +191,16 @@ impl<'a> SettingsFiles<'a> {
     /// # Errors
     /// If they cannot be opened or read, or another writer takes too long.
     pub fn lock(self) -> io::Result<SettingsWriter<'a>> {
-        let first = self.open_or_create(0)?;
+        if self.version()?.is_none() {
+            self.clear_note();
+        }
+        let first = self.open_or_create(SETTINGS[0])?;
         lock(&first, Mode::Exclusive)?;
         Ok(SettingsWriter { copies: self.read_both(Some(&first))?, files: self, first })
     }
 
-    fn open_or_create(&self, copy: usize) -> io::Result<File> {
-        let open = |flags, mode| daemon_dir::open_file(self.directory, SETTINGS[copy], self.flags | flags, mode);
+    fn open_or_create(&self, name: &str) -> io::Result<File> {
+        let open = |flags, mode| daemon_dir::open_file(self.directory, name, self.flags | flags, mode);
         // In a sticky directory, O_CREAT is refused for the file of another user (proc_sys_fs(5),
         // protected_regular).
         match open(OFlags::empty(), 0) {
@@ -208,13 +238,18 @@ impl SettingsWriter<'_> {
                 let _ = self.first.set_len(0);
             }
         })?;
-        Ok(write(1 - first).err())
+        let failed = write(1 - first).err();
+        if !self.files.is_noted() {
+            // The settings are in force without it.
+            let _ = self.files.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(1));
+        }
+        Ok(failed)
     }
 
     /// It is locked as well, so that a file server refuses the write if the locks are lost, and the
     /// first copy is read to show that they were not lost before.
     fn write_second(&self, framed: &[u8]) -> io::Result<()> {
-        let second = self.files.open_or_create(1)?;
+        let second = self.files.open_or_create(SETTINGS[1])?;
         lock(&second, Mode::Exclusive)?;
         let _ = self.first.read_at(&mut [0], 0)?;
         replace(&second, framed)

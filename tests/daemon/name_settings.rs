@@ -353,6 +353,7 @@ fn a_bad_change_changes_nothing() {
         (json!({"do": "set", "name": "a", "members": [{"name": "x"}]}), "mismatch"),
         (json!({"do": "pause", "name": "a", "member": "x", "reason": "r"}), "mismatch"),
         (json!({"do": "pause", "name": "a", "reason": "r", "until_unix_ms": 1}), "mismatch"),
+        (json!({"do": "if_revision", "revision": 7}), "busy"),
         (json!({"do": "set", "name": "b", "size": 1_000_001}), "bad_request"),
         (json!({"do": "set", "name": "b*", "size": 1}), "bad_request"),
         (json!({"do": "set", "name": "b", "sise": 1}), "bad_request"),
@@ -433,7 +434,57 @@ fn damage() {
     assert_refused(&try_lock(&daemon, "a"), "busy", "freeze");
     assert_eq!(try_lock(&daemon, "d")["ok"], true);
     fs::remove_file(first).and_then(|()| fs::remove_file(copy)).expect("they are ours");
-    eventually("there are no settings", || try_lock(&daemon, "a")["ok"] == true);
+    eventually("it is logged", || daemon.said().contains("the settings have vanished"));
+    assert_refused(&try_lock(&daemon, "a"), "busy", "freeze");
+    eventually("the pause is written again", || site.file("settings.copy").exists());
+    assert_refused(&try_lock(&site.daemon(), "a"), "busy", "freeze");
+    change(&daemon, resume("a"));
+    assert_eq!(try_lock(&daemon, "a")["ok"], true);
+}
+
+/// An empty first copy without a second is damage, unless no change was ever made. Deleting it is
+/// a remedy.
+#[test]
+fn emptied_settings_are_damaged() {
+    let site = Site::new(ALL);
+    let unknown = [json!({"do": "remove", "name": "rig", "members": ["x"]})];
+    assert_refused(&try_change(&site.daemon(), &unknown), "mismatch", "no member");
+    assert_eq!(try_lock(&site.daemon(), "b")["ok"], true);
+    change(&site.daemon(), pause("a"));
+    fs::write(site.file("settings"), "").and_then(|()| fs::remove_file(site.file("settings.copy"))).expect("ours");
+    let daemon = site.daemon();
+    assert_refused(&try_lock(&daemon, "a"), "storage", "both damaged");
+    eventually("it is logged", || daemon.said().contains("nothing new is granted"));
+    fs::remove_file(site.file("settings")).expect("it is ours");
+    assert_refused(&try_change(&daemon, &unknown), "mismatch", "no member");
+    assert_eq!(try_lock(&daemon, "a")["ok"], true);
+}
+
+/// Pauses of a name, a pattern or a member stack by their reasons; one can end alone, or all.
+#[test]
+fn pauses_stack() {
+    const LATER_MS: u64 = 1 << 50;
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    change(&daemon, json!({"do": "set", "name": "rig", "members": [{"name": "a"}]}));
+    let take = || session(&daemon).request(json!({"op": "acquire", "lock": "rig", "mode": "pool"}));
+    for (name, member) in [("rig", None), ("r*", None), ("rig", Some("a"))] {
+        let reasons_after = |mut step: Value| {
+            (step["name"], step["member"]) = (json!(name), json!(member));
+            change(&daemon, step);
+            let reply = session(&daemon).request(json!({"op": "settings", "lock": name}));
+            let pauses = reply["names"][0]["pauses"].as_array().into_iter().flatten();
+            pauses.filter_map(|pause| pause["reason"].as_str()).collect::<String>()
+        };
+        assert_eq!(reasons_after(json!({"do": "pause", "reason": "x", "until_unix_ms": LATER_MS})), "x");
+        assert_eq!(reasons_after(json!({"do": "pause", "reason": "y"})), "yx");
+        assert_eq!(reasons_after(json!({"do": "pause", "reason": "y", "until_unix_ms": LATER_MS - 1})), "xy");
+        assert_eq!(reasons_after(json!({"do": "pause", "reason": "z"})), "zxy");
+        assert_eq!(reasons_after(json!({"do": "lift", "reason": "z"})), "xy");
+        assert_eq!(take()["error"], "busy");
+        assert_eq!(reasons_after(json!({"do": "resume"})), "");
+    }
+    assert_eq!(take()["ok"], true);
 }
 
 /// The reply names a daemon that is stopped, and one that has only the socket of an earlier

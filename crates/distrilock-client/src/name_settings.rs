@@ -24,6 +24,12 @@ impl Client {
     /// [`RequestError::Refused`] with the word `unknown_op` if the daemon is too old for settings,
     /// and with `storage` if they cannot be read.
     pub async fn settings(&self) -> Result<Vec<NameSettings>, RequestError> {
+        Ok(self.settings_with_revision().await?.1)
+    }
+
+    /// Returns the revision of the settings, and those of all names that this session may see.
+    #[doc(hidden)]
+    pub async fn settings_with_revision(&self) -> Result<(u64, Vec<NameSettings>), RequestError> {
         self.read_settings(SettingsQuery::default()).await
     }
 
@@ -33,7 +39,7 @@ impl Client {
     /// # Errors
     /// Those of [`settings`](Self::settings).
     pub async fn settings_of(&self, name: &str) -> Result<Option<NameSettings>, RequestError> {
-        Ok(self.read_settings(SettingsQuery { name: Some(name.into()), ..SettingsQuery::default() }).await?.pop())
+        Ok(self.read_settings(SettingsQuery { name: Some(name.into()), ..SettingsQuery::default() }).await?.1.pop())
     }
 
     /// The same for the names and patterns that have pauses. See [`configure`](Self::configure) for
@@ -42,7 +48,7 @@ impl Client {
     /// # Errors
     /// Those of [`settings`](Self::settings).
     pub async fn pauses(&self) -> Result<Vec<NameSettings>, RequestError> {
-        self.read_settings(SettingsQuery { paused: true, ..SettingsQuery::default() }).await
+        Ok(self.read_settings(SettingsQuery { paused: true, ..SettingsQuery::default() }).await?.1)
     }
 
     /// Returns why the settings of a lock do not allow this session's host, if the daemon says so.
@@ -55,7 +61,7 @@ impl Client {
     }
 
     /// Begins again if the settings change between two pages.
-    async fn read_settings(&self, mut query: SettingsQuery) -> Result<Vec<NameSettings>, RequestError> {
+    async fn read_settings(&self, mut query: SettingsQuery) -> Result<(u64, Vec<NameSettings>), RequestError> {
         let (mut names, mut revision) = (Vec::<NameSettings>::new(), None);
         for _ in 0..PAGES_MAX {
             query.after = names.last().map(|last| last.name.clone());
@@ -69,7 +75,7 @@ impl Client {
             }
             names.extend(page.names);
             if !page.more {
-                return Ok(names);
+                return Ok((page.revision, names));
             }
         }
         Err(RequestError::EndlessList { locks: names.len() })

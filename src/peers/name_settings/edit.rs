@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::stored;
 use crate::limits::{MEMBER_PAUSES_BYTES_MAX, PATTERNS_MAX, SETTINGS_NAMES_MAX};
 use distrilock_protocol::limits::{MEMBERS_MAX, NAME_SETTINGS_BYTES_MAX};
 use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, PoolMember, is_pattern};
@@ -12,10 +13,22 @@ pub(super) type Names = BTreeMap<String, NameSettings>;
 /// Why nothing was changed: the word, and the sentence.
 pub(crate) type Refused = (ErrorWord, String);
 
-/// Applies changes that `by` makes at this time.
-pub(super) fn apply(names: &mut Names, changes: Vec<Change>, by: &str, now_unix_ms: u64) -> Result<(), Refused> {
+/// Applies changes that `by` makes at this time to the settings of a revision.
+pub(super) fn apply(
+    names: &mut Names,
+    revision: u64,
+    changes: Vec<Change>,
+    by: &str,
+    now_unix_ms: u64,
+) -> Result<(), Refused> {
     let mut touched = BTreeSet::new();
     for change in changes {
+        if let Change::IfRevision { revision: expected, .. } = change {
+            if expected != revision {
+                return Err((ErrorWord::Busy, "somebody else has changed the settings meanwhile; try again".into()));
+            }
+            continue;
+        }
         let Some(name) = change.name().map(str::to_owned) else {
             names.retain(|_, settings| !settings.pauses.is_empty());
             names.values_mut().for_each(undefine);
@@ -82,15 +95,30 @@ fn apply_one(settings: &mut NameSettings, change: Change, by: &str, now_unix_ms:
             }
             let mut pause = Pause::new(by.to_owned(), reason, now_unix_ms);
             (pause.member, pause.until_unix_ms) = (member, until_unix_ms);
-            match settings.pauses.binary_search_by(|other| other.member.cmp(&pause.member)) {
-                Ok(place) => settings.pauses[place] = pause,
-                Err(place) => settings.pauses.insert(place, pause),
-            }
+            settings.pauses.retain(|other| !is_same(other, &pause));
+            settings.pauses.push(pause);
+            stored::sort(&mut settings.pauses);
+            check_pauses(settings)?;
+        }
+        Change::Lift { member, reason, .. } => {
+            settings.pauses.retain(|pause| pause.member != member || pause.reason != reason);
         }
         Change::Resume { member, .. } => settings.pauses.retain(|pause| pause.member != member),
         _ => unreachable!("a change with a name is one of these"),
     }
     Ok(())
+}
+
+/// Whether one pause replaces the other.
+fn is_same(one: &Pause, other: &Pause) -> bool {
+    one.member == other.member && one.reason == other.reason
+}
+
+/// The pauses of these names, without their other settings.
+pub(super) fn only_pauses<'a>(names: impl Iterator<Item = &'a NameSettings>) -> Vec<NameSettings> {
+    let mut paused: Vec<_> = names.filter(|settings| !settings.pauses.is_empty()).cloned().collect();
+    paused.iter_mut().for_each(undefine);
+    paused
 }
 
 /// Pauses stay, even those of members: a broken one is still paused when a file brings it back.
@@ -121,16 +149,24 @@ fn mismatch(message: String) -> Refused {
     (ErrorWord::Mismatch, message)
 }
 
-fn check_size(settings: &NameSettings) -> Result<(), Refused> {
-    fn bytes(value: &impl serde::Serialize) -> usize {
-        serde_json::to_vec(value).expect("text and numbers are valid JSON").len()
+fn bytes(value: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(value).expect("text and numbers are valid JSON").len()
+}
+
+/// The first pause of the whole name does not count, so that a name can always be paused.
+fn check_pauses(settings: &NameSettings) -> Result<(), Refused> {
+    if bytes(&&settings.pauses[usize::from(settings.pause().is_some())..]) <= MEMBER_PAUSES_BYTES_MAX {
+        return Ok(());
     }
+    let beyond = format!("more than {MEMBER_PAUSES_BYTES_MAX} bytes of pauses");
+    Err((ErrorWord::Limit, format!("{} would have {beyond}, which is the limit; resume some", settings.name)))
+}
+
+fn check_size(settings: &NameSettings) -> Result<(), Refused> {
     let beyond = if settings.members.len() > MEMBERS_MAX {
         format!("more than {MEMBERS_MAX} members")
     } else if bytes(&(&settings.members, &settings.hosts)) > NAME_SETTINGS_BYTES_MAX {
         format!("more than {NAME_SETTINGS_BYTES_MAX} bytes of members, labels and hosts")
-    } else if bytes(&&settings.pauses[usize::from(settings.pause().is_some())..]) > MEMBER_PAUSES_BYTES_MAX {
-        format!("more than {MEMBER_PAUSES_BYTES_MAX} bytes of pauses of members")
     } else {
         return Ok(());
     };
@@ -176,7 +212,11 @@ pub(super) fn describe(old: &NameSettings, new: &NameSettings) -> String {
     let whom = |pause: &Pause| pause.member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
     let begun = new.pauses.iter().filter(|pause| !old.pauses.contains(pause));
     parts.extend(begun.map(|pause| format!("paused{}: {:?}", whom(pause), pause.reason)));
-    let ended = old.pauses.iter().filter(|pause| new.pauses.iter().all(|other| other.member != pause.member));
-    parts.extend(ended.map(|pause| format!("resumed{}", whom(pause))));
+    let ended = old.pauses.iter().filter(|pause| !new.pauses.iter().any(|other| is_same(other, pause)));
+    parts.extend(ended.map(|pause| match new.pauses_of(pause.member.as_deref()) {
+        [] => format!("resumed{}", whom(pause)),
+        _ => format!("lifted the pause {:?}{}", pause.reason, whom(pause).replace(' ', " of ")),
+    }));
+    parts.dedup();
     parts.join("; ")
 }

@@ -4,6 +4,7 @@
 
 mod edit;
 mod reader;
+mod stored;
 mod write;
 
 use std::collections::BTreeMap;
@@ -143,14 +144,16 @@ impl SettingsStore {
 
     fn carry_out(&self, changes: Vec<Change>, by: &str) -> Result<Configured, Refused> {
         let turn = locked(&self.writing);
-        let (revision, changed) = write::change(&self.locks, changes, by)?;
+        let written = write::change(&self.locks, changes, by);
         drop(turn);
+        // After a refusal, too: its cause may be a change that this daemon has not read yet.
         let mut reader = locked(&self.reader);
         reader.unsettle();
         reader.round(&self.locks);
         drop(reader);
         // A pause may end before the thread's next round.
         self.thread.get().inspect(|thread| thread.unpark());
+        let (revision, changed) = written?;
         Ok(Configured::new(revision, changed, write::await_daemons(&self.locks.storage.files, revision)))
     }
 }

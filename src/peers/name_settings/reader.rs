@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::stored::parse;
+use super::{edit, write};
 use crate::base::clock::now_ms;
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
@@ -11,13 +13,14 @@ use crate::locks::Locks;
 use crate::locks::settings_table::SettingsTable;
 use crate::storage::settings_file::{Content, Copies, FileVersion};
 use crate::systemd::ids;
-use distrilock_protocol::v1::NameSettings;
 
 /// What is known of the files.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     /// The version that was read last, if there were files.
     version: Option<FileVersion>,
+    /// The version of the second copy, where that is cheap to know.
+    copy_version: Option<FileVersion>,
     /// It was read twice: a change in the same tick of the clock would have shown.
     is_settled: bool,
     /// When the version was last known to be the one that was read.
@@ -69,7 +72,8 @@ impl Reader {
     fn poll(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
         let files = locks.storage.files.settings();
         let version = files.version()?;
-        let is_same = version == self.version;
+        let copy_version = version.and_then(|_| files.local_copy_version());
+        let is_same = (version, copy_version) == (self.version, self.copy_version);
         if is_same && self.is_settled {
             return Ok(());
         }
@@ -77,15 +81,25 @@ impl Reader {
             Some(_) => files.read()?,
             None => Copies { content: Some(Content::default()), bad: None },
         };
-        (self.version, self.is_settled) = (version, is_same || version.is_none());
+        (self.version, self.copy_version) = (version, copy_version);
+        self.is_settled = is_same || version.is_none();
         let known = locks.name_settings.current();
         match copies.content.as_ref().map(|content| (content.revision, content)) {
+            Some((0, _)) => self.without_files(locks, version.is_none() && files.clear_note()),
             Some((revision, _)) if revision == known.revision && known.fault().is_none() => {
                 // A request may have been checked before the change, and granted after the search.
                 locks.enforce_hosts();
             }
             Some((revision, content)) => match parse(content) {
-                Some(names) => self.publish(locks, SettingsTable::new(revision, names, unix_ms())),
+                Some(names) => {
+                    if revision < known.revision {
+                        tracing::warn!(
+                            MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                            "the settings were replaced by older ones; check the pauses: distrilock pool ls"
+                        );
+                    }
+                    self.publish(locks, SettingsTable::new(revision, names, unix_ms()));
+                }
                 None => self.fail(locks, files.damage()),
             },
             None => self.fail(locks, files.damage()),
@@ -101,6 +115,34 @@ impl Reader {
         Ok(())
     }
 
+    /// The directory has no settings. If it had some, the pauses that this daemon knows stay in
+    /// force, and it writes them again for the daemons that start later.
+    fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
+        let (files, known) = (locks.storage.files.settings(), locks.name_settings.current());
+        let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
+        let has_pauses = !kept.is_empty();
+        if known.revision > 0 || was_noted {
+            tracing::error!(
+                MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                "the settings have vanished from {}, and {}; to restore pools and hosts: distrilock pool apply FILE",
+                files.path(0).display(),
+                if has_pauses { "only the pauses stay" } else { "this daemon knows of no pause" }
+            );
+        }
+        if *known != kept {
+            self.publish(locks, kept);
+        }
+        if has_pauses {
+            self.is_settled = false;
+            // Without the folder, the directory may be unmounted or about to be removed.
+            if files.has_folder()
+                && let Err((_, why)) = write::change(locks, Vec::new(), "distrilockd")
+            {
+                tracing::debug!("the pauses are not written yet: {why}");
+            }
+        }
+    }
+
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
         self.next_end_unix_ms = table.next_end_unix_ms();
         locks.set_name_settings(table);
@@ -113,9 +155,4 @@ impl Reader {
             self.publish(locks, SettingsTable::clone(&known).with_fault(Some(fault)));
         }
     }
-}
-
-/// The settings in a whole copy.
-pub(super) fn parse(content: &Content) -> Option<Vec<NameSettings>> {
-    if content.revision == 0 { Some(Vec::new()) } else { serde_json::from_slice(&content.text).ok() }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::edit::{self, Names, Refused};
-use super::reader::parse;
+use super::stored::{self, parse};
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::locks::Locks;
@@ -25,8 +25,14 @@ pub(super) fn change(locks: &Locks, changes: Vec<Change>, by: &str) -> Result<(u
     };
     let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
     let stored = writer.copies.content.as_ref().and_then(|content| Some((content.revision, parse(content)?)));
-    let is_whole = stored.is_some() && writer.copies.bad.is_none();
+    let mut is_whole = stored.is_some() && writer.copies.bad.is_none();
     let (revision, names) = match stored {
+        // There are no settings yet, or the files have vanished. That ends no pause.
+        Some((0, _)) => {
+            let paused = edit::only_pauses(known.iter());
+            is_whole = paused.is_empty();
+            (0, paused)
+        }
         Some(stored) => stored,
         // This replaces everything but the pauses, of which this daemon may still know.
         None if changes.first() == Some(&Change::clear()) => (known.revision, known.iter().cloned().collect()),
@@ -34,13 +40,13 @@ pub(super) fn change(locks: &Locks, changes: Vec<Change>, by: &str) -> Result<(u
     };
     let old = SettingsTable::new(revision, names, now_ms);
     let mut new: Names = old.iter().map(|settings| (settings.name.clone(), settings.clone())).collect();
-    edit::apply(&mut new, changes, by, now_ms)?;
+    edit::apply(&mut new, revision, changes, by, now_ms)?;
     let all = new.keys().chain(old.iter().map(|settings| &settings.name));
     let changed: BTreeSet<&String> = all.filter(|name| old.get(name) != new.get(*name)).collect();
     if changed.is_empty() && is_whole {
         return Ok((revision, 0));
     }
-    let text = serde_json::to_vec(&new.values().collect::<Vec<_>>()).expect("text and numbers are valid JSON");
+    let text = stored::text(&Vec::from_iter(new.values()));
     if text.len() > SETTINGS_BYTES_MAX {
         return Err((ErrorWord::Limit, format!("all settings together can have at most {SETTINGS_BYTES_MAX} bytes")));
     }

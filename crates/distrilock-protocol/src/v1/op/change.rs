@@ -36,7 +36,7 @@ pub enum Change {
     },
     /// Removes the sizes, members and hosts of all names.
     Clear {},
-    /// Begins a pause, or replaces it.
+    /// Begins a pause, or replaces the one that has the same reason.
     Pause {
         name: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,12 +45,23 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         until_unix_ms: Option<u64>,
     },
-    /// Ends a pause. Nothing else does, except its time.
+    /// Ends all pauses of a name, a pattern or a member.
     Resume {
         name: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         member: Option<String>,
     },
+    /// Ends only the pause that has this reason.
+    #[non_exhaustive]
+    Lift {
+        name: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        member: Option<String>,
+        reason: String,
+    },
+    /// Refuses all changes as `busy` unless the settings still have this revision.
+    #[non_exhaustive]
+    IfRevision { revision: u64 },
 }
 
 /// Why a change is not valid.
@@ -127,16 +138,30 @@ impl Change {
     }
 
     /// Pauses a name, a pattern or one member of a pool: until a time in milliseconds since 1970,
-    /// or until it is resumed.
+    /// or until it is resumed. Pauses with other reasons stay.
     #[must_use]
     pub fn pause(name: &str, member: Option<&str>, reason: &str, until_unix_ms: Option<u64>) -> Self {
         Self::Pause { name: name.into(), member: member.map(Into::into), reason: reason.into(), until_unix_ms }
     }
 
-    /// Ends the pause of a name, a pattern or one member.
+    /// Ends all pauses of a name, a pattern or one member.
     #[must_use]
     pub fn resume(name: &str, member: Option<&str>) -> Self {
         Self::Resume { name: name.into(), member: member.map(Into::into) }
+    }
+
+    /// Ends the one pause of a name, a pattern or a member that has exactly this reason. Daemons up
+    /// to 0.4 refuse it as `bad_request`.
+    #[must_use]
+    pub fn lift(name: &str, member: Option<&str>, reason: &str) -> Self {
+        Self::Lift { name: name.into(), member: member.map(Into::into), reason: reason.into() }
+    }
+
+    /// Makes the other changes depend on the settings still having this revision. Daemons up to 0.4
+    /// refuse it as `bad_request`.
+    #[must_use]
+    pub fn if_revision(revision: u64) -> Self {
+        Self::IfRevision { revision }
     }
 
     /// The name or the pattern that it is about; `None`: all names.
@@ -146,8 +171,9 @@ impl Change {
             Self::Set { name, .. }
             | Self::Remove { name, .. }
             | Self::Pause { name, .. }
-            | Self::Resume { name, .. } => Some(name),
-            Self::Clear {} => None,
+            | Self::Resume { name, .. }
+            | Self::Lift { name, .. } => Some(name),
+            Self::Clear {} | Self::IfRevision { .. } => None,
         }
     }
 
@@ -169,8 +195,8 @@ impl Change {
                 check_name(name)?;
                 members.iter().try_for_each(|member| check_member(member))
             }
-            Self::Clear {} => Ok(()),
-            Self::Pause { name, member, reason, .. } => {
+            Self::Clear {} | Self::IfRevision { .. } => Ok(()),
+            Self::Pause { name, member, reason, .. } | Self::Lift { name, member, reason } => {
                 check_paused(name, member.as_deref())?;
                 require(!reason.trim().is_empty() && reason.len() <= PAUSE_REASON_BYTES_MAX, || ChangeError::Reason)
             }

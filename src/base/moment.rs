@@ -1,0 +1,169 @@
+//! Points in time as people write them: ISO 8601 and the usual forms of systemd.time(7). A time
+//! zone is honoured or refused. jiff's parsers of civil times would ignore one, so they get only
+//! digits and separators.
+
+use std::time::Duration;
+
+use jiff::civil::{Date, DateTime, Time};
+use jiff::tz::{Offset, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
+
+use super::human_values;
+
+/// Where an option looks, which decides what a bare duration or time of day means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// `2h` is two hours ago, and `08:00` is today.
+    Past,
+    /// `2h` is in two hours, and `08:00` is the next one.
+    Future,
+}
+
+/// Parses a point in time. Without a zone of its own, it is in the zone of `now`.
+#[must_use]
+pub fn parse(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
+    let text = text.trim();
+    if let Ok(at) = text.parse::<Timestamp>() {
+        // An offset must agree with a zone in brackets (RFC 9557, section 3.4).
+        return (!text.contains('[') || text.parse::<ZonedDateTime>().is_ok()).then_some(at);
+    }
+    let in_zone = |text: &str, now: &ZonedDateTime| {
+        relative(text, now.timestamp(), direction).or_else(|| civil(&text.to_ascii_lowercase(), now, direction))
+    };
+    in_zone(text, now).or_else(|| {
+        let (rest, zone) = split_zone(text)?;
+        in_zone(rest.trim_end(), &now.with_time_zone(zone))
+    })
+}
+
+/// A bare number is refused, because it might be an hour or seconds.
+fn relative(text: &str, now: Timestamp, direction: Direction) -> Option<Timestamp> {
+    let span = |text: &str| human_values::time(text, Duration::MAX).ok();
+    let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
+    if text.eq_ignore_ascii_case("now") {
+        Some(now)
+    } else if let Some(seconds) = text.strip_prefix('@') {
+        Timestamp::UNIX_EPOCH.checked_add(span(seconds)?).ok()
+    } else if let Some(later) = text.strip_prefix('+').or(text.strip_prefix("in ")).or(text.strip_suffix(" left")) {
+        now.checked_add(span(later)?).ok()
+    } else if let Some(ago) = text.strip_prefix('-').or(text.strip_suffix(" ago")) {
+        now.checked_sub(span(ago)?).ok()
+    } else {
+        let span = span(text).filter(|_| has_unit)?;
+        if direction == Direction::Past { now.checked_sub(span) } else { now.checked_add(span) }.ok()
+    }
+}
+
+/// Splits off the zone at the end: `UTC`, `Europe/Paris`, `[Europe/Paris]`, `Z` or `-05:00`.
+fn split_zone(text: &str) -> Option<(&str, TimeZone)> {
+    let word = text.strip_suffix(']').and_then(|text| text.rsplit_once('[')).or_else(|| text.rsplit_once(' '));
+    if let Some(found) = word.and_then(|(rest, word)| Some((rest, zone(word)?))) {
+        return Some(found);
+    }
+    let colon = text.find(':')?;
+    let (rest, word) = text.split_at(colon + text[colon..].find(|c| !is_of_time(c))?);
+    Some((rest, zone(word)?))
+}
+
+fn zone(word: &str) -> Option<TimeZone> {
+    let Some(offset) = word.strip_prefix(['+', '-']) else {
+        // These need no database, which containers often lack.
+        let is_utc = ["Z", "UTC", "GMT"].iter().any(|name| name.eq_ignore_ascii_case(word));
+        return if is_utc { Some(TimeZone::UTC) } else { TimeZone::get(word).ok() };
+    };
+    let offset: Time = offset.parse().ok().filter(|_| offset.len() <= 5 && offset.chars().all(is_of_time))?;
+    let seconds = i32::from(offset.hour()) * 3600 + i32::from(offset.minute()) * 60;
+    Offset::from_seconds(if word.starts_with('-') { -seconds } else { seconds }).ok().map(TimeZone::fixed)
+}
+
+fn is_of_time(c: char) -> bool {
+    c.is_ascii_digit() || matches!(c, ':' | '.' | ',')
+}
+
+/// Parses a day, a time of day or both, in lower case.
+fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
+    // When clocks go back, an hour comes twice. A pause must not end at the first.
+    let resolve = |at: DateTime| {
+        let at = now.time_zone().to_ambiguous_timestamp(at);
+        if direction == Direction::Past { at.compatible() } else { at.later() }.ok()
+    };
+    let today = now.date();
+    if let Some(time) = time_of_day(text) {
+        let mut days = [today, today.tomorrow().ok()?].into_iter().filter_map(|day| resolve(day.to_datetime(time)));
+        return days.find(|at| direction == Direction::Past || *at > now.timestamp());
+    }
+    let (first, rest) = text.split_once(' ').map_or((text, ""), |(first, rest)| (first, rest.trim_start()));
+    let on = |day: Date| Some(if rest.is_empty() { day.into() } else { day.to_datetime(time_of_day(rest)?) });
+    resolve(match first {
+        "yesterday" => on(today.yesterday().ok()?),
+        "today" => on(today),
+        "tomorrow" => on(today.tomorrow().ok()?),
+        _ if first.starts_with(|c: char| c.is_ascii_digit()) => date_and_time(text),
+        weekday => date_and_time(rest).filter(|at| at.strftime("%A").to_string().to_lowercase().starts_with(weekday)),
+    }?)
+}
+
+fn time_of_day(text: &str) -> Option<Time> {
+    let (hour, rest) = text.split_once(':').filter(|(hour, _)| !hour.is_empty() && text.chars().all(is_of_time))?;
+    format!("{hour:0>2}:{rest}").parse().ok()
+}
+
+fn date_and_time(text: &str) -> Option<DateTime> {
+    let (date, time) = text.split_once([' ', 't']).unwrap_or((text, ""));
+    let is_plain = date.chars().all(|c| c.is_ascii_digit() || c == '-') && time.trim().chars().all(is_of_time);
+    let lenient = || Some(date.parse::<Date>().ok()?.to_datetime(time_of_day(time.trim())?));
+    text.parse().ok().or_else(lenient).filter(|_| is_plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn now() -> ZonedDateTime {
+        "2026-12-01T04:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(TimeZone::fixed(jiff::tz::offset(2)))
+    }
+
+    /// Each spelling of a zone counts, in both directions.
+    #[test]
+    fn zones_are_honoured() {
+        for (texts, expected) in [
+            (
+                &["08:00 UTC", "8:00utc", "08:00Z", "10:00", "13:30+05:30", "09:00 +0100", "in 4h"][..],
+                "2026-12-01T08:00Z",
+            ),
+            (&["23:00-03:00", "23:00 -03", "2026-12-01 23:00 -03:00", "Tomorrow 4:00"], "2026-12-02T02:00Z"),
+            (&["tomorrow UTC", "2026-12-02[UTC]", "2026-12-02T00:00[UTC]", "Wed 2026-12-02 2:00"], "2026-12-02T00:00Z"),
+            (&["tomorrow", "2026-12-02"], "2026-12-01T22:00Z"),
+        ] {
+            for text in texts {
+                let both = [Direction::Past, Direction::Future].map(|direction| parse(text, &now(), direction));
+                assert_eq!(both, [Some(expected.parse().unwrap()); 2], "{text}");
+            }
+        }
+        // A host without the database refuses the zone.
+        let expected = TimeZone::get("America/New_York").ok().map(|_| "2027-11-07T06:30Z".parse().unwrap());
+        for text in ["2027-11-07T01:30[America/New_York]", "2027-11-07 01:30 America/New_York"] {
+            assert_eq!(parse(text, &now(), Direction::Future), expected, "{text}");
+        }
+    }
+
+    /// A zone that is unknown or contradicted is never dropped.
+    #[test]
+    fn doubtful_times_are_refused() {
+        for text in [
+            "08:00 PDT",
+            "08:00 UTC+2",
+            "08:00 pm",
+            "08:00[Mars/Base]",
+            "08:00-05:00 UTC",
+            "2026-12-02T08:00[Mars/Base]",
+            "2026-12-02T08:00-05:00[UTC]",
+            "UTC 2026-12-02 08:00",
+            "Mon 2026-12-02",
+            "tomorrow 8",
+            "08:00\u{e9}",
+        ] {
+            assert_eq!(parse(text, &now(), Direction::Future), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! What a pattern of lock names matches, in pauses and in every verb: the name itself, or the text
+//! or the path that the name stands for.
+
+use super::wildcard;
+use distrilock_client::{path_of_name, text_of_name};
+
+/// Whether a pattern matches a lock name.
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
+    matcher(name)(pattern)
+}
+
+/// Returns a function that tests patterns against a lock name, which is decoded only once.
+pub fn matcher(name: &str) -> impl Fn(&str) -> bool {
+    let is_encoded = name.starts_with('_');
+    let decoded = is_encoded.then(|| text_of_name(name).or_else(|| path_of_name(name))).flatten();
+    move |pattern| {
+        wildcard::matches(pattern, name) || decoded.as_ref().is_some_and(|text| wildcard::matches(pattern, text))
+    }
+}
