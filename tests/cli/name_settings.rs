@@ -147,5 +147,5 @@ fn many_names() {
     let site = Site::new();
     let text: String = (0..3000).map(|number| format!("\n[licence-{number:04}]\nsize = {}\n", number + 1)).collect();
     site.expect(&format!("pool apply --json {}", site.file(&text)), 0, "\"changed\":3000");
-    assert!(site.says("pool export").1.ends_with(&text));
+    assert!(site.says("pool export").1.ends_with(&format!("{text}\n# end of export\n")));
 }

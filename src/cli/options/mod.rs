@@ -174,8 +174,8 @@ pub(super) enum Verb {
     /// Grant a lock, the locks that match a pattern, or one member of a pool to nobody new, on all
     /// hosts. Holders finish, and waiters keep their places
     Pause(pool::PauseOptions),
-    /// End a pause; status 1 if another one still applies
-    Resume(pool::PausedOptions),
+    /// End the pauses of a name, or one of them; status 1 if another one still applies
+    Resume(pool::ResumeOptions),
     /// Show a daemon at a glance: its directory, sessions, locks and waiters; status 71 if its lock
     /// directory does not answer, 64 if another server that is named uses another one
     Status(StatusOptions),

@@ -11,9 +11,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::paths::{looks_like_a_name, resolve, without_looking};
+use super::paths::{looks_like_a_name, patterns_of, resolve, without_looking};
 use super::values::ValueError;
-use crate::base::wildcard;
+use crate::base::name_pattern;
 use distrilock_client::{TEXT_PREFIX, escaped, text_of_name};
 use distrilock_client::{name_of_text, shell, shown_name};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
@@ -169,16 +169,19 @@ impl NamePattern {
             return Ok(Self(if text.contains(['*', '?']) { vec![text.to_owned(), name] } else { vec![name] }));
         }
         if !text.contains('/') {
-            return Ok(Self(vec![text.to_owned()]));
+            // Commas separate names, as for `run`, but a text can contain them too.
+            let parts = text.split(',').filter(|part| *part != text && !part.is_empty());
+            return Ok(Self(parts.chain([text]).map(str::to_owned).collect()));
+        }
+        if text.contains(['*', '?']) {
+            return Ok(Self(patterns_of(text)));
         }
         let names = Names::of_path(Path::new(text))?;
         Ok(Self(names.0.iter().chain(names.all_former()).map(ToString::to_string).collect()))
     }
 
     fn matches(&self, name: &str) -> bool {
-        let text = text_of_name(name);
-        let matches = |name: &str| self.0.iter().any(|pattern| wildcard::matches(pattern, name));
-        matches(name) || text.as_deref().is_some_and(matches)
+        self.0.iter().map(String::as_str).any(name_pattern::matcher(name))
     }
 }
 
@@ -213,6 +216,10 @@ pub(crate) fn shown(name: &str) -> String {
 
 /// A lock name as a command line has it. A text that cannot be typed as it is stays encoded.
 pub(crate) fn as_argument(name: &str) -> String {
+    // It would be taken for an option.
+    if name.starts_with('-') {
+        return format!("{TEXT_PREFIX}{name}");
+    }
     let Some(text) = text_of_name(name) else { return shown(name) };
     let is_whole = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
     let is_typable = text.escape_debug().all(|c| c != '\\') && !text.contains(&format!(",{TEXT_PREFIX}"));

@@ -78,6 +78,32 @@ pub(crate) fn without_looking(path: &Path) -> Option<PathBuf> {
     Some(plain)
 }
 
+/// The folder that a pattern names before its first wildcard, and the rest of the pattern.
+pub(crate) fn split_pattern(pattern: &str) -> (&str, &str) {
+    let literal = pattern.split(['*', '?']).next().unwrap_or_default();
+    pattern.split_at(literal.rfind('/').map_or(0, |slash| slash + 1))
+}
+
+/// What a pattern with a slash stands for. If it names a folder, the first is a pattern of paths
+/// from the root, with the folder's links followed. Unless it begins with `./` or `../`, it also
+/// counts as it is written, since `envs/*` may mean texts.
+pub(crate) fn patterns_of(pattern: &str) -> Vec<String> {
+    let (folder, rest) = split_pattern(pattern);
+    let (folder, is_dotted) = (Path::new(folder), pattern.starts_with("./") || pattern.starts_with("../"));
+    // The folder may exist only on other hosts, or only later.
+    let below = |known: &Path| without_looking(&resolve(known).ok()?.join(folder.strip_prefix(known).ok()?));
+    let is_path = is_dotted || folder.is_absolute() || folder.is_dir();
+    let resolved = folder.ancestors().filter(|_| is_path).find_map(below);
+    let mut patterns = Vec::from_iter(resolved.map(|mut path| {
+        path.extend(parts(Path::new(rest)));
+        path.to_string_lossy().into_owned()
+    }));
+    if patterns.first().is_none_or(|first| first != pattern && !is_dotted) {
+        patterns.push(pattern.to_owned());
+    }
+    patterns
+}
+
 /// Whether nothing but a slash suggests that this is a file, as in `envs/prod`.
 pub(crate) fn looks_like_a_name(path: &Path) -> bool {
     let is_lock_file =

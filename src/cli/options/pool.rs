@@ -1,18 +1,17 @@
 //! The options of the verbs that change the settings of names: `pool`, `pause` and `resume`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 
 use super::acquire::text_of_at_most;
 use super::names::{NamePattern, Names};
+use super::paths::patterns_of;
 use super::values::ValueError;
-use crate::base::clock::millis;
 use crate::base::human_values;
+use crate::base::moment::{self, Direction};
 use distrilock_client::{ChangeError, TEXT_PREFIX};
 use distrilock_protocol::limits::{PAUSE_REASON_BYTES_MAX, POOL_SIZE_MAX};
 use distrilock_protocol::v1::is_pattern;
@@ -107,28 +106,40 @@ pub(crate) struct ReplyOptions {
 /// The options of `pause`.
 #[derive(Args, Debug)]
 pub(crate) struct PauseOptions {
-    /// Why: those who wait or are refused see it
+    /// Why: those who wait or are refused see it. Pauses with different reasons stack; one with
+    /// the same reason is replaced
     #[arg(long, value_name = "TEXT", value_parser = reason)]
     pub(crate) reason: String,
 
-    /// When the pause ends by itself: after a time such as 2h, at the next 08:00, or at a date such
-    /// as "2026-12-28 08:00". Default: at distrilock resume
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| until(text, Timestamp::now(), &TimeZone::system()))]
+    /// When the pause ends by itself: after a time such as 2h, at the next 08:00 or "08:00 UTC",
+    /// "tomorrow 08:00", or at a date such as "2026-12-28 08:00". Default: at distrilock resume
+    #[arg(long, alias = "for", value_name = "TIME", value_parser = |text: &str| until(text, Timestamp::now(), &TimeZone::system()))]
     pub(crate) until: Option<u64>,
 
     #[command(flatten)]
     pub(crate) what: PausedOptions,
 }
 
-/// What is paused, and the options of `resume`.
+/// The options of `resume`.
+#[derive(Args, Debug)]
+pub(crate) struct ResumeOptions {
+    /// End only the pause that has this reason. Default: all
+    #[arg(long, value_name = "TEXT", value_parser = reason)]
+    pub(crate) reason: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) what: PausedOptions,
+}
+
+/// What is paused or resumed.
 #[derive(Args, Debug)]
 pub(crate) struct PausedOptions {
     #[command(flatten)]
     pub(crate) reply: ReplyOptions,
 
-    /// The name of the lock or the pool, or a pattern with the wildcards * and ?, in quotes
+    /// The name of a lock, a pool or a member, or a pattern with the wildcards * and ?, in quotes
     #[arg(value_name = "NAME|PATTERN", value_parser = name_or_pattern)]
-    pub(crate) configured: String,
+    pub(crate) configured: NameOrPattern,
 
     /// Only this member of the pool
     #[arg(value_name = "MEMBER")]
@@ -140,15 +151,25 @@ pub(crate) fn one_name(text: &str) -> Result<String, ValueError> {
     Ok(Names::one(text)?.0.iter().map(ToString::to_string).collect())
 }
 
+/// The first argument of `pause` and `resume`.
+#[derive(Clone, Debug)]
+pub(crate) struct NameOrPattern {
+    /// As it was typed.
+    pub(crate) typed: String,
+    /// As the daemon knows it. Only a pattern with a slash can have a second form.
+    pub(crate) keys: Vec<String>,
+}
+
 /// The daemon matches a pattern with the texts and paths that names stand for, too.
-fn name_or_pattern(text: &str) -> Result<String, ValueError> {
-    match text.strip_prefix(TEXT_PREFIX) {
-        _ if !is_pattern(text) => one_name(text),
-        Some(pattern) => Ok(pattern.to_owned()),
-        None if text.contains('/') => Ok(text.to_owned()),
+fn name_or_pattern(text: &str) -> Result<NameOrPattern, ValueError> {
+    let keys = match text.strip_prefix(TEXT_PREFIX) {
+        _ if !is_pattern(text) => vec![one_name(text)?],
+        Some(pattern) => vec![pattern.to_owned()],
+        None if text.contains('/') => patterns_of(text),
         // A list such as a*,b* would match nothing.
-        None => one_name(&text.replace(['*', '?'], "_")).map(|_| text.to_owned()),
-    }
+        None => one_name(&text.replace(['*', '?'], "_")).map(|_| vec![text.to_owned()])?,
+    };
+    Ok(NameOrPattern { typed: text.to_owned(), keys })
 }
 
 fn reason(text: &str) -> Result<String, ChangeError> {
@@ -158,33 +179,19 @@ fn reason(text: &str) -> Result<String, ChangeError> {
 /// Why the end of a pause is not valid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum UntilError {
-    #[error("expected a time with a unit, as in 2h; a time of day, as in 08:00; or a date, as in \"2026-12-28 08:00\"")]
+    #[error(
+        "expected a time with a unit, as in 2h; a time of day, as in 08:00; tomorrow; or a date, as in \"2026-12-28 08:00\". \
+         A zone can follow: UTC, -05:00, or one that this host knows, such as Europe/Paris"
+    )]
     Form,
     #[error("that is in the past")]
     Past,
 }
 
-/// The end of a pause in milliseconds since 1970. A bare number might be an hour or seconds.
+/// The end of a pause in milliseconds since 1970.
 fn until(text: &str, now: Timestamp, zone: &TimeZone) -> Result<u64, UntilError> {
-    const AHEAD_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
-    let (text, now_ms) = (text.trim(), now.as_millisecond());
-    let local = |at: DateTime| Some(at.to_zoned_datetime(zone.clone()).ok()?.timestamp().as_millisecond());
-    let time_of_day = || {
-        let time: Time = format!("{text:0>5}").parse().ok().filter(|_| text.contains(':'))?;
-        let today = now.to_zoned_datetime(zone.clone()).date();
-        [today, today.tomorrow().ok()?]
-            .into_iter()
-            .filter_map(|day| local(DateTime::from_parts(day, time)))
-            .find(|ms| *ms > now_ms)
-    };
-    let from_now = || {
-        let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
-        let ahead = human_values::time(text.trim_start_matches('+'), AHEAD_MAX).ok().filter(|_| has_unit)?;
-        now_ms.checked_add_unsigned(millis(ahead))
-    };
-    let exact = text.parse::<Timestamp>().ok().map(Timestamp::as_millisecond);
-    let date = || local(text.parse().ok().filter(|_| text.contains('-'))?);
-    let at_ms = exact.or_else(date).or_else(time_of_day).or_else(from_now).ok_or(UntilError::Form)?;
+    let at = moment::parse(text, &now.to_zoned_datetime(zone.clone()), Direction::Future).ok_or(UntilError::Form)?;
+    let (at_ms, now_ms) = (at.as_millisecond(), now.as_millisecond());
     u64::try_from(at_ms).ok().filter(|_| at_ms > now_ms).ok_or(UntilError::Past)
 }
 

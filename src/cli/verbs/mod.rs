@@ -57,7 +57,7 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
         Verb::Status(options) => daemon_status::main(&options, servers),
         Verb::Pool(options) => pool::main(&options, servers),
         Verb::Pause(options) => pool::pause::main(&options, servers),
-        Verb::Resume(options) => pool::pause::main_of_resume(&options, servers),
+        Verb::Resume(options) => pool::resume::main(&options, servers),
         Verb::Kick(options) => kick::main(&options, servers),
         Verb::Drain(options) => drain::main(&options, servers),
         Verb::Wait(options) => wait::main(&options, servers),

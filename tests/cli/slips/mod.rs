@@ -8,3 +8,4 @@ mod empty_variables;
 mod harness;
 mod hints;
 mod options;
+mod settings;

@@ -8,29 +8,40 @@ use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, json_line, message, print};
-use distrilock_client::{Change, ChangeError, Client, Configured, ErrorWord, RequestError, Server, Unconfirmed};
+use distrilock_client::{ChangeError, Client, Configured, ErrorWord, RequestError, Server, Unconfirmed};
 
 /// Why the settings were not read or changed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SettingsError {
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("the label {0:?} comes before any member; write the member first, as in: rig1 board=rpi4")]
+    #[error(
+        "the label {0:?} comes before any member; write the member first, as in: rig1 board=rpi4; a size or hosts are set with --size or --hosts"
+    )]
     LabelFirst(String),
-    #[error("the list of hosts is empty; to let all hosts hold the name, use: distrilock pool rm --hosts")]
+    #[error("the list of hosts is empty; to let all hosts hold the name, use: distrilock pool rm --hosts NAME")]
     NoHosts,
     #[error("{path}: {error}; nothing was changed")]
     File { path: String, error: FileError },
     #[error("{0}: the daemon is older than this command, and knows no pools, hosts or pauses: upgrade distrilockd")]
     TooOld(Server),
+    #[error("{0}: the daemon is older than this command, and {1}; nothing was changed: upgrade distrilockd")]
+    Unsupported(Server, &'static str),
+    #[error("{member} is a member of several pools, and nothing was paused; choose one of:\n{commands}")]
+    Ambiguous { member: String, commands: String },
+    #[error(
+        "{member} is still in use in {from}, so {to} would hand it out twice; nothing was changed: try again when its job \
+         has ended{advice}"
+    )]
+    InUse { member: String, from: String, to: String, advice: String },
 }
 
 impl VerbError for SettingsError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts => status::USAGE,
-            Self::File { .. } => status::REFUSED,
-            Self::TooOld(_) => status::PROTOCOL,
+            Self::File { .. } | Self::Ambiguous { .. } | Self::InUse { .. } => status::REFUSED,
+            Self::TooOld(_) | Self::Unsupported(..) => status::PROTOCOL,
         })
     }
 }
@@ -45,19 +56,16 @@ pub(super) fn failure(client: &Client) -> impl Fn(RequestError) -> CommandError 
     }
 }
 
-/// Makes the changes, prints the escaped text that `said` makes of the outcome, and returns the
-/// exit status.
-pub(super) async fn make(
-    client: &Client,
-    changes: Vec<Change>,
-    reply: ReplyOptions,
-    said: impl FnOnce(&Configured) -> String,
-) -> Result<u8, CommandError> {
-    changes.iter().try_for_each(Change::check).map_err(SettingsError::from)?;
-    let done = client.configure(changes).await.map_err(failure(client))?;
+/// Whether a daemon has refused valid changes because it does not know one of them.
+pub(super) fn is_unknown_change(error: &RequestError) -> bool {
+    matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
+}
+
+/// Prints the outcome of a change, for people as the escaped text `said`. Returns the exit status.
+pub(super) fn report(done: &Configured, reply: ReplyOptions, said: String) -> Result<u8, CommandError> {
     let text = match reply.json {
         true => json_line(&json!({"changed": done.changed, "unconfirmed": done.unconfirmed})),
-        false => said(&done),
+        false => said,
     };
     match print(&text) {
         Ok(()) | Err(CommandError::ReaderGone) => {}

@@ -7,11 +7,18 @@ use std::fmt::{Display, Write};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::advice::warn;
 use crate::cli::options::pool::one_name;
 use distrilock_client::{Change, NameSettings, PoolMember};
 use distrilock_protocol::limits::NAME_SETTINGS_BYTES_MAX;
 
-/// Without it, an export without settings would be an empty file.
+/// The first line of an export. A file that has it must have [`END`] as well.
+const BEGIN: &str = "# distrilock export: complete only with the line \"end of export\" below\n";
+
+/// The last line of an export. People may add names after it.
+const END: &str = "# end of export\n";
+
+/// What follows the first line. Exports of 0.4 begin with it.
 const HEADER: &str = "# The pools and hosts of a distrilock directory, for: distrilock pool apply FILE\n\
                       # Pauses are not kept here, and applying this file leaves them as they are.\n";
 
@@ -24,6 +31,8 @@ pub(super) enum FileError {
     Line { line: usize, what: String },
     #[error("it is empty, perhaps because an export failed; to remove all settings, apply a file with only a comment")]
     Empty,
+    #[error("this export was cut short; copy or export it again. If it is whole, end it with the line: {}", END.trim())]
+    Cut,
     #[error(transparent)]
     Read(#[from] std::io::Error),
 }
@@ -39,7 +48,7 @@ fn mistake<T>(at: &Spanned<T>, what: impl Display) -> Mistake {
 
 /// The file for these settings.
 pub(super) fn write(names: &[NameSettings]) -> String {
-    let mut text = HEADER.to_owned();
+    let mut text = format!("{BEGIN}{HEADER}");
     // Writing to memory cannot fail.
     for NameSettings { name, size, members, hosts, .. } in names.iter().filter(|it| it.is_defined()) {
         let _ = writeln!(text, "\n[{}]", key(name));
@@ -57,7 +66,7 @@ pub(super) fn write(names: &[NameSettings]) -> String {
             let _ = writeln!(text, "members.{} = {{{}{space}}}", key(name), labels.join(","));
         }
     }
-    text
+    text + "\n" + END
 }
 
 fn key(name: &str) -> String {
@@ -79,14 +88,32 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
     if text.trim().is_empty() {
         return Err(FileError::Empty);
     }
+    if is_cut(text) {
+        return Err(FileError::Cut);
+    }
+    // An editor may leave a whole file like this, too.
+    if text.starts_with(HEADER) && !text.ends_with('\n') {
+        warn("the last line of this export has no line break; check that the file was not cut short");
+    }
     names(text).map_err(|Mistake(at, mut what)| {
         let before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
         // It comes with text that is copied from a web page, and cannot be seen.
         if text.lines().nth(before).is_some_and(|line| line.contains('\u{a0}')) {
             what.push_str("; the line has a no-break space");
         }
+        if text.lines().nth(before).is_some_and(|line| line.starts_with("```")) {
+            what = "``` belongs to Markdown; remove this line and the one that closes it".to_owned();
+        }
         FileError::Line { line: before + 1, what }
     })
+}
+
+fn is_cut(text: &str) -> bool {
+    let has = |wanted: &str| text.lines().any(|line| line.split_whitespace().eq(wanted.split_whitespace()));
+    // A shell may have added a line break to what was left, but a lone # is a comment.
+    let start = if text.trim() == "#" { text } else { text.trim_end() };
+    let ends_in = |header: &str| header.trim_end().strip_prefix(start).is_some_and(|rest| !rest.is_empty());
+    !has(END) && (has(BEGIN) || ends_in(BEGIN) || ends_in(HEADER))
 }
 
 fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
@@ -174,6 +201,9 @@ fn hosts(name: &str, value: &Value<'_>) -> Result<Vec<String>, Mistake> {
     for entry in each(value) {
         let list = scalar(entry).ok_or_else(|| mistake(entry, "hosts are texts, as in hosts = [\"db1\", \"web*\"]"))?;
         Change::hosts(name, words(&list)).check().map_err(|error| mistake(entry, error))?;
+        if value.get_ref().is_array() && words(&list).count() > 1 {
+            warn(&format!("{list:?} is taken as several hosts; give each its own quotes, as in [\"db1\", \"db2\"]"));
+        }
         let kept = |host: &str| {
             if host.starts_with('@') { host.to_owned() } else { host.trim_end_matches('.').to_lowercase() }
         };
@@ -204,7 +234,13 @@ fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, Mistake> {
             for entry in each(value) {
                 let Some(table) = entry.get_ref().as_table() else {
                     let list = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
-                    found.extend(words(&list).map(|member| (entry, PoolMember::new(member))));
+                    let names = if value.get_ref().is_array() { vec![list.trim()] } else { member_names(&list) };
+                    found.extend(
+                        names
+                            .into_iter()
+                            .filter(|name| !name.is_empty())
+                            .map(|member| (entry, PoolMember::new(member))),
+                    );
                     continue;
                 };
                 let member =
@@ -223,6 +259,16 @@ fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, Mistake> {
         }
     }
     Ok(members.into_values().collect())
+}
+
+/// The members in one text. Spaces separate them only if nothing else does, and if the words are
+/// alike: "Pixel 7" is one name.
+fn member_names(list: &str) -> Vec<&str> {
+    let numbers = words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
+    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers) {
+        return list.split([',', ';', '\n']).map(str::trim).collect();
+    }
+    words(list).collect()
 }
 
 fn labelled(name: &str, labels: &DeTable<'_>) -> Result<PoolMember, Mistake> {
@@ -253,9 +299,30 @@ mod tests {
             "[gpu]\nmembers = '0, 1'\n[[rig.members]]\nname = 'rig.1'\nos = '3.10'\ntty = 'C:\\ \"x\"'\n\
              ['backup.db']\nsize = '1000'\nhosts = ['db1', 'web*']",
         ] {
-            assert_eq!(write(&read(text).unwrap()), format!("{HEADER}{exported}"), "{text}");
+            assert_eq!(write(&read(text).unwrap()), format!("{BEGIN}{HEADER}{exported}\n{END}"), "{text}");
         }
         assert_eq!(read(&write(&[])).unwrap(), []);
+    }
+
+    /// Wherever an export is cut, it is refused. Additions, exports of 0.4 and files that were
+    /// written by hand apply.
+    #[test]
+    fn a_cut_export_is_refused() {
+        let by_hand = "[a]\nsize = 128\n[b]\nhosts = ['db1']\n";
+        let whole = write(&read(by_hand).unwrap());
+        for cut in 1..whole.trim_end().len() {
+            assert!(matches!(read(&whole[..cut]), Err(FileError::Cut)), "{cut}");
+        }
+        assert!(matches!(read(&HEADER[..60]), Err(FileError::Cut)));
+        for (text, names) in [
+            (format!("{whole}[c]\nsize = 1"), 3),
+            (whole.replace('\n', "\r\n"), 2),
+            (format!("{HEADER}{by_hand}"), 2),
+            (HEADER.to_owned(), 0),
+            ("#\n".to_owned(), 0),
+        ] {
+            assert_eq!(read(&text).unwrap().len(), names, "{text}");
+        }
     }
 
     /// A mistake is named with its line.
@@ -270,10 +337,15 @@ mod tests {
             ),
             ("[a]\nsize = 0", "line 2: a size is 1 to"),
             ("[a]\nsize = 1.5", "line 2: a size is a whole number"),
+            ("```toml\n[a]", "line 1: ``` belongs to Markdown"),
             ("size = 8", "line 1: each name is a table"),
             ("[a]\nsize = 1\nmembers = ['x']", "line 1: a pool has a size or members"),
             ("[a]\nmembers = ['x',\n'x']", "line 3: the member x is listed twice"),
             ("[a.members]\nx = {}\ny = { 'a-b' = 1 }", "line 3: \"a-b\" is not a label's name"),
+            ("[a]\nmembers = ['Pixel 7']", "line 2: \"Pixel 7\" is not a member's name"),
+            ("[a]\nmembers = ['x,y']", "line 2: \"x,y\" is not a member's name"),
+            ("[a]\nmembers = 'Pixel 7'", "line 2: \"Pixel 7\" is not a member's name"),
+            ("[a]\nmembers = 'iPad Air, iPhone'", "line 2: \"iPad Air\" is not a member's name"),
             ("[a]\nhosts = []", "line 2: the list of hosts is empty"),
             ("[a]\nhosts = ['web[12]']", "line 2: \"web[12]\" is not a host"),
             ("[a]\nhosts = ['@b']", "line 1: the hosts include @b"),

@@ -1,29 +1,31 @@
 //! `distrilock pool`, `pause` and `resume`: the settings of names in the lock directory.
 
+mod advice;
+mod apply;
 mod change;
 mod file;
+mod members;
 pub(super) mod pause;
+pub(super) mod resume;
+mod set;
 mod table;
-
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
+mod target;
 
 use serde_json::json;
 
+use crate::base::name_pattern;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
 use crate::cli::options::names::{NamePattern, exact_names, is_chosen, shown};
-use crate::cli::options::pool::{PoolOptions, PoolVerb, ReplyOptions};
+use crate::cli::options::pool::{PoolOptions, PoolVerb};
 use crate::cli::status;
-use crate::cli::text::output::{escaped, json_line, print};
-use crate::limits::SETTINGS_BYTES_MAX;
-use change::{SettingsError, failure, make};
-use distrilock_client::text::decoded;
-use distrilock_client::{Change, Client, Configured, ErrorWord, NameSettings, PoolMember, RequestError};
-use file::FileError;
+use crate::cli::text::output::{json_line, print};
+use advice::{argument, pools_of, suggestion, warn};
+use apply::{apply, read};
+use change::{SettingsError, failure};
+use distrilock_client::{Change, Client, NameSettings};
+use set::{change_one, members_of};
 
 /// Does what the verb after `pool` says.
 pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -59,35 +61,6 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
     }
 }
 
-/// Labels belong to the members in the word before them, which may be several with commas.
-fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsError> {
-    let (mut members, mut first) = (Vec::<PoolMember>::new(), 0);
-    for word in words {
-        match word.split_once('=') {
-            Some(_) if members.is_empty() => return Err(SettingsError::LabelFirst(word.clone())),
-            Some((key, value)) => {
-                members[first..].iter_mut().for_each(|member| drop(member.labels.insert(key.into(), value.into())));
-            }
-            None => {
-                first = members.len();
-                members.extend(word.split(',').map(PoolMember::new));
-            }
-        }
-    }
-    Ok(members)
-}
-
-async fn change_one(client: &Client, change: Change, reply: ReplyOptions) -> Result<u8, CommandError> {
-    let name = change.name().unwrap_or_default().to_owned();
-    let status = make(client, vec![change], reply, |_| String::new()).await?;
-    if !reply.json {
-        let now = client.settings_of(&name).await.map_err(failure(client))?.filter(NameSettings::is_defined);
-        let now = now.map_or_else(|| "no size, members or hosts".to_owned(), |now| table::summary(&now));
-        print(&format!("{}\n", escaped(&format!("{}: {now}", shown(&name)))))?;
-    }
-    Ok(status)
-}
-
 async fn chosen(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSettings>, CommandError> {
     let mut names = match exact_names(patterns).as_deref() {
         Some([first, rest @ ..]) if rest.iter().all(|name| name == first) => {
@@ -97,61 +70,26 @@ async fn chosen(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSet
     }
     .map_err(failure(client))?;
     names.retain(|settings| is_chosen(patterns, &settings.name));
+    let mut missing = exact_names(patterns).unwrap_or_default();
+    missing.dedup();
+    missing.retain(|name| names.iter().all(|it| it.name != name.as_str() || !it.is_defined()));
+    if !missing.is_empty() {
+        let all = client.settings().await.map_err(failure(client))?;
+        missing.iter().for_each(|name| warn_of_missing(name.as_str(), &all));
+    }
     Ok(names)
 }
 
-fn read(path: &Path) -> Result<Vec<NameSettings>, FileError> {
-    // Comments and spaces come on top of what a daemon keeps.
-    const BYTES_MAX: usize = 4 * SETTINGS_BYTES_MAX;
-    let input: Box<dyn Read> = if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut bytes = Vec::new();
-    if input.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {BYTES_MAX} bytes")).into());
-    }
-    file::read(&decoded(bytes)?)
-}
-
-async fn apply(
-    client: &Client,
-    wanted: &[NameSettings],
-    dry_run: bool,
-    reply: ReplyOptions,
-) -> Result<u8, CommandError> {
-    let text = match client.settings().await {
-        // Applying a file is the remedy for that.
-        Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if !dry_run => {
-            "the settings are written anew; check which pauses are left: distrilock pool ls\n".to_owned()
-        }
-        present => differences(&present.map_err(failure(client))?, wanted),
+/// Says where to look for a name that has no size, members or hosts.
+fn warn_of_missing(name: &str, all: &[NameSettings]) {
+    let see = |what: &str, other: &str| {
+        warn(&format!("{} is {what} {}; see: distrilock pool ls {}", shown(name), shown(other), argument(other)));
     };
-    if dry_run {
-        return print(&text).map(|()| status::DONE);
+    pools_of(all, name).iter().for_each(|pool| see("a member of the pool", &pool.name));
+    for pattern in all.iter().filter(|it| it.name != name && name_pattern::matches(&it.name, name)) {
+        see("paused by the pattern", &pattern.name);
     }
-    let changes = [Change::clear()].into_iter().chain(wanted.iter().map(file::change)).collect();
-    make(client, changes, reply, |_: &Configured| text).await
-}
-
-/// A line for each name that differs, and for each that has pauses.
-fn differences(present: &[NameSettings], wanted: &[NameSettings]) -> String {
-    let mut both: BTreeMap<&str, [Option<&NameSettings>; 2]> = BTreeMap::new();
-    for (side, names) in [present, wanted].into_iter().enumerate() {
-        names.iter().filter(|it| it.is_defined()).for_each(|it| both.entry(&it.name).or_default()[side] = Some(it));
+    if let Some(suggestion) = suggestion(all, name) {
+        warn(&format!("{} has no size, members or hosts{suggestion}", shown(name)));
     }
-    let line = |(name, sides): (&str, [Option<&NameSettings>; 2])| match sides {
-        [None, Some(new)] => Some(format!("add {}: {}", shown(name), table::summary(new))),
-        [Some(old), None] => Some(format!("remove {}: {}", shown(name), table::summary(old))),
-        [Some(old), Some(new)] if file::change(old) != file::change(new) => {
-            Some(format!("change {}: {} (was {})", shown(name), table::summary(new), table::summary(old)))
-        }
-        _ => None,
-    };
-    let mut lines: Vec<String> = both.into_iter().filter_map(line).collect();
-    if lines.is_empty() {
-        lines.push("nothing to change".to_owned());
-    }
-    for NameSettings { name, pauses, .. } in present {
-        let whom = |member: &Option<String>| member.as_ref().map(|member| format!("{member} of ")).unwrap_or_default();
-        lines.extend(pauses.iter().map(|pause| format!("{}{} stays {pause}", whom(&pause.member), shown(name))));
-    }
-    lines.iter().map(|line| escaped(line) + "\n").collect()
 }

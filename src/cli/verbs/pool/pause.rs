@@ -1,55 +1,99 @@
-//! `distrilock pause` and `resume`.
+//! `distrilock pause`.
 
-use super::change::{failure, make};
+use std::path::Path;
+
+use super::advice::{pools_of, suggestion, warn};
+use super::change::{SettingsError, failure, is_unknown_change, report};
+use super::target::{Target, bare_name};
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
-use crate::cli::options::names::shown;
-use crate::cli::options::pool::{PauseOptions, PausedOptions};
-use crate::cli::status;
-use crate::cli::text::output::{escaped, message};
+use crate::cli::options::paths::split_pattern;
+use crate::cli::options::pool::PauseOptions;
+use crate::cli::text::output::escaped;
 use crate::cli::text::pause;
-use distrilock_client::{Change, Client, Pause};
+use distrilock_client::{Change, NameSettings, Pause, TEXT_PREFIX};
+use distrilock_protocol::v1::is_pattern;
 
 /// Pauses a name, a pattern or a member.
 pub(in crate::cli::verbs) fn main(options: &PauseOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(async {
-        let (client, what) = (connect_to_ask(servers).await?, &options.what);
-        let replaced =
-            own_pause(&client, what).await?.map(|old| format!("before, it was {}\n", escaped(&pause::describe(&old))));
-        let change = Change::pause(&what.configured, what.member.as_deref(), &options.reason, options.until);
-        let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
-        let said = format!("{} is paused until {until}\n{}", called(what), replaced.unwrap_or_default());
-        make(&client, vec![change], what.reply, |_| said).await
-    })
-}
-
-/// Ends a pause. The status says whether another one still applies.
-pub(in crate::cli::verbs) fn main_of_resume(what: &PausedOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
         let client = connect_to_ask(servers).await?;
-        let said = match own_pause(&client, what).await? {
-            Some(old) => format!("{} is resumed; it was {}\n", called(what), escaped(&pause::describe(&old))),
-            None => format!("{} had no pause of its own\n", called(what)),
+        let all = client.settings().await.map_err(failure(&client))?;
+        let (targets, reason) = (targets(options, &all)?, &options.reason);
+        let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, reason, options.until));
+        // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
+        let probe = Change::lift(targets[0].name, targets[0].member, reason);
+        let (done, stacks) = match client.configure([probe].into_iter().chain(pauses())).await {
+            Err(error) if is_unknown_change(&error) => {
+                if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, &all)) {
+                    return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
+                }
+                (client.configure(pauses()).await, false)
+            }
+            done => (done, true),
         };
-        let change = Change::resume(&what.configured, what.member.as_deref());
-        let status = make(&client, vec![change], what.reply, |_| said).await?;
-        // A pattern is no lock, and cannot be peeked at.
-        let Some(other) = client.peek_with_delay(&what.configured, false).await.ok().and_then(|it| it.pause) else {
-            return Ok(status);
-        };
-        message(&escaped(&format!("{} is still {}", shown(&what.configured), pause::describe(&other))));
-        Ok(status.max(status::BUSY))
+        let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
+        let mut lines = Vec::new();
+        for target in &targets {
+            lines.push(format!("{target} is paused until {until}"));
+            lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
+                true => format!("it also stays {}", pause::describe(old)),
+                false => format!("before, it was {}", pause::describe(old)),
+            }));
+        }
+        let said = lines.iter().map(|line| escaped(line) + "\n").collect();
+        let status = report(&done.map_err(failure(&client))?, options.what.reply, said)?;
+        warn_of_name(&options.what.configured.typed, &all);
+        Ok(status)
     })
 }
 
-async fn own_pause(client: &Client, what: &PausedOptions) -> Result<Option<Pause>, CommandError> {
-    let settings = client.settings_of(&what.configured).await.map_err(failure(client))?;
-    Ok(settings.into_iter().flat_map(|settings| settings.pauses).find(|pause| pause.member == what.member))
+/// What to pause. The name of a member means the member, and the lock of that name as well.
+fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec<Target<'a>>, SettingsError> {
+    let mut targets = Target::named(&options.what, all)?;
+    // Locks are known by the path without links, and one entry is easier to resume than two.
+    if options.what.configured.typed.starts_with('/') {
+        targets.truncate(1);
+    }
+    if let Some(member) = bare_name(&options.what, all) {
+        let members: Vec<_> = pools_of(all, member).iter().map(|pool| Target::new(&pool.name, Some(member))).collect();
+        if members.len() > 1 {
+            let until = options.until.map(|at_ms| format!(" --until '{}'", pause::moment(at_ms))).unwrap_or_default();
+            let command = |it: &Target<'_>| it.command(&format!("pause{until}"), Some(&options.reason));
+            let commands: String = members.iter().map(|it| escaped(&command(it)) + "\n").collect();
+            let commands = format!("{commands}or write {TEXT_PREFIX}{member} for the lock of that name");
+            return Err(SettingsError::Ambiguous { member: member.to_owned(), commands });
+        }
+        targets.splice(..0, members);
+    }
+    Ok(targets)
 }
 
-/// Escaped.
-fn called(what: &PausedOptions) -> String {
-    let member = what.member.as_ref().map(|member| format!("{member} of ")).unwrap_or_default();
-    escaped(&format!("{member}{}", shown(&what.configured)))
+/// Why a daemon of 0.4 must not make this pause, if it must not.
+fn harm_at_old_daemon(target: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> Option<&'static str> {
+    let (pauses, end) = (target.pauses(all), |until_ms: Option<u64>| until_ms.unwrap_or(u64::MAX));
+    let is_cut_short = |old: &Pause| old.reason != options.reason && end(old.until_unix_ms) > end(options.until);
+    if pauses.len() > 1 || pauses.iter().any(is_cut_short) {
+        return Some("would replace a pause that has another reason");
+    }
+    let is_path = target.name.starts_with('/') && options.what.configured.typed.starts_with(['/', '.']);
+    is_path.then_some("knows no patterns of paths")
+}
+
+/// Warns of a name or a pattern that probably matches nothing.
+fn warn_of_name(typed: &str, all: &[NameSettings]) {
+    let folder = split_pattern(typed).0;
+    if typed.starts_with(TEXT_PREFIX) {
+        return;
+    }
+    if !is_pattern(typed) {
+        if let Some(suggestion) = suggestion(all, typed) {
+            warn(&format!("only the lock {typed} is paused{suggestion}"));
+        }
+    } else if typed.starts_with('~') || typed.contains(['$', '[', '{', ',']) {
+        warn(&format!("only * and ? are special in {typed}; all other characters match themselves"));
+    } else if typed.starts_with(['/', '.']) && !folder.is_empty() && !Path::new(folder).is_dir() {
+        warn(&format!("this host has no folder {folder}; the pause applies on hosts that have one"));
+    }
 }

@@ -1,4 +1,4 @@
-//! The table of `pool ls`: a row for each name and each member.
+//! The table of `pool ls`: a row for each name, each member and each further pause.
 
 use crate::cli::options::names::shown;
 use crate::cli::text::output::escaped;
@@ -12,20 +12,21 @@ const HEADINGS: [&str; 4] = ["NAME", "MEMBER", "SETTINGS", "PAUSE"];
 pub(super) fn table(names: &[NameSettings]) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     for settings in names {
-        let mut add = |member: &str, what: String, pause: Option<&Pause>| {
-            let pause = pause.map(pause::describe).unwrap_or_default();
-            rows.push([&*shown(&settings.name), member, &what, &pause].map(escaped));
+        let mut add = |member: &str, what: String, pauses: &[Pause]| {
+            let (name, mut pauses) = (shown(&settings.name), pauses.iter().map(pause::describe));
+            rows.push([&*name, member, &what, &pauses.next().unwrap_or_default()].map(escaped));
+            rows.extend(pauses.map(|pause| [&*name, member, "", &pause].map(escaped)));
         };
         if settings.is_defined() || settings.pause().is_some() {
-            add("", summary(settings), settings.pause());
+            add("", summary(settings), settings.pauses_of(None));
         }
         for member in &settings.members {
-            add(&member.name, labels(member), settings.member_pause(&member.name));
+            add(&member.name, labels(member), settings.pauses_of(Some(&member.name)));
         }
         for pause in &settings.pauses {
             if let Some(gone) = pause.member.as_ref().filter(|name| settings.members.iter().all(|it| it.name != **name))
             {
-                add(gone, "removed".to_owned(), Some(pause));
+                add(gone, "removed".to_owned(), std::slice::from_ref(pause));
             }
         }
     }
@@ -44,6 +45,7 @@ pub(super) fn summary(settings: &NameSettings) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn labels(member: &PoolMember) -> String {
+/// The labels as `pool set` takes them. Not escaped.
+pub(super) fn labels(member: &PoolMember) -> String {
     member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }

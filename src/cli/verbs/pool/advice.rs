@@ -1,0 +1,75 @@
+//! Warnings about settings, and the names that people may have meant.
+
+use crate::cli::options::names::{as_argument, shown};
+use crate::cli::text::output::{escaped, message};
+use distrilock_client::{LockName, NameSettings, TEXT_PREFIX, shell};
+use distrilock_protocol::v1::is_pattern;
+
+/// Prints a warning to stderr, escaped.
+pub(super) fn warn(text: &str) {
+    message(&format!("warning: {}", escaped(text)));
+}
+
+/// A name or a pattern of the settings, as it is typed into a shell.
+pub(super) fn argument(name: &str) -> String {
+    let is_plain = name.contains('/') || LockName::parse(name.replace(['*', '?'], "_").as_bytes()).is_ok();
+    let typed = match as_argument(name) {
+        _ if name.starts_with('-') || !is_plain => format!("{TEXT_PREFIX}{name}"),
+        // A text with a wildcard would be taken for a pattern.
+        typed if is_pattern(&typed) => name.to_owned(),
+        typed => typed,
+    };
+    shell::word(&typed).into_owned()
+}
+
+/// Whether a pool lists a member.
+pub(super) fn has_member(pool: &NameSettings, member: &str) -> bool {
+    pool.members.binary_search_by(|it| it.name.as_str().cmp(member)).is_ok()
+}
+
+/// The pools that list a member.
+pub(super) fn pools_of<'a>(all: &'a [NameSettings], member: &str) -> Vec<&'a NameSettings> {
+    all.iter().filter(|pool| has_member(pool, member)).collect()
+}
+
+/// The end of a message, if a name is unknown and looks like a typo of a known name or member.
+pub(super) fn suggestion(all: &[NameSettings], name: &str) -> Option<String> {
+    let known = || all.iter().flat_map(|it| [&it.name].into_iter().chain(it.members.iter().map(|it| &it.name)));
+    let meant = known().find(|known| is_typo(name, known)).filter(|_| known().all(|known| known != name))?;
+    Some(format!("; did you mean {}?", shown(meant)))
+}
+
+/// Whether two names differ only in case, by one character, or by two that are swapped. Names of a
+/// series, such as `db1` and `db2` or `env.a` and `env.b`, are not typos of each other.
+pub(super) fn is_typo(typed: &str, known: &str) -> bool {
+    let [one, other] = [typed, known].map(|name| name.to_ascii_lowercase().into_bytes());
+    let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
+    let end = one[start..].iter().rev().zip(other[start..].iter().rev()).take_while(|(a, b)| a == b).count();
+    let letter = |byte: &&u8| byte.is_ascii_alphabetic();
+    let letters = one[..start].iter().rev().take_while(letter).chain(one[one.len() - end..].iter().take_while(letter));
+    let is_in_word = letters.count() >= 2;
+    let is_slip = |byte: &u8| is_in_word && !byte.is_ascii_digit() && !b"*?".contains(byte);
+    match (&one[start..one.len() - end], &other[start..other.len() - end]) {
+        ([], []) => typed != known,
+        ([a], []) | ([], [a]) => is_slip(a),
+        ([a], [b]) => is_slip(a) && is_slip(b),
+        ([a, b], [c, d]) => a == d && b == c && !a.is_ascii_digit(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Slips of the finger are typos; neighbours in a series are not.
+    #[test]
+    fn typos() {
+        for (typed, known) in [("deplyo", "deploy"), ("rigs", "rig"), ("license", "licence"), ("GPU", "gpu")] {
+            assert!(is_typo(typed, known) && is_typo(known, typed), "{typed}");
+        }
+        for (typed, known) in [("db1", "db2"), ("rig12", "rig21"), ("env.a", "env.b"), ("a", "a"), ("job*", "job")] {
+            assert!(!is_typo(typed, known) && !is_typo(known, typed), "{typed}");
+        }
+    }
+}

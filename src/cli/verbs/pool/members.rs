@@ -1,0 +1,162 @@
+//! Checks of the members, labels and hosts that a change adds. Each pool hands out its members by
+//! itself, so a device that two pools know can have two jobs at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::advice::{argument, has_member, warn};
+use super::change::SettingsError;
+use super::target::Target;
+use crate::cli::lock::lists;
+use crate::cli::options::hosts::never_matching;
+use crate::cli::options::names::shown;
+use distrilock_client::{Client, NameSettings};
+
+/// How devices are called that each host numbers for itself, before the number and in lower case.
+const LOCAL_DEVICES: [&str; 9] = ["", "gpu", "cuda", "nvidia", "card", "cpu", "slot", "ttyusb", "ttyacm"];
+
+type ByName<'a> = BTreeMap<&'a str, &'a NameSettings>;
+
+/// The settings before and after a change, and the members that it adds.
+pub(super) struct Additions<'a> {
+    before: ByName<'a>,
+    after: ByName<'a>,
+    /// The pools that gain a member, by the member's name.
+    added: BTreeMap<&'a str, Vec<&'a NameSettings>>,
+}
+
+/// A member that one pool gains while a job has it from a pool that no longer lists it.
+struct Move<'a> {
+    member: String,
+    from: String,
+    to: &'a NameSettings,
+}
+
+impl<'a> Additions<'a> {
+    pub(super) fn new(before: &'a [NameSettings], after: &'a [NameSettings]) -> Self {
+        let [before, after] = [before, after].map(|all| all.iter().map(|it| (&*it.name, it)).collect::<ByName<'_>>());
+        let mut added = BTreeMap::<_, Vec<_>>::new();
+        for pool in after.values() {
+            for member in pool.members.iter().filter(|it| !is_listed(&before, &pool.name, &it.name)) {
+                added.entry(&*member.name).or_default().push(*pool);
+            }
+        }
+        Self { before, after, added }
+    }
+
+    /// Refuses to move a member to another pool while a job has it.
+    pub(super) async fn refuse_moves_in_use(&self, client: &Client) -> Result<(), SettingsError> {
+        // A job keeps its device when the member moves, whatever the hosts of the new pool are.
+        let found = self.moves_in_use(client).await.0.into_iter().find(|it| !is_local(&it.member));
+        let Some(Move { member, from, to }) = found else { return Ok(()) };
+        let advice = match is_listed(&self.before, &from, &member) {
+            true => format!("; to keep further jobs off it: distrilock pool rm {} {member}", argument(&from)),
+            false => String::new(),
+        };
+        Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })
+    }
+
+    /// Prints all warnings. It asks for the holders again, since one may have come meanwhile.
+    pub(super) async fn warn(&self, client: &Client) {
+        let (moves, unknown) = self.moves_in_use(client).await;
+        for Move { member, from, to } in moves {
+            let (from, to) = (shown(&from), shown(&to.name));
+            warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
+        }
+        for (from, member, to) in self.namesakes(&self.before) {
+            let (old, new) = (shown(&from.name), shown(&to.name));
+            if let Some(why) = unknown.as_ref().filter(|_| !is_listed(&self.after, &from.name, member)) {
+                warn(&format!("cannot tell whether {member} is still in use in {old}: {why}"));
+            }
+            if let Some(pause) = from.member_pause(member) {
+                let command = Target::new(&to.name, Some(member)).command("pause", Some(&pause.reason));
+                warn(&format!("the pause of {member} in {old} does not apply in {new}; to pause it there: {command}"));
+            }
+        }
+        let mut told = BTreeSet::new();
+        for (other, member, to) in self.namesakes(&self.after).filter(|(_, member, _)| told.insert(*member)) {
+            warn(&format!(
+                "{member} is a member of both {} and {}, so two jobs can have it at once; if it is one device, keep it in \
+                 one pool, and choose it by a label with --where",
+                shown(&other.name),
+                shown(&to.name)
+            ));
+        }
+        let is_changed =
+            |pool: &&NameSettings| self.before.get(&*pool.name).is_none_or(|it| it.members != pool.members);
+        self.after.values().copied().filter(is_changed).for_each(warn_of_labels);
+        let hosts: BTreeSet<_> = self.after.values().flat_map(|it| self.new_hosts(it)).map(String::as_str).collect();
+        never_matching(hosts).iter().for_each(|warning| warn(warning));
+    }
+
+    /// The hosts of a name, if they change.
+    fn new_hosts(&self, settings: &'a NameSettings) -> &'a [String] {
+        let is_same = self.before.get(&*settings.name).is_some_and(|old| old.hosts == settings.hosts);
+        if is_same { &[] } else { &settings.hosts }
+    }
+
+    /// Each of these pools that lists a device which another pool gains: that pool, the member, and
+    /// the other one.
+    fn namesakes(&self, pools: &ByName<'a>) -> impl Iterator<Item = (&'a NameSettings, &'a str, &'a NameSettings)> {
+        let members = pools.values().flat_map(|&pool| pool.members.iter().map(move |it| (pool, &*it.name)));
+        members.filter_map(|(pool, member)| {
+            let to =
+                self.added.get(member)?.iter().find(|to| to.name != pool.name && is_one_device(member, pool, to))?;
+            Some((pool, member, *to))
+        })
+    }
+
+    /// The members that move while they are in use, and why some may be missing.
+    async fn moves_in_use(&self, client: &Client) -> (Vec<Move<'a>>, Option<String>) {
+        if self.added.is_empty() {
+            return (Vec::new(), None);
+        }
+        let listed = lists::known(client.list_with_delays(true).await, |lock| lock);
+        let (locks, unknown) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
+        let mut moves = Vec::new();
+        for lock in &locks {
+            let in_use = lock.pool.iter().flat_map(|pool| &pool.members_in_use);
+            for member in in_use.filter(|member| !is_listed(&self.after, &lock.lock, member)) {
+                let gaining = self.added.get(member.as_str()).into_iter().flatten();
+                moves.extend(gaining.map(|to| Move { member: member.clone(), from: lock.lock.clone(), to }));
+            }
+        }
+        (moves, unknown)
+    }
+}
+
+fn is_listed(pools: &ByName<'_>, pool: &str, member: &str) -> bool {
+    pools.get(pool).is_some_and(|pool| has_member(pool, member))
+}
+
+/// A name up to its first digit.
+pub(super) fn stem(name: &str) -> &str {
+    name.split(|c: char| c.is_ascii_digit()).next().unwrap_or(name)
+}
+
+/// Whether each host may have its own device of this name, such as `0` or `gpu1`.
+fn is_local(member: &str) -> bool {
+    let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_']);
+    LOCAL_DEVICES.iter().any(|known| known.eq_ignore_ascii_case(kind))
+}
+
+/// Whether a member's name probably means the same device in two pools.
+fn is_one_device(member: &str, one: &NameSettings, other: &NameSettings) -> bool {
+    if one.hosts.is_empty() || other.hosts.is_empty() {
+        return !is_local(member);
+    }
+    one.hosts.iter().any(|host| other.hosts.iter().any(|it| it.eq_ignore_ascii_case(host)))
+}
+
+/// A job's environment has the keys of labels in capitals, while `--where` minds their case.
+fn warn_of_labels(pool: &NameSettings) {
+    let mut variables = BTreeMap::new();
+    for key in pool.members.iter().flat_map(|member| member.labels.keys()).collect::<BTreeSet<_>>() {
+        let upper = key.to_ascii_uppercase();
+        if let Some(other) = variables.insert(upper.clone(), key) {
+            warn(&format!(
+                "the labels {other} and {key} of {} differ for --where, but both become DISTRILOCK_MEMBER_{upper}; rename one",
+                shown(&pool.name)
+            ));
+        }
+    }
+}

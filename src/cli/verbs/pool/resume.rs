@@ -1,0 +1,140 @@
+//! `distrilock resume`.
+
+use super::advice::{has_member, is_typo, warn};
+use super::change::{SettingsError, failure, is_unknown_change, report};
+use super::target::{Target, bare_name};
+use crate::base::name_pattern::matches;
+use crate::cli::error::CommandError;
+use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::options::ServerOptions;
+use crate::cli::options::pool::{PausedOptions, ResumeOptions};
+use crate::cli::status;
+use crate::cli::text::output::{escaped, message};
+use crate::cli::text::pause::describe;
+use distrilock_client::{Change, Client, Configured, NameSettings, Pause};
+use distrilock_protocol::v1::is_pattern;
+
+/// How many pauses are named that the user may have meant.
+const RELATED_MAX: usize = 10;
+
+/// Ends pauses. The status says whether another one still applies.
+pub(in crate::cli::verbs) fn main(options: &ResumeOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    block_on(async {
+        let (client, reason) = (connect_to_ask(servers).await?, options.reason.as_deref());
+        let all = client.settings().await.map_err(failure(&client))?;
+        let named = Target::named(&options.what, &all)?;
+        let targets: Vec<_> = named.iter().copied().chain(implied(&options.what, named[0], &all)).collect();
+        let done = send(&client, &targets, reason, &all).await?;
+        let status = report(&done, options.what.reply, outcome(&targets, reason, &all))?;
+        let left = client.pauses().await.map_err(failure(&client))?;
+        let is_paused = say_what_applies(&client, &targets, &left).await;
+        // From another directory, a relative pattern misses the paths that it has paused.
+        let elsewhere = format!("/{}", options.what.configured.typed);
+        let is_meant = |other: Target<'_>| {
+            (done.changed == 0 && !is_paused && named.iter().any(|it| is_related(*it, other)))
+                || (elsewhere[1..].contains('/') && other.name.ends_with(&elsewhere))
+        };
+        for (other, pause) in each_pause(&left).filter(|(other, _)| is_meant(*other)).take(RELATED_MAX) {
+            warn(&format!("{other} stays {pause}; to end that: {}", command(other, pause, &left)));
+        }
+        if let (0, Some(member)) = (done.changed, named[0].member)
+            && !named[0].settings(&all).is_some_and(|pool| has_member(pool, member))
+        {
+            warn(&format!("{} has no member {member}", Target::new(named[0].name, None)));
+        }
+        // Whoever resumes a pattern does not ask whether one lock is free of pauses.
+        let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
+        Ok(if is_busy { status.max(status::BUSY) } else { status })
+    })
+}
+
+fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)> {
+    all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
+}
+
+/// What is resumed with the first name on the command line. `pause rig2` pauses a member and the
+/// lock of its name, and either way to resume the member ends both.
+fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
+    if let Some(member) = named.member {
+        let lock = Target::new(member, None);
+        let is_joint = |pause: &Pause| named.pauses(all).iter().any(|it| it.since_unix_ms == pause.since_unix_ms);
+        return (!lock.pauses(all).is_empty() && lock.pauses(all).iter().all(is_joint)).then_some(lock);
+    }
+    if is_pattern(named.name) {
+        // A daemon of 0.4 shows the twin that a pattern of paths has for it.
+        return each_pause(all).find(|(_, pause)| pause.pattern.as_deref() == Some(named.name)).map(|(twin, _)| twin);
+    }
+    let member = bare_name(what, all)?;
+    let mut pools = all.iter().filter(|pool| pool.member_pause(member).is_some());
+    pools.next().filter(|_| pools.next().is_none()).map(|pool| Target::new(&pool.name, Some(member)))
+}
+
+async fn send(
+    client: &Client,
+    targets: &[Target<'_>],
+    reason: Option<&str>,
+    all: &[NameSettings],
+) -> Result<Configured, CommandError> {
+    if let Some(reason) = reason {
+        match client.configure(targets.iter().map(|it| Change::lift(it.name, it.member, reason))).await {
+            Err(error) if is_unknown_change(&error) => {}
+            done => return done.map_err(failure(client)),
+        }
+        if targets.iter().flat_map(|it| it.pauses(all)).any(|pause| pause.reason != reason) {
+            return Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into());
+        }
+    }
+    client.configure(targets.iter().map(|it| Change::resume(it.name, it.member))).await.map_err(failure(client))
+}
+
+/// A line for each pause that has ended. Escaped.
+fn outcome(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -> String {
+    let ends = |pause: &Pause| reason.is_none_or(|reason| reason == pause.reason);
+    let mut lines = Vec::new();
+    for target in targets {
+        let pauses = target.pauses(all);
+        let verb = if pauses.iter().all(ends) { "is resumed; it was" } else { "is no longer" };
+        lines.extend(pauses.iter().filter(|it| ends(it)).map(|old| format!("{target} {verb} {}", describe(old))));
+    }
+    if lines.is_empty() {
+        lines.push(format!("{} had no pause {}", targets[0], reason.map_or("of its own", |_| "with that reason")));
+    }
+    lines.iter().map(|line| escaped(line) + "\n").collect()
+}
+
+/// Names each pause that still applies to one of the targets. Returns whether there is any.
+async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameSettings]) -> bool {
+    let mut is_paused = false;
+    for (owner, pause) in each_pause(left) {
+        let applies = |it: &&Target<'_>| owner == **it || (owner.member.is_none() && matches(owner.name, it.name));
+        let Some(target) = targets.iter().find(applies) else { continue };
+        let mut pause = pause.clone();
+        pause.pattern = (owner.name != target.name).then(|| owner.name.to_owned());
+        let (who, command) = (Target::new(target.name, owner.member), command(owner, &pause, left));
+        message(&escaped(&format!("{who} is still {}; to end that: {command}", describe(&pause))));
+        is_paused = true;
+    }
+    // Access rules may hide patterns from the list.
+    let lock = Target::new(targets[0].name, None);
+    if !is_paused && let Some(pause) = client.peek_with_delay(lock.name, false).await.ok().and_then(|it| it.pause) {
+        message(&escaped(&format!("{lock} is still {}", describe(&pause))));
+        return true;
+    }
+    is_paused
+}
+
+/// The command line that ends one pause and no other.
+fn command(owner: Target<'_>, pause: &Pause, all: &[NameSettings]) -> String {
+    owner.command("resume", (owner.pauses(all).len() > 1).then_some(&pause.reason))
+}
+
+/// Whether somebody who has named a target without pauses may have meant one that is paused.
+fn is_related(named: Target<'_>, paused: Target<'_>) -> bool {
+    let is_near = |one: &str, other: &str| one == other || is_typo(one, other);
+    if let Some(member) = named.member {
+        return is_near(member, paused.member.unwrap_or(paused.name));
+    }
+    let is_prefix = paused.name.strip_prefix(named.name).is_some_and(|rest| rest.starts_with(['.', '-', '_', '?']));
+    let is_meant = |name: &str| is_near(named.name, name) || matches(named.name, name);
+    is_prefix || is_meant(paused.name) || paused.member.is_some_and(is_meant)
+}

@@ -1,0 +1,133 @@
+//! `distrilock pool set` and `pool rm`: changes of one name.
+
+use std::collections::BTreeMap;
+
+use super::advice::{argument, has_member, pools_of, suggestion, warn};
+use super::change::{SettingsError, failure, report};
+use super::members::{Additions, stem};
+use super::table;
+use crate::cli::error::CommandError;
+use crate::cli::options::names::shown;
+use crate::cli::options::pool::ReplyOptions;
+use crate::cli::text::output::{escaped, print};
+use distrilock_client::{Change, Client, NameSettings, PoolMember, shell};
+
+/// Labels belong to the members in the word before them, which may be several with commas.
+pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsError> {
+    let (mut members, mut first) = (Vec::<PoolMember>::new(), 0);
+    for word in words {
+        let Some((key, value)) = word.split_once('=') else {
+            first = members.len();
+            members.extend(word.split(',').map(PoolMember::new));
+            continue;
+        };
+        let last = members.last().ok_or_else(|| SettingsError::LabelFirst(word.clone()))?;
+        if let Some(lost) = last.labels.get(key).filter(|lost| *lost != value) {
+            warn(&format!("a label has one value, so {word} replaces {key}={lost} of {}", last.name));
+        }
+        members[first..].iter_mut().for_each(|member| drop(member.labels.insert(key.into(), value.into())));
+    }
+    Ok(members)
+}
+
+/// Makes a valid change of one name, and prints what the name has then.
+pub(super) async fn change_one(client: &Client, change: Change, reply: ReplyOptions) -> Result<u8, CommandError> {
+    let name = change.name().unwrap_or_default().to_owned();
+    let before = client.settings().await.map_err(failure(client))?;
+    let old = before.iter().find(|it| it.name == name).cloned().unwrap_or_else(|| NameSettings::new(&name));
+    let mut after = before.clone();
+    if let Change::Set { members, hosts, .. } = &change {
+        warn_of_members(&old, members, hosts.as_deref().unwrap_or_default());
+        after.retain(|it| it.name != name);
+        after.push(merged(old.clone(), members, hosts.as_deref()));
+    }
+    let additions = Additions::new(&before, &after);
+    additions.refuse_moves_in_use(client).await?;
+    let done = client.configure([change.clone()]).await.map_err(failure(client))?;
+    let status = report(&done, reply, String::new())?;
+    if !reply.json {
+        let now = client.settings_of(&name).await.map_err(failure(client))?.filter(NameSettings::is_defined);
+        let now = now.map_or_else(|| "no size, members or hosts".to_owned(), |now| table::summary(&now));
+        print(&format!("{}\n", escaped(&format!("{}: {now}", shown(&name)))))?;
+    }
+    if !old.is_defined() {
+        warn_of_name(&name, &change, done.changed > 0, &before);
+    }
+    additions.warn(client).await;
+    Ok(status)
+}
+
+/// The members and hosts that a name will have.
+fn merged(mut settings: NameSettings, members: &[PoolMember], hosts: Option<&[String]>) -> NameSettings {
+    let mut all = BTreeMap::new();
+    for member in settings.members.iter().chain(members) {
+        let labels = &mut all.entry(&member.name).or_insert_with(|| PoolMember::new(&member.name)).labels;
+        labels.extend(member.labels.clone());
+        labels.retain(|_, value| !value.is_empty());
+    }
+    settings.members = all.into_values().collect();
+    if let Some(hosts) = hosts {
+        settings.hosts = hosts.to_vec();
+    }
+    settings
+}
+
+/// Warns if a name that had no settings is a member's, or if nothing was there to remove.
+fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSettings]) {
+    let pools = pools_of(all, name);
+    for pool in &pools {
+        let start = format!("{name} is a member of the pool {}", shown(&pool.name));
+        match change {
+            Change::Remove { .. } => {
+                warn(&format!(
+                    "{start}, and stays in it; to remove it: distrilock pool rm {} {name}",
+                    argument(&pool.name)
+                ));
+            }
+            _ => warn(&format!("{start}, but this applies only to a separate lock of that name")),
+        }
+    }
+    if pools.is_empty() && !has_changed {
+        let advice = match all.iter().any(|it| it.name == name && it.pause().is_some()) {
+            true => format!("; to end its pause: distrilock resume {}", argument(name)),
+            false => suggestion(all, name).unwrap_or_default(),
+        };
+        warn(&format!("nothing was removed, because {} has no size, members or hosts{advice}", shown(name)));
+    }
+}
+
+/// Warns of members and labels that were probably meant as something else.
+fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String]) {
+    let pool = argument(&old.name);
+    // A pool with a size refuses members, so there is nothing to undo.
+    let undo = |member: &str| {
+        if old.size.is_some() { String::new() } else { format!("distrilock pool rm {pool} {member} && ") }
+    };
+    for PoolMember { name, labels, .. } in members {
+        let is_first = old.members.is_empty() && labels.is_empty();
+        let is_size = name.parse().is_ok_and(|size| Change::size(&old.name, size).check().is_ok());
+        let is_like = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);
+        if is_first && members.len() == 1 && is_size {
+            warn(&format!(
+                "{name} is taken as the name of one member; for a size: {}distrilock pool set --size {name} {pool}",
+                undo(name)
+            ));
+        } else if is_first && !hosts.contains(name) && hosts.iter().any(is_like) {
+            let names = members.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(",");
+            let list = shell::word(&format!("{},{names}", hosts.join(","))).into_owned();
+            return warn(&format!(
+                "{name} is taken as a member; for a host: {}distrilock pool set --hosts {list} {pool}",
+                undo(&names)
+            ));
+        }
+        for (key, value) in labels {
+            if value.is_empty() && !has_member(old, name) {
+                warn(&format!("{name} gets no label {key}, because the value is empty"));
+            } else if key == "hosts" && !value.is_empty() {
+                warn(&format!("hosts={value} is only a label of {name}; --hosts limits a pool to some hosts"));
+            } else if value.split(',').map(|part| part.contains('=')).take(2).eq([false, true]) {
+                warn(&format!("{key}={value} is one label of {name}; spaces separate labels"));
+            }
+        }
+    }
+}

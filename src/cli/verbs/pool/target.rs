@@ -1,0 +1,75 @@
+//! [`Target`]: what `pause` and `resume` act on.
+
+use std::fmt;
+use std::path::Path;
+
+use super::advice::{argument, warn};
+use super::change::SettingsError;
+use crate::cli::options::names::shown;
+use crate::cli::options::pool::PausedOptions;
+use distrilock_client::{Change, NameSettings, Pause, shell};
+
+/// A name, a pattern, or one member of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Target<'a> {
+    pub(super) name: &'a str,
+    pub(super) member: Option<&'a str>,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(name: &'a str, member: Option<&'a str>) -> Self {
+        Self { name, member }
+    }
+
+    /// What a command line names literally; at least one.
+    pub(super) fn named(what: &'a PausedOptions, all: &[NameSettings]) -> Result<Vec<Self>, SettingsError> {
+        let (typed, member) = (&what.configured.typed, what.member.as_deref());
+        let targets: Vec<_> = what.configured.keys.iter().map(|name| Self::new(name, member)).collect();
+        // A lock is often called like its script or folder, but seldom with the extension.
+        let is_doubtful = member.map_or(typed.contains('.') && !typed.contains('/'), |it| Path::new(it).exists());
+        if is_doubtful && Path::new(typed).exists() && targets[0].settings(all).is_none() {
+            warn(&format!(
+                "{typed} is also a file here; if the shell has expanded a pattern, put the pattern in quotes"
+            ));
+        }
+        targets.iter().try_for_each(|it| Change::resume(it.name, member).check())?;
+        Ok(targets)
+    }
+
+    /// The settings of its name.
+    pub(super) fn settings(self, all: &[NameSettings]) -> Option<&NameSettings> {
+        all.iter().find(|settings| settings.name == self.name)
+    }
+
+    /// Its own pauses, the one that ends last first.
+    pub(super) fn pauses(self, all: &[NameSettings]) -> &[Pause] {
+        self.settings(all).map(|settings| settings.pauses_of(self.member)).unwrap_or_default()
+    }
+
+    /// The command line that pauses or resumes it.
+    pub(super) fn command(self, verb: &str, reason: Option<&str>) -> String {
+        let reason = reason.map(|reason| format!(" --reason={}", shell::word(reason))).unwrap_or_default();
+        let name = argument(self.name);
+        match self.member {
+            Some(member) if member.starts_with('-') => format!("distrilock {verb}{reason} -- {name} {member}"),
+            Some(member) => format!("distrilock {verb} {name} {member}{reason}"),
+            None => format!("distrilock {verb} {name}{reason}"),
+        }
+    }
+}
+
+/// Not escaped.
+impl fmt::Display for Target<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.member.iter().try_for_each(|member| write!(f, "{member} of "))?;
+        f.write_str(&shown(self.name))
+    }
+}
+
+/// The name on a command line, if it may be that of a member. `name:rig2` is only the lock, and so
+/// is a name with a size, members or hosts of its own.
+pub(super) fn bare_name<'a>(what: &'a PausedOptions, all: &[NameSettings]) -> Option<&'a str> {
+    let typed = what.configured.typed.as_str();
+    let is_defined = Target::new(typed, None).settings(all).is_some_and(NameSettings::is_defined);
+    (what.member.is_none() && !is_defined).then_some(typed)
+}

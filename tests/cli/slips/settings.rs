@@ -1,0 +1,152 @@
+//! Slips with `pool`, `pause` and `resume`.
+
+use super::harness::{Row, advice, check, typed};
+
+const RIG: &str = "distrilock pool set rig rig2";
+
+fn is_paused(run: &str) -> Row {
+    typed(&format!("distrilock -q run -n {run} ./job")).status(1)
+}
+
+fn runs(run: &str) -> Row {
+    typed(&format!("distrilock run -n {run} ./job")).runs_job()
+}
+
+/// No pause ends another, and a `resume` that ends none names the right one.
+#[test]
+fn pauses() {
+    check([
+        typed("distrilock pause deploy --reason window --until 'tomorrow 08:00 UTC'")
+            .given("distrilock pause deploy --reason \"Joe's incident\"")
+            .prints("it also stays paused by ")
+            .then(typed("distrilock pool ls").prints(": window (").prints("incident ("))
+            .then(typed("distrilock resume deploy --reason windw").status(1).says("--reason=window"))
+            .then(advice("distrilock resume").status(1).prints("no longer").says("incident"))
+            .then(advice("distrilock resume").prints("is resumed"))
+            .then(runs("deploy"))
+            .then(typed("distrilock resume deploy")),
+        typed("distrilock resume deplyo")
+            .given("distrilock pause deploy --reason a")
+            .says("deploy stays paused")
+            .then(advice("distrilock resume"))
+            .then(runs("deploy")),
+        typed("distrilock resume deploy")
+            .given("distrilock pause 'deploy.*' --reason a")
+            .says("distrilock resume 'deploy.*'")
+            .then(typed("distrilock resume 'deploy.s*'").says("is still paused"))
+            .then(typed("distrilock resume deploy.shop").status(1).says("is still paused"))
+            .then(advice("distrilock resume"))
+            .then(runs("deploy.shop")),
+        typed("distrilock pause deploy.* --reason a")
+            .given("touch deploy.sh")
+            .says("put the pattern in quotes")
+            .then(typed("distrilock pause job --reason a --for 2h"))
+            .then(typed("distrilock pause job --reason a --until '08:00 PDT'").status(64).says("A zone can follow"))
+            .then(typed("distrilock pool rm job").says("nothing was removed"))
+            .then(advice("distrilock resume").prints("is resumed")),
+    ]);
+}
+
+/// A pattern of paths matches in every verb, however its folder is spelled.
+#[test]
+fn patterns_of_paths() {
+    check(["\"$PWD/my_jobs/*\"", "\"$PWD/link/?_?.lock\"", "'./link/*'", "'my_jobs/*'", "'*/my_jobs/*'"].map(
+        |pattern| {
+            typed(&format!("distrilock ls {pattern}"))
+                .given("mkdir my_jobs; ln -s my_jobs link; holding my_jobs/a_1.lock")
+                .prints("a_1.lock")
+                .then(typed(&format!("distrilock pause {pattern} --reason disk")))
+                .then(typed(&format!("distrilock pool ls {pattern}")).prints("disk").never("__"))
+                .then(is_paused("my_jobs/b_2.lock"))
+                .then(runs("./b_2.lock"))
+                .then(typed(&format!("distrilock resume {pattern}")))
+                .then(runs("my_jobs/b_2.lock"))
+        },
+    ));
+    check([typed("distrilock pause 'envs/*' --reason a")
+        .then(is_paused("name:envs/prod"))
+        .then(typed("distrilock pause './none/*' --reason a").says("no folder"))
+        .then(typed("distrilock pause '~/jobs/*' --reason a").says("only * and ?"))]);
+}
+
+/// The name of a member acts on the member, or leads to the command that does.
+#[test]
+fn members_by_name() {
+    check(["rig2", "rig rig2"].map(|resumed| {
+        typed("distrilock pause rig2 --reason broken")
+            .given(RIG)
+            .prints("rig2 of rig is paused")
+            .then(is_paused("--pool rig"))
+            .then(typed("distrilock resume rig").says("distrilock resume rig rig2"))
+            .then(typed(&format!("distrilock resume {resumed}")))
+            .then(typed("distrilock pool ls").never("paused"))
+    }));
+    check([
+        typed("distrilock pool ls rig2")
+            .given(RIG)
+            .says("member of the pool rig")
+            .then(advice("distrilock pool ls").prints("rig2"))
+            .then(typed("distrilock pause rigs --reason a").says("did you mean rig?"))
+            .then(typed("distrilock resume rig rig9").says("rig has no member rig9"))
+            .then(typed("distrilock pool rm rig2").says("stays in it"))
+            .then(advice("distrilock pool rm"))
+            .then(typed("distrilock pool ls").never("rig2")),
+        typed("distrilock pool set gpu.a 0 1; distrilock pool set gpu.b 0 1")
+            .then(typed("distrilock pause 1 --reason hot --until 2h").status(65).says("several pools"))
+            .then(advice("distrilock pause").prints("1 of gpu.b is paused until 2")),
+    ]);
+}
+
+/// A device does not get a second job through another pool without a word.
+#[test]
+fn members_in_two_pools() {
+    check([
+        typed("distrilock pool apply moved")
+            .given(RIG)
+            .given("holding --pool rig; echo 'perf.members = [\"rig2\"]' >moved")
+            .status(65)
+            .says("rig2 is still in use in rig")
+            .then(advice("distrilock pool rm"))
+            .then(typed("distrilock pool set perf rig2").status(65).says("still in use"))
+            .then(typed("distrilock pool apply --dry-run moved").says("still in use"))
+            .then(typed("distrilock pool ls").never("perf")),
+        typed("echo 'perf.members = [\"rig2\"]' | distrilock pool apply -")
+            .given(RIG)
+            .given("distrilock pause rig rig2 --reason broken")
+            .says("does not apply in perf")
+            .then(advice("distrilock pause"))
+            .then(is_paused("--pool perf")),
+        typed("distrilock pool set perf rig2").given(RIG).says("member of both rig and perf"),
+    ]);
+}
+
+/// Words that `pool set` takes for something else than was meant.
+#[test]
+fn arguments_of_pool_set() {
+    check([typed("distrilock pool set seats 4")
+        .says("the name of one member")
+        .then(advice("distrilock pool rm").prints("seats: size 4"))
+        .then(typed("distrilock pool set seats 5").status(65).says("for a size"))
+        .then(advice("distrilock pool set").prints("seats: size 5"))
+        .then(typed("distrilock pool set backup --hosts db1 db2").says("db2 is taken as a member"))
+        .then(advice("distrilock pool rm").prints("backup: hosts db1,db2\n"))
+        .then(typed("distrilock pool ls seats,backup").prints("size 5").prints("db1,db2"))
+        .then(typed("distrilock pool set backup --hosts 127.0.0.1").says("matches no host"))
+        .then(typed("distrilock pool set rig a tty=$UNSET").says("gets no label tty"))
+        .then(typed("distrilock pool set rig a os=1 os=2").says("replaces os=1"))
+        .then(typed("distrilock pool set rig a os=1,ram=8").says("is one label"))
+        .then(typed("distrilock pool set rig a hosts=db1").says("only a label"))
+        .then(typed("distrilock pool set rig a OS=3").says("both become DISTRILOCK_MEMBER_OS"))]);
+}
+
+/// `apply` names all that it changes, even when others apply at the same time.
+#[test]
+fn files() {
+    check([
+        typed("echo 'rig.members = { a = { tty = 7, ram = 8 }, c = {} }' | distrilock pool apply --dry-run -")
+            .given("distrilock pool set rig a tty=0 os=1 b")
+            .prints("  change member a: no os (was 1), ram=8 (new), tty=7 (was 0)\n  remove member b\n  add member c\n")
+            .then(typed("distrilock pool export | head -n 6 | distrilock pool apply -").status(65).says("cut short")),
+        typed("for n in a b c d e f; do echo $n.size=1 | distrilock pool apply - & done | grep -c ^remove").prints("5"),
+    ]);
+}
