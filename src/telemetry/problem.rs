@@ -76,6 +76,9 @@ problems! {
     EarlierDaemons "earlier_daemons" Degraded
         "daemons of an earlier release ignore the pauses, pools and hosts of this lock directory"
         "upgrade or stop them",
+    SettingsCopy "settings_copy" Degraded
+        "one of the two copies of the settings is damaged or missing"
+        "write both again: distrilock pool export | distrilock pool apply -",
     AccessRules "access_rules" Degraded
         "the access rules could not be reloaded, so their changes are not in force"
         "correct the file, then reload the daemon (systemctl reload, or SIGHUP)",

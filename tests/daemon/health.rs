@@ -4,10 +4,12 @@
 #![expect(clippy::expect_used, reason = "a test")]
 
 use std::fs::{self, Permissions};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 
+use distrilock_testing::certificates::{Authority, Valid};
 use distrilock_testing::{Daemon, Ended, Setup, V1, command, ended, eventually};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
@@ -202,6 +204,26 @@ fn a_failed_reload_is_shown() {
     cert(&["host", &path(""), "localhost"]);
     watched.daemon.signal(Signal::SIGHUP);
     watched.becomes_healthy();
+}
+
+/// One daemon starts with an expired certificate, and one cannot serve systemd's socket for TLS.
+#[test]
+fn unusable_certificates_are_shown() {
+    let authority = Authority::new();
+    let host = authority.issue("host", &["localhost"], Valid::Past);
+    let [certificate, key] = [&host.certificate, &host.key].map(|path| path.display().to_string());
+    let setup = || Daemon::setup().flag("--tls-cert", &certificate).flag("--tls-key", &key);
+    let watched = Watched::start(setup().tls("127.0.0.1:0"));
+    watched.shows("certificate", "degraded", 200, "clients refuse");
+    authority.issue("host", &["localhost"], Valid::Now);
+    watched.daemon.signal(Signal::SIGHUP);
+    watched.becomes_healthy();
+    fs::remove_file(&certificate).expect("it is ours");
+    let sockets = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let plain = sockets[0].local_addr().expect("it is bound").to_string();
+    let _daemon = setup().passed(Some("tcp:tls"), sockets.map(Into::into).into()).start();
+    let status = ended(command(&plain, &["status"])).out;
+    assert!(status.contains("the sockets for TLS are not served"), "{status}");
 }
 
 /// Only the lock directory itself becomes read-only. systemd learns of that, and of the repair,

@@ -9,7 +9,7 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -35,6 +35,8 @@ pub(crate) type Outcome = Arc<OnceLock<Result<Configured, Refused>>>;
 pub(crate) struct SettingsStore {
     locks: Arc<Locks>,
     reader: Mutex<Reader>,
+    /// What the reader last found. Its mutex may be held for as long as a file server is silent.
+    has_bad_copy: AtomicBool,
     thread: OnceLock<Thread>,
     /// Changes of this daemon take turns here, and not by polling the lock of the files.
     writing: Mutex<()>,
@@ -56,6 +58,7 @@ impl SettingsStore {
         Self {
             locks,
             reader: Mutex::default(),
+            has_bad_copy: AtomicBool::new(false),
             thread: OnceLock::new(),
             writing: Mutex::default(),
             staged: Mutex::default(),
@@ -87,7 +90,15 @@ impl SettingsStore {
     /// it before its first grant, and after it has its keeper file: a change then either is read
     /// here, or waits for this daemon.
     pub(crate) fn read(&self) -> Duration {
-        locked(&self.reader).round(&self.locks)
+        let mut reader = locked(&self.reader);
+        let pause = reader.round(&self.locks);
+        self.has_bad_copy.store(reader.has_bad_copy, Ordering::Relaxed);
+        pause
+    }
+
+    /// Whether exactly one of the two copies of the settings is whole.
+    pub(crate) fn has_bad_copy(&self) -> bool {
+        self.has_bad_copy.load(Ordering::Relaxed)
     }
 
     /// Takes one part of a session's changes. Returns all of them after the last one.

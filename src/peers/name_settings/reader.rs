@@ -26,6 +26,8 @@ pub(super) struct Reader {
     /// When the version was last known to be the one that was read.
     known_ms: Option<u64>,
     next_end_unix_ms: Option<u64>,
+    /// Exactly one of the two copies is whole.
+    pub(super) has_bad_copy: bool,
 }
 
 impl Reader {
@@ -105,7 +107,8 @@ impl Reader {
             None => self.fail(locks, files.damage()),
         }
         // At the first reading, a writer may be between the copies.
-        if let Some(bad) = copies.bad.filter(|_| is_same && copies.content.is_some()) {
+        self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
+        if let Some(bad) = copies.bad.filter(|_| self.has_bad_copy) {
             tracing::warn!(
                 MESSAGE_ID = ids::SETTINGS_DAMAGED,
                 "{} is damaged or missing; the other copy of the settings is used, and the next change writes both anew",

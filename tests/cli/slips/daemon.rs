@@ -98,6 +98,9 @@ fn reports_on_the_daemon_are_true() {
         typed("distrilock drain --end").given("distrilock pause '*' --reason test").says("every lock is paused").never("grants locks again")
             .then(advice("distrilock resume")).then(typed("distrilock drain --end").prints("grants locks again")),
         typed("mkdir other; distrilock doctor other | cat").prints("uses another directory"),
+typed("distrilock status").given("distrilock pool set seats --size 2; : >\"$LOCKS/.distrilock/settings.copy\"")
+.given("eventually sh -c 'distrilock status | grep DEGRADED'").prints("one of the two copies")
+.then(advice("distrilock pool export")).then(typed("eventually sh -c '! distrilock status | grep DEGRADED'")),
         typed("distrilock gc .").status(65).says("is no lock directory"),
         typed("distrilock gc \"$UNSET\"").status(64).says("DIR"),
         typed("distrilock ping").given("mkdir -p .config/distrilock; echo 'servers = []' >.config/distrilock/client.toml").status(64).says("servers"),

@@ -17,6 +17,8 @@ fn each_daemon_reports_its_part_of_a_pool() {
         {"do": "set", "name": "licence", "size": 8},
         {"do": "set", "name": "rig", "members": [{"name": "rig1"}, {"name": "rig2"}]},
         {"do": "pause", "name": "rig", "member": "rig2", "reason": "broken"},
+        {"do": "pause", "name": "rig", "member": "rig2", "reason": "lent", "until_unix_ms": 9_000_000_000_000_u64},
+        {"do": "pause", "name": "deploy.*", "reason": "window", "until_unix_ms": 8_000_000_000_000_u64},
         {"do": "pause", "name": "deploy.*", "reason": "freeze", "until_unix_ms": 9_000_000_000_000_u64},
     ]);
     assert_eq!(admin.request(json!({"op": "configure", "changes": changes}))["ok"], true);
@@ -40,5 +42,10 @@ fn each_daemon_reports_its_part_of_a_pool() {
     let pause = &admin.request(json!({"op": "settings", "lock": "rig"}))["names"][0]["pauses"][0];
     let began = metric(&other, "distrilock_pause_start_timestamp_seconds{lock=\"rig\",member=\"rig2\"}");
     assert_eq!((began * 1000.0).round(), pause["since_unix_ms"].as_f64().expect("a time"));
+    assert_eq!(
+        get(&one, "/metrics").body.matches("start_timestamp_seconds{").count(),
+        2,
+        "stacked pauses are one series"
+    );
     assert!(!get(&one, "/metrics").body.contains("end_timestamp_seconds{lock=\"rig\""), "that pause has no end");
 }
