@@ -36,6 +36,7 @@
 //!   the file calls that the engine asks for. No other module locks, opens or deletes lock files.
 //! - `systemd` takes passed sockets, notifies systemd, logs to the journal, and keeps what one
 //!   process leaves to the next.
+//! - `account` is the view of a lock, and says why a request would not be granted.
 //! - `settings` is the command line, `limits` has the limits, and `base` what all may use.
 //!
 //! Only the crate `distrilock-engine`, `storage`, `locks` and the modules called `hand_over` decide
@@ -62,6 +63,7 @@ pub mod name;
 
 #[doc(hidden)]
 pub mod access;
+mod account;
 #[doc(hidden)]
 pub mod base;
 #[doc(hidden)]

@@ -279,6 +279,15 @@ pub const LIST_BYTES_ENOUGH: usize = 32 * 1024;
 /// message; it has room for the usual details of all 128 sessions that are listed.
 pub const LIST_DETAILS_BYTES_MAX: usize = 14 * 1024;
 
+/// Each list in the settings of one lock in a reply: a dozen pauses, or a hundred hosts.
+pub const LIST_SETTINGS_BYTES_MAX: usize = 1536;
+
+/// The history records a job that is skipped on a host once in this many milliseconds.
+pub const HISTORY_SKIP_EVERY_MS: u64 = 60 * 60 * 1000;
+
+/// It records this many skips in that time, which leaves most of its room to holds.
+pub const HISTORY_SKIPS_MAX: usize = 1024;
+
 /// The names of the members in use, of one pool in a reply: 1,024 short ones.
 pub const LIST_MEMBERS_BYTES_MAX: usize = 10 * 1024;
 

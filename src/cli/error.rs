@@ -10,8 +10,8 @@ use super::options::usage_error::UsageError;
 use super::status;
 use distrilock_client::shell;
 use distrilock_client::{
-    AcquireError, AttemptError, Client, ConfigError, ConnectError, DisconnectedError, ErrorWord, LockName, LostError,
-    RequestError, Server, ServerError,
+    AcquireError, AttemptError, CauseWord, Client, ConfigError, ConnectError, DisconnectedError, ErrorWord, LockName,
+    LostError, Obstacle, RequestError, Server, ServerError,
 };
 
 /// Why the command ends without having done what it was asked for.
@@ -25,6 +25,9 @@ pub(super) enum CommandError {
     Connect { error: ConnectError },
     #[error("{server}: {}{}", said(.error), acquire_remedy(.error))]
     Acquire { server: Server, error: AcquireError },
+    /// The daemon has said busy, although nobody is known to work under the lock.
+    #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
+    Closed { lock: LockName, obstacle: Obstacle, refusal: Box<Self> },
     #[error(
         "the distrilock run around this command holds {}, and waits for this command to end: take the lock only once, or \
          run under the lock of the outer run with: distrilock run --reenter", shown(.0.as_str())
@@ -97,6 +100,7 @@ impl CommandError {
             Self::Usage(_) | Self::Config(_) => status::USAGE,
             Self::Connect { error } => status_of_connect(error),
             Self::Acquire { error, .. } => status_of_acquire(error, busy),
+            Self::Closed { .. } => busy,
             Self::Request { error, .. } => status_of_request(error),
             Self::NoAnswer { .. } => status::UNREACHABLE,
             Self::OwnLock(_) => status::REFUSED,
@@ -155,9 +159,25 @@ impl CommandError {
         }
     }
 
-    /// Whether the lock is busy because somebody has paused it.
+    /// Whether the lock is busy because somebody has paused it, or a member that is needed.
     pub(super) fn is_paused(&self) -> bool {
-        matches!(self, Self::Acquire { error, .. } if error.is_paused())
+        match self {
+            Self::Acquire { error, .. } => error.is_paused(),
+            Self::Closed { obstacle, .. } => obstacle.cause != CauseWord::Delay,
+            _ => false,
+        }
+    }
+
+    /// Whether the lock is paused, or the daemon cannot tell.
+    pub(super) fn may_be_paused(&self) -> bool {
+        self.is_paused()
+            || matches!(self, Self::Acquire { error: AcquireError::Storage { message, .. }, .. } if message.contains("may be paused"))
+    }
+
+    /// Whether the lock is busy although nobody works under it, which is never passed over in
+    /// silence.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_paused() || matches!(self, Self::Closed { .. })
     }
 
     /// Whether the lock's settings do not list this host.
@@ -169,6 +189,7 @@ impl CommandError {
     pub(super) fn is_busy(&self) -> bool {
         match self {
             Self::Acquire { error, .. } => matches!(error, AcquireError::Busy { .. } | AcquireError::Timeout { .. }),
+            Self::Closed { .. } => true,
             Self::Verb(error) => error.status().is_none(),
             _ => false,
         }

@@ -7,6 +7,7 @@ use crate::access::{Demand, Right};
 use crate::base::clock::now_ms;
 use crate::locks::CountFrom;
 use crate::telemetry::description::{Cause, Revocation};
+use crate::views::conditions::DRAINING;
 use distrilock_engine::{SessionId, Withdrawal};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
 use distrilock_protocol::v1::{ErrorWord, Id, Kick, KickReply, Kicked, Reply, Whom};
@@ -60,7 +61,7 @@ impl Session {
                 (ErrorWord::NoSession, message)
             }
             Whom::Holders(lock) => {
-                let elsewhere = self.shared.boards.elsewhere().holder(lock).and_then(|holder| holder.node);
+                let elsewhere = self.shared.boards.elsewhere().holder(lock).and_then(|holder| holder.info.node);
                 let message = match elsewhere {
                     Some(node) => {
                         format!("the lock {lock} is held through the daemon at {node}: kick its holder there")
@@ -101,9 +102,7 @@ impl Session {
         if let Some(revoked) = &self.revoked {
             return Some(revoked.why.to_string());
         }
-        let message = "this daemon grants nothing new, since somebody wants to stop it without harm (distrilock drain); \
-                       use another daemon of the lock directory, or try again later";
-        self.shared.locks.is_draining().then(|| message.into())
+        self.shared.locks.is_draining().then(|| DRAINING.into())
     }
 
     /// The requests that wait are refused from now on, piece by piece.

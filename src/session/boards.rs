@@ -3,20 +3,15 @@
 //! just now, the session keeps the question until they are.
 
 use super::Session;
-use super::listing::{PartialListing, lock_of_view};
+use super::listing::PartialListing;
 use super::question::Question;
 use super::work::Work;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::BOARD_QUESTIONS_MAX;
 use crate::peers::board::cursors::Cursor;
 use crate::peers::board::runs::RunsQuestion;
-use crate::views::listing::{delay_here, hide_unseen, later, reserved, reserved_by};
-use crate::views::queue_position::Part;
-use distrilock_engine::{Claim, Mode, View};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{
-    DelayWord, Detail, Drained, ErrorWord, Id, LockDelay, ModeWord, Peeked, Reply, RunsListed, SessionInfo, WithDelay,
-};
+use distrilock_protocol::v1::{Drained, ErrorWord, Id, Reply, RunsListed};
 
 impl Session {
     /// Answers `list`. The boards and the runs are read once for all pages of a list.
@@ -89,7 +84,7 @@ impl Session {
     pub(super) fn answer(&mut self, question: Question, out: &mut Vec<u8>) -> Option<Question> {
         match question {
             Question::Peek { id, lock, view } => {
-                let peeked = self.with_delay(self.peeked_everywhere(&lock, &view), &lock, &view);
+                let peeked = self.peeked(&lock, &view, true);
                 self.codec.send_v1(&Reply::yes(id.as_ref(), peeked), out);
                 None
             }
@@ -144,105 +139,4 @@ impl Session {
             }
         }
     }
-
-    fn peeked_everywhere(&self, name: &LockName, view: &View) -> Peeked {
-        let mut peeked = self.peeked(name, view);
-        // Waiting commands ask now and then for hours, which must not keep the daemon reading.
-        let elsewhere = self.shared.boards.last_read();
-        if let (Some(place), Some(queue)) = (peeked.place, elsewhere.queue(name)) {
-            (peeked.place_everywhere, peeked.place_everywhere_max) =
-                queue.place_of_own(&Part::of_view(view), place - 1);
-        }
-        let Some(other) = elsewhere.lock(name) else { return peeked };
-        let other = other.inner;
-        let shares = shared_mode(view);
-        // The file says whether anybody else holds the lock; a board may be a second old.
-        let others = other.holders.into_iter().filter(|holder| match &shares {
-            Some(mode) => holder.mode == *mode,
-            None => view.contender,
-        });
-        Peeked {
-            locked: peeked.locked,
-            holders: peeked.holders.into_iter().chain(others).collect(),
-            waiters_elsewhere: other.waiters_total.unwrap_or(other.waiters.len()),
-            waiters_on_other_hosts: other.waiters_on_other_hosts,
-            last_known: other.last_known,
-            ..peeked
-        }
-    }
-
-    /// Adds the lock delay, that of a holder here or one that is known of another daemon, and which
-    /// holders have only reserved the lock.
-    pub(super) fn with_delay(&self, peeked: Peeked, name: &LockName, view: &View) -> WithDelay<Peeked> {
-        // The file says whether anybody else holds the lock.
-        let may_be_elsewhere = view.contender || shared_mode(view).is_some();
-        let elsewhere = may_be_elsewhere.then(|| self.shared.boards.last_read().delay(name)).flatten();
-        let withheld = self.shared.locks.storage.files.withheld_ms(name).filter(|_| view.contender);
-        let elsewhere = later(elsewhere, withheld.map(|left_ms| LockDelay::new(DelayWord::Crash, left_ms)));
-        let mut reserved = reserved(&self.shared.locks, name, &view.holders);
-        if peeked.holders.len() > view.holders.len()
-            && let Some(other) = self.shared.boards.last_read().locks.get(name)
-        {
-            reserved.extend(reserved_by(&peeked.holders, &other.reserved));
-        }
-        hide_unseen(&mut reserved, |lock| self.sees(lock));
-        let peeked = WithDelay::new(peeked, later(delay_here(&self.shared.locks, &view.holders), elsewhere))
-            .with_reserved(reserved)
-            .with_pause(self.pause_of(name));
-        self.with_details(peeked, name, view)
-    }
-
-    /// Adds the use of a pool and what its holders have, and why this session waits.
-    fn with_details(&self, mut peeked: WithDelay<Peeked>, name: &LockName, view: &View) -> WithDelay<Peeked> {
-        if peeked.place.is_none() && view.pool.is_none() && !self.shared.locks.name_settings.any() {
-            return peeked;
-        }
-        let elsewhere = Some(self.shared.boards.last_read()).filter(|it| peeked.locked && !it.is_outdated());
-        let Some(mut lock) = lock_of_view(&self.shared, &elsewhere.unwrap_or_default(), name, Some(view), None) else {
-            return peeked;
-        };
-        let own = self.id.to_string();
-        let is_own = |detail: &Detail| detail.node.is_none() && detail.session == own;
-        lock.details.retain(|detail| is_own(detail) || peeked.holders.iter().any(|holder| detail.is_about(holder)));
-        (peeked.pool, peeked.details) = (lock.pool, lock.details);
-        peeked
-    }
-
-    /// What a refusal adds about the lock delay of a holder here.
-    pub(super) fn delay_of(&self, holder: &Claim) -> String {
-        delay_text(delay_here(&self.shared.locks, std::slice::from_ref(holder)))
-    }
-
-    /// What a refusal says of a lock that is held elsewhere.
-    pub(super) fn busy_elsewhere(&self, name: &LockName) -> String {
-        let elsewhere = self.shared.boards.elsewhere();
-        let held = match elsewhere.holder(name) {
-            Some(holder) => {
-                let is_reserved =
-                    elsewhere.locks.get(name).is_some_and(|it| holder.reservation(&it.reserved).is_some());
-                let held = if is_reserved { "reserved" } else { "held" };
-                let SessionInfo { session, introduction, since_ms, node, .. } = holder;
-                let node = node.unwrap_or_default();
-                match introduction.name {
-                    Some(name) => {
-                        format!("{held} by {name} (session {session} of the daemon at {node}) for {since_ms} ms")
-                    }
-                    None => format!("{held} by session {session} of the daemon at {node} for {since_ms} ms"),
-                }
-            }
-            None => "held through another daemon or by another process".into(),
-        };
-        held + &delay_text(elsewhere.delay(name))
-    }
-}
-
-fn delay_text(delay: Option<LockDelay>) -> String {
-    let text = |delay: LockDelay| format!("; lock delay, up to {} ms more: {}", delay.left_ms, delay.reason());
-    delay.map(text).unwrap_or_default()
-}
-
-/// The mode in which sessions hold a lock here and others can hold it at the same time.
-fn shared_mode(view: &View) -> Option<ModeWord> {
-    let mode = view.holders.first()?.mode();
-    (mode != Mode::Exclusive).then(|| ModeWord::from(mode))
 }

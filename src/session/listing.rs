@@ -3,23 +3,18 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::now_ms;
+use crate::account::LockView;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::LIST_BYTES_ENOUGH;
 use crate::peers::board::runs::RunsQuestion;
 use crate::shared::Shared;
-use crate::views::listing::{
-    ShownLock, alias_of, delay_here, hide_unseen, joined, listed, reserved, seen, waiters_beyond,
-};
-use crate::views::pools::with_shares;
-use crate::views::queue_position::Part;
+use crate::views::conditions::Conditions;
+use crate::views::listing::{hide_unseen, known_of};
 use crate::views::remote::RemoteLocks;
 use crate::views::runs::RunsRead;
-use crate::views::why::explain;
-use distrilock_engine::{Claim, View};
 use distrilock_protocol::limits::LIST_LOCKS_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Listed, Listing, SessionInfo};
+use distrilock_protocol::v1::{Listed, Listing, WithDelay};
 
 /// A page of locks that is being made. Finding out what somebody may see can take long, and is done
 /// in pieces.
@@ -35,7 +30,9 @@ pub struct PartialListing {
     runs: Option<RunsQuestion>,
     /// Whether it has nothing but the names of jobs.
     only_jobs: bool,
-    locks: Vec<ShownLock>,
+    /// Whether it has its one name even if nobody uses that.
+    has_idle: bool,
+    locks: Vec<WithDelay<Listed>>,
     bytes: usize,
 }
 
@@ -50,6 +47,11 @@ impl PartialListing {
     pub(super) fn of(name: LockName) -> Self {
         let runs = Some(RunsQuestion::about(Some(name.clone())));
         Self { only: Some(name), all: true, runs, ..Self::default() }
+    }
+
+    /// One name, even if nobody uses it.
+    pub(crate) fn even_idle(name: LockName, all: bool) -> Self {
+        Self { only: Some(name), all, has_idle: true, ..Self::default() }
     }
 
     pub(super) fn with_runs(self, runs: RunsQuestion, only_jobs: bool) -> Self {
@@ -100,9 +102,10 @@ impl PartialListing {
         while self.locks.len() < LIST_LOCKS_MAX && self.bytes < LIST_BYTES_ENOUGH {
             let Some(name) = rest.next() else { break };
             if sees(name)
-                && let Some(mut lock) = lock(shared, &elsewhere, name, runs)
+                && let Some(mut lock) = self.lock(shared, &elsewhere, name, runs)
             {
-                hide_unseen(&mut lock.reserved, &sees);
+                hide_unseen(&mut lock, &sees);
+                let lock = lock.into_reply();
                 self.bytes += lock.bytes();
                 self.locks.push(lock);
             }
@@ -121,50 +124,22 @@ impl PartialListing {
         let incomplete = runs.and_then(RunsRead::incomplete).or_else(|| elsewhere.incomplete().filter(|_| self.all));
         Some(Listing { locks: std::mem::take(&mut self.locks), more, unlisted: elsewhere.unlisted, incomplete })
     }
-}
 
-/// What is known of a name here and elsewhere. A lock that was released meanwhile is not listed.
-fn lock(shared: &Shared, elsewhere: &RemoteLocks, name: &LockName, runs: Option<&RunsRead>) -> Option<ShownLock> {
-    lock_of_view(shared, elsewhere, name, shared.locks.shards.view(name).as_ref(), runs)
-}
-
-/// The same, given what the engine knows.
-pub(super) fn lock_of_view(
-    shared: &Shared,
-    elsewhere: &RemoteLocks,
-    name: &LockName,
-    view: Option<&View>,
-    runs: Option<&RunsRead>,
-) -> Option<ShownLock> {
-    let here = view.map(|view| listed_here(shared, name, view));
-    let (run, attempt) = runs.and_then(|runs| Some(runs.shown(runs.known.get(name)?))).unwrap_or_default();
-    let mut listed = match (here, elsewhere.lock(name)) {
-        (None, None) if run.is_some() || attempt.is_some() => Listed::free(name.to_string()).into(),
-        (None, None) => return None,
-        (Some(here), None) => here,
-        (None, Some(mut other)) => {
-            other.waiters_total = waiters_beyond(&other);
-            other
+    /// The account of a name. A lock that was released meanwhile is not listed.
+    fn lock(
+        &self,
+        shared: &Shared,
+        elsewhere: &RemoteLocks,
+        name: &LockName,
+        runs: Option<&RunsRead>,
+    ) -> Option<LockView> {
+        let (view, other) = (shared.locks.shards.view(name), elsewhere.lock(name));
+        let (run, attempt) = runs.and_then(|runs| Some(runs.shown(runs.known.get(name)?))).unwrap_or_default();
+        if view.is_none() && other.is_none() && run.is_none() && attempt.is_none() && !self.has_idle {
+            return None;
         }
-        (Some(here), Some(other)) => joined(here, other),
-    };
-    if let Some(queue) = elsewhere.queue(name) {
-        queue.number(view.map(Part::of_view).as_ref(), &mut listed);
+        let mut lock = known_of(&shared.locks, name, view.as_ref(), other, elsewhere.queue(name));
+        Conditions::now(&shared.locks).explain(&mut lock, name);
+        Some(LockView { run, attempt, ..lock })
     }
-    explain(&mut listed, name, &shared.locks.name_settings);
-    (listed.run, listed.attempt) = (run, attempt);
-    let settings = &shared.locks.name_settings;
-    Some(listed.with_pause(settings.any().then(|| settings.current().pause(name)).flatten()))
-}
-
-fn listed_here(shared: &Shared, name: &LockName, view: &View) -> ShownLock {
-    let now_ms = now_ms();
-    let seen = |sessions: &[Claim]| -> Vec<SessionInfo> {
-        sessions.iter().map(|session| seen(&shared.locks, session, now_ms.saturating_sub(session.since_ms))).collect()
-    };
-    let lock = listed(name, view, seen(&view.holders), seen(&view.waiters));
-    let lock = ShownLock::new(lock, delay_here(&shared.locks, &view.holders))
-        .with_reserved(reserved(&shared.locks, name, &view.holders))
-        .with_alias_of(alias_of(&shared.locks, name, view));
-    with_shares(lock, view)
 }

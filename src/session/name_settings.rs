@@ -2,14 +2,12 @@
 //! engine keeps waiters out of a paused name; this refuses early, and says why.
 
 use super::Session;
-use crate::base::human_values::time_in_words;
-use crate::base::wall_clock::unix_ms;
-use distrilock_engine::Answer;
+use super::refusal::describe_pause;
+use crate::account::LockView;
+use crate::views::conditions::Conditions;
+use crate::views::listing::hide_unseen;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Id, Pause, Reply};
-
-/// Why nothing is granted for a moment after a file server's silence.
-const STALE: &str = "the lock directory has not answered for a while, so the lock may be paused; try again";
+use distrilock_protocol::v1::{CauseWord, ErrorWord, Id, Obstacle, Pause, Reply};
 
 impl Session {
     /// Why the settings refuse a new request, if they do. One that `waits` queues for a paused
@@ -20,13 +18,14 @@ impl Session {
             return None;
         }
         if let Some(refusal) = self.wrong_host(lock) {
+            self.record_skip(lock);
             return Some(refusal);
         }
         let table = settings.current();
         let refusal = match table.fault() {
             Some(fault) => Some((ErrorWord::Storage, fault.to_owned())),
             None if waits => None,
-            None => table.pause(lock).map(|pause| (ErrorWord::Busy, describe(&pause))),
+            None => table.pause(lock).map(|pause| (ErrorWord::Busy, describe_pause(&pause))),
         };
         refusal.filter(|_| !self.is_held_around(lock))
     }
@@ -41,10 +40,22 @@ impl Session {
 
     /// Answers `check_host`. Of a lock that the session may not see, it reveals nothing.
     pub(super) fn check_host(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
-        match self.wrong_host(lock).filter(|_| self.sees(lock)) {
-            Some((error, message)) => self.refuse(id, error, &message, out),
-            None => self.codec.send_v1(&Reply::yes(id, Done {}), out),
+        let mut view = LockView::default();
+        if self.sees(lock) {
+            if let Some((error, message)) = self.wrong_host(lock) {
+                self.record_skip(lock);
+                return self.refuse(id, error, &message, out);
+            }
+            Conditions::now(&self.shared.locks).apply(&mut view, lock);
+            hide_unseen(&mut view, |pool| self.sees(pool));
         }
+        self.codec.send_v1(&Reply::yes(id, view.settings), out);
+    }
+
+    /// Leaves a trace in the history: the client usually says nothing of a job that is not for its
+    /// host.
+    fn record_skip(&self, lock: &LockName) {
+        self.shared.telemetry.history.backlog.add_skip(lock, self.id, self.mailbox.description());
     }
 
     /// The pause of a lock.
@@ -53,30 +64,18 @@ impl Session {
         settings.any().then(|| settings.current().pause(lock))?
     }
 
-    /// What a refusal of the engine means, if the settings explain it.
-    pub(super) fn explain_by_settings(&self, lock: &LockName, answer: &Answer) -> Option<(ErrorWord, String)> {
+    /// Why the settings cannot be read, if they cannot.
+    pub(super) fn settings_fault(&self) -> Option<String> {
         let settings = &self.shared.locks.name_settings;
-        let word = match answer {
-            _ if !settings.any() => return None,
-            Answer::Closing => return self.wrong_host(lock),
-            Answer::BusyHere(None) if settings.is_stale() => return Some((ErrorWord::Storage, STALE.into())),
-            Answer::BusyHere(_) | Answer::BusyElsewhere => ErrorWord::Busy,
-            Answer::TimedOut => ErrorWord::Timeout,
-            _ => return None,
-        };
-        let table = settings.current();
-        match table.fault() {
-            Some(fault) => Some((ErrorWord::Storage, fault.to_owned())),
-            None => Some((word, describe(&table.pause(lock)?))),
-        }
+        settings.any().then(|| settings.current().fault().map(str::to_owned))?
     }
-}
 
-/// Times are relative, since the client may be in another time zone.
-fn describe(pause: &Pause) -> String {
-    let now_ms = unix_ms();
-    let pattern = pause.pattern.as_ref().map(|pattern| format!("{pattern}, ")).unwrap_or_default();
-    let left = |until_ms: u64| format!(", for another {}", time_in_words(until_ms.saturating_sub(now_ms)));
-    let since = time_in_words(now_ms.saturating_sub(pause.since_unix_ms));
-    format!("{pause} ({pattern}{since} ago{})", pause.until_unix_ms.map(left).unwrap_or_default())
+    /// The conditions that a request of this session for a lock would meet.
+    pub(super) fn conditions_for(&self, lock: &LockName) -> Conditions {
+        let mut conditions = Conditions::now(&self.shared.locks);
+        if let Some((_, why)) = self.wrong_host(lock).filter(|_| !self.shared.locks.is_draining()) {
+            conditions.refusal = Some(Obstacle::new(CauseWord::WrongHost, why));
+        }
+        conditions
+    }
 }

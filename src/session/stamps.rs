@@ -64,7 +64,9 @@ impl Session {
         let here = locks.shards.view(lock).map(|view| view.holders).unwrap_or_default();
         let mut holders: Vec<SessionInfo> = match elsewhere.lock(lock) {
             _ if delay_here(locks, &here).is_some() => Vec::new(),
-            Some(other) if here.is_empty() && other.delay.is_none() && other.reserved.is_empty() => other.inner.holders,
+            Some(other) if here.is_empty() && other.delay.is_none() => {
+                other.working().map(|it| it.info.clone()).collect()
+            }
             _ => here.iter().filter(|holder| !holder.reserved).map(|holder| seen(locks, holder, 0)).collect(),
         };
         holders.retain(|holder| holder.mode == ModeWord::Exclusive);

@@ -7,17 +7,17 @@ use super::newest::Precedence;
 use super::question::Question;
 use super::{Kind, ReplyTo, Session};
 use crate::access::{Demand, Origin, Right};
-use crate::base::clock::{millis, now_ms};
+use crate::account::disagreement;
+use crate::base::clock::millis;
 use crate::base::time_slice::TimeSlice;
 use crate::peers::name_settings::FIRST_CHANGE;
-use crate::views::listing::seen;
 use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
-use distrilock_engine::{Answer, Claim, Input, Mode, Run, View, Want, Withdrawal};
+use distrilock_engine::{Answer, Input, Mode, Run, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v1::{
-    Cancelled, Done, ErrorWord, Grant, HelloReply, Id, Introduction, ModeWord, OfJob, Op, OpKind, Peeked, Pong,
-    Refusal, Reply, Request, SessionInfo, Stamped, Token, VERSION, Wait, Welcome, is_about_job, is_held_around,
+    Cancelled, Done, ErrorWord, Grant, HelloReply, Id, Introduction, ModeWord, OfJob, Op, OpKind, Pong, Refusal, Reply,
+    Request, Stamped, Token, VERSION, Wait, Welcome, is_about_job, is_held_around,
 };
 
 impl Session {
@@ -132,7 +132,8 @@ impl Session {
             log: self.shared.telemetry.log_place.get().filter(|_| is_neighbour).cloned(),
             directory_id: self.shared.locks.storage.shared_id.get().cloned(),
         };
-        let reply = HelloReply::new(welcome, self.shared.settings.lock_delay_ms(), self.shared.access.has_tokens());
+        let mut reply = HelloReply::new(welcome, self.shared.settings.lock_delay_ms(), self.shared.access.has_tokens());
+        reply.settings = self.shared.locks.name_settings.any();
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
@@ -203,10 +204,6 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled }), out);
     }
 
-    fn seen(&self, session: &Claim) -> SessionInfo {
-        seen(&self.shared.locks, session, now_ms().saturating_sub(session.since_ms))
-    }
-
     pub(super) fn reply_v1(&mut self, id: Option<&Id>, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
         match answer {
             Answer::Granted { mode, already, slots, fence } => {
@@ -230,7 +227,7 @@ impl Session {
                 self.codec.send_v1(&Reply::yes(id, Stamped { lock: name.as_str().into(), age_ms }), out);
             }
             Answer::Peeked(view) => {
-                let peeked = self.with_delay(self.peeked(name, &view), name, &view);
+                let peeked = self.peeked(name, &view, false);
                 self.codec.send_v1(&Reply::yes(id, peeked), out);
             }
             Answer::Deadlock(message) if is_held_around(&message) => self.refuse_as_held_around(id, name, out),
@@ -243,9 +240,6 @@ impl Session {
 
     /// The error word and the message of a refusal.
     pub(super) fn refusal(&self, name: &LockName, answer: &Answer) -> (ErrorWord, String) {
-        if let Some(refusal) = self.explain_by_settings(name, answer) {
-            return refusal;
-        }
         match answer {
             Answer::Granted { .. }
             | Answer::Released { .. }
@@ -255,11 +249,7 @@ impl Session {
             | Answer::Peeked(_) => {
                 unreachable!("{answer:?} is no refusal")
             }
-            Answer::BusyHere(None) if self.has_members(name) => {
-                (ErrorWord::Busy, self.with_paused_members(name, "no member is free for this request"))
-            }
-            Answer::BusyHere(holder) => (ErrorWord::Busy, self.with_paused_members(name, &self.busy(holder.as_ref()))),
-            Answer::BusyElsewhere => (ErrorWord::Busy, self.with_paused_members(name, &self.busy_elsewhere(name))),
+            Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut => self.refusal_of_busy(name, answer),
             Answer::QueueFull => (
                 ErrorWord::Limit,
                 format!(
@@ -275,46 +265,13 @@ impl Session {
             Answer::Disagrees { held, asked } => (ErrorWord::Mismatch, disagreement(*held, *asked)),
             Answer::Deadlock(cycle) => (ErrorWord::Deadlock, cycle.to_string()),
             Answer::Cancelled => (ErrorWord::Cancelled, "the wait was cancelled".into()),
-            Answer::TimedOut => {
-                (ErrorWord::Timeout, self.with_paused_members(name, "the lock did not become free in time"))
-            }
-            Answer::Closing => {
+            Answer::Closing => self.wrong_host(name).unwrap_or_else(|| {
                 let message = self.refusal_of_anything_new();
                 (ErrorWord::Closing, message.unwrap_or_else(|| "the daemon stops; connect again".into()))
-            }
+            }),
             Answer::NotHeld { .. } => (ErrorWord::NotHeld, format!("this session does not hold the lock {name}")),
             Answer::Lost(reason) => (ErrorWord::Lost, format!("the lock {name} is lost: {reason}")),
             Answer::Storage(fault) => (ErrorWord::Storage, format!("{fault}: {}", fault.remedy())),
-        }
-    }
-
-    fn busy(&self, holder: Option<&Claim>) -> String {
-        let Some(holder) = holder else { return "others wait for the lock".into() };
-        let SessionInfo { session, introduction, since_ms, .. } = self.seen(holder);
-        let delay = self.delay_of(holder);
-        let held = if holder.reserved { "reserved" } else { "held" };
-        match introduction.name {
-            Some(name) => format!("{held} by {name} (session {session}) for {since_ms} ms{delay}"),
-            None => format!("{held} by session {session} for {since_ms} ms{delay}"),
-        }
-    }
-
-    pub(super) fn peeked(&self, name: &LockName, view: &View) -> Peeked {
-        let holders: Vec<SessionInfo> = view.holders.iter().map(|holder| self.seen(holder)).collect();
-        let before = view.waiters.iter().position(|waiter| waiter.session == self.id);
-        Peeked {
-            lock: name.to_string(),
-            locked: view.contender || view.holders_total > 0,
-            holders_total: (view.holders_total > holders.len()).then_some(view.holders_total),
-            holders,
-            waiters: view.waiters_total,
-            place: before.map(|before| before + 1),
-            waiters_elsewhere: 0,
-            waiters_on_other_hosts: 0,
-            place_everywhere: None,
-            place_everywhere_max: None,
-            contender: view.contender,
-            last_known: Vec::new(),
         }
     }
 
@@ -338,19 +295,5 @@ pub(super) fn deadline(wait: Wait) -> Option<Instant> {
         Wait::No | Wait::NoLimit => None,
         // A time beyond the clock's range is as good as no limit.
         Wait::Millis(millis) => Instant::now().checked_add(Duration::from_millis(millis)),
-    }
-}
-
-/// Names both sides of a mismatch.
-fn disagreement(held: Mode, asked: Mode) -> String {
-    let wanted = match asked {
-        Mode::POOL => "as a pool".into(),
-        Mode::Slots(of) => format!("as one with {of} slots"),
-        mode => format!("in {} mode", ModeWord::from(mode)),
-    };
-    match held {
-        Mode::POOL => format!("the lock is held as a pool, and this request wants it {wanted}"),
-        Mode::Slots(of) => format!("the lock is held with {of} slots, and this request wants it {wanted}"),
-        mode => format!("the lock is held in {} mode, and this request wants it {wanted}", ModeWord::from(mode)),
     }
 }

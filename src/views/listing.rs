@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use super::pools;
+use super::queue_position::{Part, Queue};
+use crate::account::{Claimant, LockView, PoolShare, Reserved};
 use crate::base::clock::now_ms;
 use crate::locks::Locks;
 use crate::telemetry::description::{Delay, DelayCause};
 use distrilock_engine::{Claim, Extent, View};
 use distrilock_protocol::limits::PRIORITY_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{DelayWord, Listed, LockDelay, ModeWord, Reservation, SessionInfo, WithDelay};
-
-/// A lock with its lock delay. Where its times are moments and not ages, `left_ms` of the delay is
-/// the moment at which the delay ends.
-pub(crate) type ShownLock = WithDelay<Listed>;
+use distrilock_protocol::pool::{PoolUse, Share};
+use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord, SessionInfo};
 
 /// Times that differ by less than this, in milliseconds, are the same: those of other daemons are
 /// found out anew with each reading.
@@ -47,36 +45,91 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
     }
 }
 
-/// What the daemon knows of a name, with those of its holders and waiters that are shown.
-#[must_use]
-pub(crate) fn listed(name: &LockName, view: &View, holders: Vec<SessionInfo>, waiters: Vec<SessionInfo>) -> Listed {
-    Listed {
-        lock: name.to_string(),
+/// A holder of this daemon, with its reservation and its share of a pool.
+pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: u64) -> Claimant {
+    let waits_for = || locks.gatherings.waits_for(claim.session, name).map(|name| name.to_string());
+    Claimant { reserved: claim.reserved.then(|| Reserved { waits_for: waits_for() }), ..waiter(locks, claim, since_ms) }
+}
+
+fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {
+    let share = |Share { take, labels, members, ranges, .. }: &Share| {
+        let members = members.iter().map(|member| member.name.clone()).collect();
+        Box::new(PoolShare { take: *take, labels: labels.clone(), members, ranges: ranges.clone() })
+    };
+    Claimant { share: claim.slots.share().map(share), ..seen(locks, claim, since_ms).into() }
+}
+
+/// A lock of this daemon with the given holders, and without its delay. `time` converts moments.
+pub(super) fn own_lock<'a>(
+    locks: &Locks,
+    name: &LockName,
+    view: &View,
+    shown: impl IntoIterator<Item = &'a Claim>,
+    time: impl Fn(u64) -> u64,
+) -> LockView {
+    // `collect` would make room for four, and most locks have one.
+    let mut holders = Vec::with_capacity(view.holders.len().min(1));
+    holders.extend(shown.into_iter().map(|claim| claimant(locks, name, claim, time(claim.since_ms))));
+    LockView {
         mode: view.holders.first().map(|holder| ModeWord::from(holder.mode())),
         holders_total: (view.holders_total > holders.len()).then_some(view.holders_total),
-        waiters_total: (view.waiters_total > waiters.len()).then_some(view.waiters_total),
+        waiters_total: (view.waiters_total > view.waiters.len()).then_some(view.waiters_total),
         holders,
-        waiters,
+        waiters: view.waiters.iter().map(|claim| waiter(locks, claim, time(claim.since_ms))).collect(),
         contender: view.contender,
-        ..Listed::default()
+        alias_of: alias_of(locks, name, view),
+        pool: total_use(view.pool.as_deref()),
+        ..LockView::free(name.to_string())
     }
 }
 
-/// Those of these holders that have only reserved the name.
-pub(crate) fn reserved<'a>(
+/// What the engine knows of a name, joined with what other daemons show of it and of its queue.
+pub(crate) fn known_of(
     locks: &Locks,
     name: &LockName,
-    holders: impl IntoIterator<Item = &'a Claim>,
-) -> Vec<Reservation> {
-    let reservation = |holder: &Claim| {
-        let waits_for = locks.gatherings.waits_for(holder.session, name);
-        Reservation::new(holder.session.to_string(), waits_for.map(|name| name.to_string()))
+    view: Option<&View>,
+    other: Option<LockView>,
+    queue: Option<&Queue>,
+) -> LockView {
+    let now_ms = now_ms();
+    let mut lock = match view {
+        Some(view) => LockView {
+            delay: delay_here(locks, &view.holders),
+            ..own_lock(locks, name, view, &view.holders, |moment_ms| now_ms.saturating_sub(moment_ms))
+        },
+        None => LockView::free(name.to_string()),
     };
-    holders.into_iter().filter(|holder| holder.reserved).map(reservation).collect()
+    if let Some(delay) = withheld(locks, name).filter(|_| lock.holders.is_empty()) {
+        (lock.contender, lock.delay) = (true, Some(delay));
+    }
+    lock = other.into_iter().fold(lock, joined);
+    if let Some(queue) = queue {
+        queue.number(view.map(Part::of_view).as_ref(), &mut lock);
+    }
+    lock
+}
+
+/// The delay of a name that this daemon withholds after another one's crash.
+pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
+    locks.storage.files.withheld_ms(name).map(|left_ms| LockDelay::new(DelayWord::Crash, left_ms))
+}
+
+/// The use of a pool at several daemons together, with the members in order.
+pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Option<Box<PoolUse>> {
+    let mut total: Option<Box<PoolUse>> = None;
+    uses.into_iter().for_each(|used| total.get_or_insert_default().add(used));
+    let mut total = total?;
+    let listed = total.members_in_use.len();
+    total.members_in_use.sort_unstable();
+    total.members_in_use.dedup();
+    // A board may still show a member that has passed on to another daemon.
+    let twice = u32::try_from(listed - total.members_in_use.len()).unwrap_or(u32::MAX);
+    total.in_use = total.in_use.saturating_sub(twice);
+    Some(total)
 }
 
 /// The lock of which all sessions take this one only as a second name.
-pub(crate) fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
+fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
     let said = |claim: &Claim| locks.mailboxes.description(claim.session).alias_of(name).map(LockName::to_string);
     agreed(view.holders.iter().chain(&view.waiters).map(said))
 }
@@ -87,16 +140,13 @@ pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<S
     said.all(|other| other.as_ref() == Some(&first)).then_some(first)
 }
 
-/// Leaves out what reservations wait for, unless whoever asks `sees` that lock.
-pub(crate) fn hide_unseen(reserved: &mut [Reservation], sees: impl Fn(&LockName) -> bool) {
-    for reservation in reserved {
-        reservation.waits_for.take_if(|name| !LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name)));
+/// Leaves out the names of other locks, unless the client `sees` them.
+pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool) {
+    let is_seen = |name: &str| LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name));
+    for reserved in lock.holders.iter_mut().filter_map(|holder| holder.reserved.as_mut()) {
+        reserved.waits_for.take_if(|name| !is_seen(name));
     }
-}
-
-/// The reservations of these holders, among those of some more.
-pub(crate) fn reserved_by(holders: &[SessionInfo], reserved: &[Reservation]) -> Vec<Reservation> {
-    holders.iter().filter_map(|holder| holder.reservation(reserved)).cloned().collect()
+    lock.settings.member_of.retain(|pool| is_seen(pool));
 }
 
 /// Of the delays of a lock's holders, the one that ends last, with the moment at which it does.
@@ -128,9 +178,9 @@ pub(crate) fn later(one: Option<LockDelay>, other: Option<LockDelay>) -> Option<
 
 /// The lock as it is now, as the same value if it has not changed. Its times are all old or all
 /// new, since they say in which order sessions wait.
-pub(super) fn settled(old: Option<&Arc<ShownLock>>, new: ShownLock) -> Arc<ShownLock> {
+pub(super) fn settled(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockView> {
     let Some(old) = old else { return Arc::new(new) };
-    let settle = |new: &mut [SessionInfo], old: &[SessionInfo]| {
+    let settle = |new: &mut [Claimant], old: &[Claimant]| {
         for (new, old) in new.iter_mut().zip(old) {
             if new.since_ms.abs_diff(old.since_ms) < SAME_MS {
                 new.since_ms = old.since_ms;
@@ -156,52 +206,27 @@ pub(super) fn settled(old: Option<&Arc<ShownLock>>, new: ShownLock) -> Arc<Shown
 
 /// What is known here of a lock, and what others show of it. A lock that is held here exclusively
 /// is held by nobody else: then the other's board is older than that.
-pub(crate) fn joined(here: ShownLock, other: ShownLock) -> ShownLock {
+pub(crate) fn joined(here: LockView, other: LockView) -> LockView {
     let is_alone = here.mode == Some(ModeWord::Exclusive);
-    let has_sessions =
-        |lock: &&ShownLock| !(lock.holders.is_empty() && lock.waiters.is_empty() && lock.last_known.is_empty());
-    let alias_of = agreed([&here, &other].into_iter().filter(has_sessions).map(|lock| lock.alias_of.clone()));
-    let delay = later(here.delay, other.delay.filter(|_| !is_alone));
-    let reserved = [here.reserved, other.reserved].concat();
-    let pool = pools::total(here.pool.as_deref().into_iter().chain(other.pool.as_deref().filter(|_| !is_alone)));
-    let details = [here.details, other.details].concat();
-    let (here, other) = (here.inner, other.inner);
-    let waiting = |lock: &Listed| lock.waiters_total.unwrap_or(lock.waiters.len());
-    let waiters_total = waiting(&here).saturating_add(waiting(&other));
+    let alias_of = agreed([&here, &other].into_iter().filter(|it| it.has_sessions()).map(|it| it.alias_of.clone()));
+    let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref().filter(|_| !is_alone)));
+    let (waiting, listed) =
+        (here.waiter_count().saturating_add(other.waiter_count()), here.waiters.len() + other.waiters.len());
     let is_held_here = !here.holders.is_empty();
     let shares = here.mode.clone().filter(|mode| *mode != ModeWord::Exclusive);
     let others = other.holders.into_iter().filter(|holder| !is_held_here || shares.as_ref() == Some(&holder.mode));
-    let joined = Listed {
+    LockView {
         holders: here.holders.into_iter().chain(others).collect(),
         waiters: here.waiters.into_iter().chain(other.waiters).collect(),
-        waiters_total: Some(waiters_total),
+        waiters_total: (waiting > listed).then_some(waiting),
         waiters_on_other_hosts: other.waiters_on_other_hosts,
         mode: here.mode.or(other.mode),
         contender: here.contender || other.contender && !is_alone,
         last_known: other.last_known,
+        delay: later(here.delay, other.delay.filter(|_| !is_alone)),
+        alias_of,
+        pool,
         ..here
-    };
-    let reserved = reserved_by(&joined.holders, &reserved);
-    let mut joined = WithDelay::new(Listed { waiters_total: waiters_beyond(&joined), ..joined }, delay)
-        .with_reserved(reserved)
-        .with_alias_of(alias_of);
-    (joined.pool, joined.details) = (pool, details);
-    pools::keep_listed(&mut joined);
-    joined
-}
-
-/// How many wait for a lock, if more do than are listed.
-pub(crate) fn waiters_beyond(lock: &Listed) -> Option<usize> {
-    lock.waiters_total.filter(|total| *total > lock.waiters.len())
-}
-
-/// Changes each time of a lock's sessions: ages go on, and moments and ages turn into each other.
-pub(super) fn map_times(lock: &mut Listed, map: impl Fn(u64) -> u64) {
-    for session in lock.holders.iter_mut().chain(&mut lock.waiters) {
-        session.since_ms = map(session.since_ms);
-    }
-    for session in &mut lock.last_known {
-        session.seen_ms = session.seen_ms.map(&map);
     }
 }
 
@@ -215,9 +240,9 @@ mod tests {
     fn times_settle() {
         let holder = json!({"session": "s-1", "mode": "exclusive", "since_ms": 5});
         let old = json!({"lock": "a", "mode": "exclusive", "holders": [holder]});
-        let old: Arc<ShownLock> = Arc::new(serde_json::from_value(old).unwrap());
+        let old: Arc<LockView> = Arc::new(serde_json::from_value(old).unwrap());
         let later = |ms| {
-            let mut new = ShownLock::clone(&old);
+            let mut new = LockView::clone(&old);
             new.holders[0].since_ms += ms;
             settled(Some(&old), new)
         };

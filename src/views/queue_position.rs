@@ -1,9 +1,9 @@
 //! Places in the whole queue of a lock: that of all daemons of the directory, in the order of
 //! [`rank`]. Where the boards do not say who of two waiters is first, a place is a range.
 
+use crate::account::LockView;
 use crate::limits::PLACE_DOUBT_MS;
 use distrilock_engine::View;
-use distrilock_protocol::v1::Listed;
 use distrilock_protocol::want::rank;
 
 /// The part of a queue that waits at one daemon.
@@ -24,9 +24,9 @@ impl Part {
     }
 
     /// The same, of a lock whose times are moments on this host's clock.
-    pub(super) fn of_moments(lock: &Listed) -> Self {
+    pub(super) fn of_moments(lock: &LockView) -> Self {
         let ranks = lock.waiters.iter().map(|waiter| rank(waiter.since_ms, waiter.priority)).collect();
-        Self { ranks, total: lock.waiters_total.unwrap_or(lock.waiters.len()) }
+        Self { ranks, total: lock.waiter_count() }
     }
 
     /// How many of its waiters are ahead of one at another daemon, at least and at most.
@@ -68,7 +68,7 @@ impl Queue {
     }
 
     /// Gives their places to the waiters of a lock, which lists those of this daemon first.
-    pub(crate) fn number(&self, own: Option<&Part>, lock: &mut Listed) {
+    pub(crate) fn number(&self, own: Option<&Part>, lock: &mut LockView) {
         let here = own.into_iter().flat_map(|own| (0..own.ranks.len()).map(|index| self.place_of_own(own, index)));
         let elsewhere = self.listed.iter().map(|&Position { part, index }| {
             place(&self.parts[part], index, self.parts[..part].iter().chain(&self.parts[part + 1..]).chain(own))

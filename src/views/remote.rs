@@ -5,19 +5,20 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::listing::{ShownLock, map_times, shortened};
+use super::listing::shortened;
 use super::queue_position::Queue;
 use super::waits::RemoteWaits;
+use crate::account::{Claimant, LockView};
 use crate::base::clock::{millis, now_ms};
 use crate::limits::{BOARD_FRESH_MS, PLACE_AGE_MS_MAX};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{LockDelay, SessionInfo};
+use distrilock_protocol::v1::LockDelay;
 
 /// What other daemons show.
 #[derive(Debug, Default)]
 pub struct RemoteLocks {
     pub(crate) read: Option<Instant>,
-    pub(crate) locks: BTreeMap<LockName, ShownLock>,
+    pub(crate) locks: BTreeMap<LockName, LockView>,
     /// The queues of these locks, unless a board may have left a part of one out.
     pub(crate) queues: BTreeMap<LockName, Queue>,
     /// Who waits for whom at the daemons that run.
@@ -31,7 +32,7 @@ pub struct RemoteLocks {
 impl RemoteLocks {
     /// What is shown of a name.
     #[must_use]
-    pub fn lock(&self, name: &LockName) -> Option<ShownLock> {
+    pub(crate) fn lock(&self, name: &LockName) -> Option<LockView> {
         self.locks.get(name).map(|lock| self.now(lock))
     }
 
@@ -51,8 +52,8 @@ impl RemoteLocks {
 
     /// Somebody who holds a name.
     #[must_use]
-    pub fn holder(&self, name: &LockName) -> Option<SessionInfo> {
-        let mut holder = self.locks.get(name)?.holders.first()?.clone();
+    pub(crate) fn holder(&self, name: &LockName) -> Option<Claimant> {
+        let mut holder = self.locks.get(name)?.first_holder()?.clone();
         holder.since_ms = holder.since_ms.saturating_add(self.age_ms());
         Some(holder)
     }
@@ -83,16 +84,14 @@ impl RemoteLocks {
     }
 
     /// All times have gone on since it was read.
-    fn now(&self, lock: &ShownLock) -> ShownLock {
-        let more_ms = self.age_ms();
+    fn now(&self, lock: &LockView) -> LockView {
         let mut lock = lock.clone();
-        map_times(&mut lock, |age_ms| age_ms.saturating_add(more_ms));
-        lock.delay = lock.delay.take().map(|delay| shortened(delay, more_ms));
+        lock.age(self.age_ms());
         lock
     }
 
     /// All locks, with moments on this host's clock in place of ages.
-    pub(super) fn moments(&self) -> impl Iterator<Item = (LockName, ShownLock)> {
+    pub(super) fn moments(&self) -> impl Iterator<Item = (LockName, LockView)> {
         let now_ms = now_ms();
         self.locks.iter().map(move |(name, lock)| {
             let mut lock = self.now(lock);
@@ -100,7 +99,7 @@ impl RemoteLocks {
             if let Some(delay) = lock.delay.as_mut().filter(|delay| delay.left_ms > 0) {
                 delay.left_ms = delay.left_ms.saturating_add(now_ms);
             }
-            map_times(&mut lock, |age_ms| now_ms.saturating_sub(age_ms));
+            lock.map_times(|age_ms| now_ms.saturating_sub(age_ms));
             (name.clone(), lock)
         })
     }

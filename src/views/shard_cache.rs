@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::listing::{ShownLock, alias_of, last_delay, listed, reserved, seen};
-use super::pools::with_shares;
+use super::listing::{last_delay, own_lock, withheld};
+use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::limits::{BOARD_AFTER_MS, BOARD_NAMES_MAX, BOARD_SESSIONS_MAX};
 use crate::locks::{Locks, ShardIndex, Shards};
 use crate::telemetry::description::Delay;
 use distrilock_engine::{Claim, SessionId, View};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::Listed;
+use distrilock_protocol::v1::LockDelay;
 
 /// A form in which a lock is kept until its shard changes.
 pub(crate) trait CachedLock: PartialEq + Sized {
     /// `before` has the locks that its shard had, in the order of their names.
-    fn cached(lock: ShownLock, before: &[Self]) -> Self;
+    fn cached(lock: LockView, before: &[Self]) -> Self;
 }
 
 /// What is as it was before stays the same value.
-impl CachedLock for Arc<ShownLock> {
-    fn cached(lock: ShownLock, before: &[Self]) -> Self {
+impl CachedLock for Arc<LockView> {
+    fn cached(lock: LockView, before: &[Self]) -> Self {
         let old = before.binary_search_by(|old| old.lock.cmp(&lock.lock)).ok().map(|place| &before[place]);
         old.filter(|old| ***old == lock).map_or_else(|| Self::new(lock), Self::clone)
     }
 }
 
 /// What is shown of all shards.
-pub(crate) struct ShownShards<L = Arc<ShownLock>> {
+pub(crate) struct ShownShards<L = Arc<LockView>> {
     shards: Vec<ShownShard<L>>,
     /// For how many milliseconds a lock has to be held or waited for.
     after_ms: u64,
@@ -123,26 +123,18 @@ fn shown_name<L>(
     view: &View,
     until_ms: u64,
     shown: &mut ShownShard<L>,
-) -> Option<ShownLock> {
+) -> Option<LockView> {
     let old_enough = |claim: &&Claim| claim.since_ms <= until_ms;
     let claims = || view.holders.iter().chain(&view.waiters);
     shown.is_young |= !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved);
     claims().find(old_enough)?;
-    // Times on this host's clock: they do not change from one writing to the next.
-    let seen = |claim: &Claim| seen(locks, claim, claim.since_ms);
-    // `collect` would make room for four, and most locks have one.
-    let mut holders = Vec::with_capacity(view.holders.len().min(BOARD_SESSIONS_MAX));
-    holders.extend(view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX).map(seen));
-    // Places depend on new waiters as well.
-    let waiters = view.waiters.iter().map(seen).collect();
     let delay = last_delay(view.holders.iter().filter_map(|holder| {
         *shown.delays.entry(holder.session).or_insert_with(|| locks.mailboxes.delay(holder.session))
     }));
-    let reserved = reserved(locks, name, view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX));
-    Some(with_shares(
-        ShownLock::new(Listed { contender: false, ..listed(name, view, holders, waiters) }, delay)
-            .with_reserved(reserved)
-            .with_alias_of(alias_of(locks, name, view)),
-        view,
-    ))
+    let withheld = withheld(locks, name).filter(|_| view.holders.is_empty());
+    let delay = delay.or(withheld.map(|delay| LockDelay::new(delay.cause, now_ms() + delay.left_ms)));
+    // All waiters are shown, since places depend on new ones as well.
+    let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);
+    // Moments do not change from one writing to the next.
+    Some(LockView { contender: false, delay, ..own_lock(locks, name, view, holders, |moment_ms| moment_ms) })
 }

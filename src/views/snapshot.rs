@@ -12,25 +12,25 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use super::listing::{ShownLock, hide_unseen, joined, map_times, settled, shortened};
+use super::conditions::Conditions;
+use super::listing::{hide_unseen, joined, settled, shortened};
 use super::queue_position::Part;
 use super::remote::RemoteLocks;
-use super::why::explain_by;
 use crate::access::Picked;
+use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::{
     LIST_BYTES_ENOUGH, WATCH_NAMES_AT_ONCE, WATCH_NAMES_PER_LOOK, WATCH_PAGE_FRESH_MS, WATCH_PAGES_MAX,
 };
-use crate::locks::settings_table::SettingsTable;
 use distrilock_protocol::limits::LIST_LOCKS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ChangesWithDelays, Event};
 
 /// Locks by name. Their times are moments on this host's clock, and not ages. A lock that stays as
 /// it is stays the same value from one snapshot to the next.
-type LocksByName = BTreeMap<LockName, Arc<ShownLock>>;
+type LocksByName = BTreeMap<LockName, Arc<LockView>>;
 
 /// All locks at one moment.
 #[derive(Debug, Default)]
@@ -58,15 +58,15 @@ struct Differences {
 impl Snapshot {
     pub(crate) fn new(
         before: &Self,
-        here: impl Iterator<Item = Arc<ShownLock>>,
+        here: impl Iterator<Item = Arc<LockView>>,
         unlisted_here: usize,
         elsewhere: &RemoteLocks,
-        table: &SettingsTable,
+        conditions: &Conditions,
     ) -> Self {
-        let named = |mut lock: Arc<ShownLock>| {
+        let named = |mut lock: Arc<LockView>| {
             let name = LockName::parse(lock.lock.as_bytes()).ok()?;
-            if !lock.waiters.is_empty() || table.get(name.as_str()).is_some() {
-                explain_by(Arc::make_mut(&mut lock), &name, table);
+            if !lock.waiters.is_empty() || conditions.concern(&name) {
+                conditions.explain(Arc::make_mut(&mut lock), &name);
                 // What is as it was stays the same value.
                 lock = before.here.get(&name).filter(|old| **old == lock).map_or(lock, Arc::clone);
             }
@@ -74,17 +74,17 @@ impl Snapshot {
         };
         let here: LocksByName = here.filter_map(named).collect();
         let everywhere = elsewhere.moments().map(|(name, other)| match here.get(&name) {
-            Some(lock) => (name, joined(ShownLock::clone(lock), other)),
+            Some(lock) => (name, joined(LockView::clone(lock), other)),
             None => (name, other),
         });
         let only_here =
             here.iter().filter(|(name, lock)| !lock.waiters.is_empty() && !elsewhere.locks.contains_key(*name));
         let mut all = None;
-        for (name, mut lock) in everywhere.chain(only_here.map(|(name, lock)| (name.clone(), ShownLock::clone(lock)))) {
+        for (name, mut lock) in everywhere.chain(only_here.map(|(name, lock)| (name.clone(), LockView::clone(lock)))) {
             if let Some(queue) = elsewhere.queue(&name) {
                 queue.number(here.get(&name).map(|own| Part::of_moments(own)).as_ref(), &mut lock);
             }
-            explain_by(&mut lock, &name, table);
+            conditions.explain(&mut lock, &name);
             let lock = settled(before.locks(true).get(&name), lock);
             all.get_or_insert_with(|| here.clone()).insert(name, lock);
         }
@@ -140,7 +140,8 @@ impl Snapshot {
                 (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
                 (_, Some(new)) => {
                     let mut lock = aged(new, now_ms);
-                    hide_unseen(&mut lock.reserved, &may_see);
+                    hide_unseen(&mut lock, &may_see);
+                    let lock = lock.into_reply();
                     bytes += lock.bytes();
                     changes.locks.push(lock);
                 }
@@ -166,10 +167,10 @@ impl Snapshot {
     }
 }
 
-type NamedLock<'a> = (&'a LockName, &'a Arc<ShownLock>);
+type NamedLock<'a> = (&'a LockName, &'a Arc<LockView>);
 
 /// A name, with its value in the old and in the new snapshot.
-type Pair<'a> = (&'a LockName, Option<&'a Arc<ShownLock>>, Option<&'a Arc<ShownLock>>);
+type Pair<'a> = (&'a LockName, Option<&'a Arc<LockView>>, Option<&'a Arc<LockView>>);
 
 fn next_name<'a>(
     old: &mut Peekable<impl Iterator<Item = NamedLock<'a>>>,
@@ -191,9 +192,13 @@ fn next_of_both<'a>(
 }
 
 /// A lock with ages in place of moments.
-fn aged(lock: &ShownLock, now_ms: u64) -> ShownLock {
+fn aged(lock: &LockView, now_ms: u64) -> LockView {
     let mut lock = lock.clone();
-    map_times(&mut lock, |moment_ms| now_ms.saturating_sub(moment_ms));
+    // The snapshot shares plain locks with the cache of the shards, which does not explain them.
+    if lock.obstacle.is_none() && lock.settings.is_empty() {
+        lock.explain(None);
+    }
+    lock.map_times(|moment_ms| now_ms.saturating_sub(moment_ms));
     lock.delay = lock.delay.take().map(|delay| shortened(delay, now_ms));
     lock
 }
@@ -332,13 +337,13 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn lock(name: &str, session: &str) -> Arc<ShownLock> {
+    fn lock(name: &str, session: &str) -> Arc<LockView> {
         let holder = json!({"session": session, "mode": "exclusive", "since_ms": 5});
         Arc::new(serde_json::from_value(json!({"lock": name, "mode": "exclusive", "holders": [holder]})).unwrap())
     }
 
-    fn snapshot(before: &Snapshot, locks: &[Arc<ShownLock>]) -> Snapshot {
-        Snapshot::new(before, locks.iter().cloned(), 0, &RemoteLocks::default(), &SettingsTable::default())
+    fn snapshot(before: &Snapshot, locks: &[Arc<LockView>]) -> Snapshot {
+        Snapshot::new(before, locks.iter().cloned(), 0, &RemoteLocks::default(), &Conditions::default())
     }
 
     /// Everything that a client is told, page by page: new and changed names, and those that are
@@ -381,7 +386,7 @@ mod tests {
     fn missing_locks_are_news() {
         let read = RemoteLocks { read: Some(Instant::now()), ..RemoteLocks::default() };
         let new = |unlisted, elsewhere| {
-            Snapshot::new(&Snapshot::default(), std::iter::empty(), unlisted, elsewhere, &SettingsTable::default())
+            Snapshot::new(&Snapshot::default(), std::iter::empty(), unlisted, elsewhere, &Conditions::default())
         };
         let (first, unread) = (Arc::new(new(0, &read)), RemoteLocks::default());
         let cursor = PageCursor { shown: Some(&first), after: None, has_sent: false, all: true, picked: None };

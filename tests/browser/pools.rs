@@ -22,6 +22,7 @@ fn a_pool_fits_the_window() {
     let changes = json!([
         {"do": "set", "name": "rig", "members": members},
         {"do": "set", "name": "licence", "size": 5},
+        {"do": "set", "name": "backup", "hosts": ["db1"]},
         {"do": "pause", "name": "rig", "member": "rig3", "reason": "its <b>SD card</b> broke"},
         {"do": "pause", "name": "deploy.*", "reason": "freeze"},
     ]);
@@ -34,12 +35,15 @@ fn a_pool_fits_the_window() {
 
     let browser = open(&daemon);
     browser.resize(1280, 800);
-    eventually("all have rows", || names(&browser).len() == 4);
-    ["0 of 5", "7 of 8", "1 paused", ": freeze"].iter().for_each(|part| shows(&browser, "window", part));
+    eventually("all have rows", || names(&browser).len() == 5);
+    ["0 of 5", "7 of 8", "1 paused", ": freeze", "only on the hosts db1"]
+        .iter()
+        .for_each(|part| shows(&browser, "window", part));
     browser.value("location.hash = '#open=rig'");
     for part in ["Members, 7 of 8 in use", "3 requests waiting", "its <b>SD card</b> broke", MARKUP, "board=rpi4"] {
         shows(&browser, "detail", part);
     }
+    shows(&browser, "detail", "Not granted now: no member is free");
     (0..10).for_each(|n| shows(&browser, "detail", &format!("job-{n}")));
     let reasons = "[...document.querySelectorAll('.queue .why')].filter((it) => !it.innerText.includes('not known'))";
     eventually("each wait has a reason", || browser.value(&format!("{reasons}.length")) == 3);
@@ -57,6 +61,11 @@ fn a_pool_fits_the_window() {
     browser.resize(360, 740);
     eventually("it fits on a phone", || browser.is("document.documentElement.scrollWidth <= 360"));
     browser.resize(1280, 800);
+
+    for (name, part) in [("rig2", "held by job-1"), ("rig3", "SD card"), ("backup", "Only on the hosts db1")] {
+        browser.value(&format!("location.hash = '#open={name}'"));
+        shows(&browser, "detail", part);
+    }
 
     browser.value("location.hash = '#open=deploy.shop'");
     shows(&browser, "detail", "Names that match deploy.*");

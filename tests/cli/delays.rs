@@ -81,6 +81,31 @@ fn a_broken_connection_is_shown() {
     all_show(&other, "connection", REASON);
 }
 
+/// A job is not running in the delay after its daemon's crash. Runs that would skip it say so, or
+/// wait for the end of the delay; `kick` blames no other program.
+#[test]
+fn a_delay_skips_no_job_in_silence() {
+    const REASON: &str = "its holder's daemon died";
+    let (one, other) = two();
+    let holder = holder(&one, 600_000);
+    is_shown(&other);
+    let typed = |line: &str| command(&other.tcp(), &Vec::from_iter(line.split(' ')));
+    let skipped = ended(typed("run --skip-if-busy nightly echo ran"));
+    assert_eq!((skipped.code(), skipped.out + &skipped.err), (0, String::new()));
+    one.signal(Signal::SIGKILL);
+    eventually("the delay is shown", || says(&other, &["ls"]).contains(REASON));
+    let mut patient = Running::start(typed("run --skip-if-busy nightly echo ran"));
+    for (options, status) in [("-n", 1), ("-n --ok-if-busy", 0), ("-w 0.1 -E 0", 0), ("--skip-if-busy -w 1.5", 1)] {
+        let run = ended(typed(&format!("run {options} nightly echo ran")));
+        assert!(run.code() == status && run.out.is_empty() && run.err.contains(REASON), "{options}: {run:?}");
+    }
+    assert!(says(&other, &["last-run", "nightly"]).contains(REASON));
+    assert!(says(&other, &["kick", "nightly", "--reason", "test"]).contains(REASON));
+    assert_eq!(patient.out(), "");
+    holder.finish();
+    assert_eq!(patient.end().out, "ran\n");
+}
+
 /// The holder is kicked. The delay is gone when it has released.
 #[test]
 fn a_revoked_holder_is_shown() {

@@ -1,5 +1,6 @@
 //! The command `distrilock`, against real daemons and ones that follow a script.
 
+mod account;
 mod completions;
 mod delays;
 mod doctor;

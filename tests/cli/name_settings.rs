@@ -105,8 +105,11 @@ fn a_run_on_another_host_takes_no_marker() {
     for name in ["only-there", "z-only-there", &long] {
         site.expect(&format!("pool set {name} --hosts elsewhere.invalid"), 0, "hosts elsewhere.invalid");
     }
-    for job in ["only-there", &long, "--lease z-only-there=1:1 work", "--lease only-there=1:1 work"] {
+    for job in ["only-there", &long] {
         assert_eq!(site.says(&format!("run --skip-if-busy -E 9 {job} echo ran")), (0, String::new()), "{job}");
+    }
+    for resource in ["z-only-there", "only-there"] {
+        site.expect(&format!("run --skip-if-busy -E 9 --lease {resource}=1:1 work echo ran"), 9, "was not run");
     }
     site.expect("run --skip-if-busy last echo ran", 0, "ran");
     eventually("its grant is logged", || site.daemon.said().contains("the lock last "));

@@ -6,7 +6,7 @@ use crate::sources::{Source, mentions, none, sources, text};
 /// The modules of the daemon from the bottom. One may use those below, and on the lowest rung also
 /// its neighbours.
 const RUNGS: [&[&str]; 13] = [
-    &["base", "limits", "settings"],
+    &["account", "base", "limits", "settings"],
     &["systemd"],
     &["storage"],
     &["access", "tls"],

@@ -35,7 +35,7 @@ use distrilock_protocol::v1::{Done, Drained, Introduction, Kicked, Op, Peeked, R
 /// ```
 #[derive(Clone, Debug)]
 pub struct Client {
-    handle: Arc<Handle>,
+    pub(crate) handle: Arc<Handle>,
     about: Arc<About>,
 }
 

@@ -467,7 +467,13 @@ impl Builder {
         }
         let shared = Arc::new(Shared::new(self.timing, Some(link), connection));
         let checks_waits = self.checks_waits;
-        let mut handle = Handle { shared: Arc::clone(&shared), checks_waits, knows_jobs: false, is_enclosed: false };
+        let mut handle = Handle {
+            shared: Arc::clone(&shared),
+            checks_waits,
+            knows_jobs: false,
+            is_enclosed: false,
+            has_settings: false,
+        };
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
         let hello = shared.with(|session, now| session.ask(now, &self.hello()));
         // The answer is polled first: the driver may end right after delivering it.
@@ -485,8 +491,9 @@ impl Builder {
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, .. } = serde_json::from_slice(&text)
-            .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
+        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, settings, .. } =
+            serde_json::from_slice(&text)
+                .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
         if welcome.version != VERSION {
             return Err(ServerError::Version { version: welcome.version });
         }
@@ -510,6 +517,7 @@ impl Builder {
         }
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
+        handle.has_settings = settings;
         let key = jobs.then(|| self.join_job(&mut handle)).flatten();
         let about = About { server: server.clone(), welcome, lock_delay, is_token_unused, key };
         Ok((Client::new(Arc::new(handle), about), driver))

@@ -102,11 +102,11 @@ pub use config::ConfigError;
 pub use connect::{Builder, introduction_of_this_process};
 pub use distrilock_protocol::name::{LockName, NameError};
 pub use distrilock_protocol::pool::{Labels, Member, PoolUse, Share};
-pub use distrilock_protocol::v1::Detail;
 pub use distrilock_protocol::v1::{
     Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, Replace,
     SessionInfo, Token, Welcome,
 };
+pub use distrilock_protocol::v1::{CauseWord, Detail, LockSettings, Obstacle};
 pub use distrilock_protocol::v1::{Change, ChangeError, Configured, NameSettings, Pause, PoolMember, Unconfirmed};
 pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, RecordedSequence, Reservation, WithDelay};
 pub use distrilock_protocol::v1::{HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser};

@@ -7,7 +7,8 @@ use crate::error::RequestError;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    Change, Configure, Configured, ErrorWord, NameSettings, Op, RequestObject, SettingsPage, SettingsQuery,
+    Change, Configure, Configured, ErrorWord, LockSettings, NameSettings, Op, RequestObject, SettingsPage,
+    SettingsQuery,
 };
 
 /// How much of a request its changes may fill.
@@ -58,6 +59,16 @@ impl Client {
             Err(RequestError::Refused { word, message }) if word == ErrorWord::WRONG_HOST => Some(message),
             _ => None,
         }
+    }
+
+    /// Returns the settings that apply to a lock, without a call to the lock directory. They are
+    /// empty if the daemon does not say.
+    #[doc(hidden)]
+    pub async fn lock_settings(&self, lock: &LockName) -> LockSettings {
+        if !self.handle.has_settings {
+            return LockSettings::default();
+        }
+        self.ask(&RequestObject::from(&Op::CheckHost(lock.clone()))).await.unwrap_or_default()
     }
 
     /// Begins again if the settings change between two pages.

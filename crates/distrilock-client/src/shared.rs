@@ -168,6 +168,8 @@ pub(crate) struct Handle {
     pub(crate) knows_jobs: bool,
     /// Whether it was told of runs around this program.
     pub(crate) is_enclosed: bool,
+    /// Whether any name had settings when the session began.
+    pub(crate) has_settings: bool,
 }
 
 impl Drop for Handle {

@@ -9,7 +9,7 @@ use super::connect::connect;
 use super::suspension::{JobState, Suspension};
 use super::time_limit::TimeLimit;
 use super::waiting::{self, Audience};
-use super::{holders, nesting, nesting_fallback, stop_monitor};
+use super::{holders, misuse, nesting, nesting_fallback, refusal, stop_monitor};
 use crate::cli::error::CommandError;
 use crate::cli::options::lease::SlotLease;
 use crate::cli::options::names::shown;
@@ -252,10 +252,11 @@ pub(crate) async fn acquire(
     let began = Instant::now();
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
+    let request = async { tokio::join!(misuse::warn(&client, options), all_or_any(&client, options, limit)) };
     let acquired = limit.bound(async {
         tokio::select! {
             biased;
-            acquired = all_or_any(&client, options, limit) => Ok(acquired),
+            ((), acquired) = request => Ok(acquired),
             name = nesting_fallback::own_lock_in_the_way(&client, options) => Err(name),
             never = waiting::show(&client, &names, &options.names, audience, options.verbose) => match never {},
         }
@@ -272,8 +273,7 @@ pub(crate) async fn acquire(
             if let Some(name) = nesting::own_lock(&error, options) {
                 return Err(CommandError::OwnLock(name));
             }
-            let error =
-                CommandError::Acquire { server: client.server().clone(), error: about(&options.names.0, error) };
+            let error = refusal::explained(&client, options, about(&options.names.0, error)).await;
             if options.verbose && error.is_busy() {
                 say_who_holds(&client, options).await;
             }
@@ -425,7 +425,7 @@ async fn say_who_holds(client: &Client, options: &AcquireOptions) {
         for name in &options.names.0 {
             let Ok(peeked) = holders::peek_until_known(client, &options.names, name).await else { continue };
             if let Some(held) = sessions::obstacle(&peeked) {
-                let waiters = sessions::and_waiters(sessions::waiters(&peeked));
+                let waiters = sessions::and_waiters(peeked.waiter_count());
                 output::message(&escaped(&format!("{} is {held}{waiters}", shown(name.as_str()))));
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 
 use super::holders::identity;
-use distrilock_client::{Listed, SessionInfo, WithDelay};
+use crate::account::{Claimant, LockView};
 
 /// The links that every host has (file-hierarchy(7)), as they begin lock names that were made from
 /// paths, and where they lead. Commands and daemons up to 0.3 do not say what is an alias.
@@ -16,7 +16,7 @@ pub(crate) fn usual_present(name: &str) -> Option<String> {
 }
 
 /// Leaves out what a lock's former name only repeats of its present one.
-pub(crate) fn leave_out(locks: &mut Vec<WithDelay<Listed>>) {
+pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
     let places: HashMap<&str, usize> = locks.iter().enumerate().map(|(at, lock)| (lock.lock.as_str(), at)).collect();
     let pairs: Vec<(usize, usize)> = (0..locks.len())
         .filter_map(|at| {
@@ -34,24 +34,23 @@ pub(crate) fn leave_out(locks: &mut Vec<WithDelay<Listed>>) {
             keep_others(&mut former.holders, &present.waiters);
             move_waiters(former, present);
         }
-        let has_sessions = !(former.holders.is_empty() && former.waiters.is_empty() && former.last_known.is_empty());
-        let facts = |lock: &WithDelay<Listed>| [lock.contender, lock.delay.is_some(), lock.run.is_some()];
+        let facts = |lock: &LockView| [lock.contender, lock.delay.is_some(), lock.run.is_some()];
         let says_more = facts(former).into_iter().zip(facts(present)).any(|(former, present)| former && !present);
-        if !has_sessions && !says_more {
+        if !former.has_sessions() && !says_more {
             repeated.insert(former.lock.clone());
         }
     }
     locks.retain(|lock| !repeated.contains(&lock.lock));
 }
 
-fn keep_others(sessions: &mut Vec<SessionInfo>, shown: &[SessionInfo]) {
-    let shown: HashSet<_> = shown.iter().map(identity).collect();
+fn keep_others(sessions: &mut Vec<Claimant>, shown: &[Claimant]) {
+    let shown: HashSet<_> = shown.iter().map(|session| identity(session)).collect();
     sessions.retain(|session| !shown.contains(&identity(session)));
 }
 
 /// Places in one of two queues say nothing of the order among both.
-fn move_waiters(former: &mut Listed, present: &mut Listed) {
-    let count = |lock: &Listed| lock.waiters_total.unwrap_or(lock.waiters.len());
+fn move_waiters(former: &mut LockView, present: &mut LockView) {
+    let count = LockView::waiter_count;
     let total = count(former).saturating_add(count(present));
     let are_two_queues = count(former) > 0 && count(present) > 0;
     present.waiters.append(&mut former.waiters);
@@ -82,7 +81,7 @@ mod tests {
             held("__var__run__x", "s-3"),
             held("__var__y", "s-4"),
         ]);
-        let mut locks: Vec<WithDelay<Listed>> = serde_json::from_value(locks).unwrap();
+        let mut locks: Vec<LockView> = serde_json::from_value(locks).unwrap();
         leave_out(&mut locks);
         let names: Vec<&str> = locks.iter().map(|lock| lock.lock.as_str()).collect();
         assert_eq!(names, ["__run__lock__a", "__run__x", "__srv__y", "__var__run__x", "__var__y"]);
@@ -96,7 +95,7 @@ mod tests {
             {"lock": "__a", "alias_of": "__b", "holders": [session("s-1")], "waiters": [session("s-2")], "waiters_total": 70},
             {"lock": "__b", "holders": [session("s-1")], "waiters": [session("s-3")]},
         ]);
-        let mut locks: Vec<WithDelay<Listed>> = serde_json::from_value(locks).unwrap();
+        let mut locks: Vec<LockView> = serde_json::from_value(locks).unwrap();
         leave_out(&mut locks);
         let [lock] = &locks[..] else { panic!("{locks:?}") };
         assert_eq!((lock.lock.as_str(), lock.holders.len(), lock.waiters.len()), ("__b", 1, 2));

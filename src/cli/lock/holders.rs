@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::account::{Claimant, LockView};
 use crate::cli::options::names::Names;
-use distrilock_client::{Client, LockName, Peeked, RequestError, SessionInfo, WithDelay};
+use distrilock_client::{Client, LockName, Peeked, RequestError, SessionInfo};
 
 /// Within this time, every daemon shows a lock that has been held for a second.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_secs(4);
@@ -16,34 +17,28 @@ pub(crate) const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks who holds a lock, under each name that it has.
-pub(crate) async fn peek(client: &Client, names: &Names, name: &LockName) -> Result<WithDelay<Peeked>, RequestError> {
-    let now = client.peek_with_delay(name.as_str(), true).await?;
+pub(crate) async fn peek(client: &Client, names: &Names, name: &LockName) -> Result<LockView, RequestError> {
+    let now = client.peek_with_delay(name.as_str(), true).await?.into();
     let Some(former) = names.former(name) else { return Ok(now) };
-    let former = client.peek_with_delay(former.as_str(), true).await?;
-    let pause = now.pause.or(former.pause).map(|pause| *pause);
-    let delay = now.delay.into_iter().chain(former.delay).max_by_key(|delay| delay.left_ms);
-    Ok(WithDelay::new(as_one(now.inner, former.inner), delay)
-        .with_pause(pause)
-        .with_reserved([now.reserved, former.reserved].concat()))
+    Ok(as_one(now, client.peek_with_delay(former.as_str(), true).await?.into()))
 }
 
 /// A lock that some know by a former name. Most sessions that have it have it under both.
-fn as_one(now: Peeked, former: Peeked) -> Peeked {
-    Peeked {
-        locked: now.locked || former.locked,
+fn as_one(mut now: LockView, former: LockView) -> LockView {
+    if now.pause().is_none() {
+        now.settings.pauses.splice(..0, former.pause().cloned());
+    }
+    LockView {
         holders_total: now.holders_total.max(former.holders_total),
         // A session waits for one name after the other.
-        waiters: now.waiters + former.waiters,
-        waiters_elsewhere: now.waiters_elsewhere + former.waiters_elsewhere,
+        waiters_total: Some(now.waiter_count().saturating_add(former.waiter_count())),
         waiters_on_other_hosts: now.waiters_on_other_hosts.saturating_add(former.waiters_on_other_hosts),
-        place: now.place.or(former.place),
-        // Each name has a queue of its own.
-        place_everywhere: None,
-        place_everywhere_max: None,
+        mode: now.mode.or(former.mode),
         contender: now.contender || former.contender,
         holders: each_once(now.holders, former.holders),
         last_known: each_once(now.last_known, former.last_known),
-        lock: now.lock,
+        delay: now.delay.into_iter().chain(former.delay).max_by_key(|delay| delay.left_ms),
+        ..now
     }
 }
 
@@ -54,8 +49,8 @@ pub(crate) fn identity(session: &SessionInfo) -> (Option<String>, Option<u32>, S
 }
 
 /// All of these sessions, each of them once.
-pub(crate) fn each_once(mut sessions: Vec<SessionInfo>, more: Vec<SessionInfo>) -> Vec<SessionInfo> {
-    let known: BTreeSet<_> = sessions.iter().map(identity).collect();
+pub(crate) fn each_once(mut sessions: Vec<Claimant>, more: Vec<Claimant>) -> Vec<Claimant> {
+    let known: BTreeSet<_> = sessions.iter().map(|session| identity(session)).collect();
     sessions.extend(more.into_iter().filter(|session| !known.contains(&identity(session))));
     sessions
 }
@@ -65,8 +60,8 @@ pub(crate) async fn peek_until_known(
     client: &Client,
     names: &Names,
     name: &LockName,
-) -> Result<WithDelay<Peeked>, RequestError> {
-    ask_until_known(Instant::now(), async || peek(client, names, name).await).await
+) -> Result<LockView, RequestError> {
+    ask_until_known(Instant::now(), async || peek(client, names, name).await, LockView::has_unknown_holder).await
 }
 
 /// Asks again until the holders are known, or until every daemon must have shown what it held when
@@ -75,13 +70,14 @@ pub(crate) async fn until_known(
     began: Instant,
     ask: impl AsyncFn() -> Result<Peeked, RequestError>,
 ) -> Result<Peeked, RequestError> {
-    Ok(ask_until_known(began, async || ask().await.map(WithDelay::from)).await?.inner)
+    ask_until_known(began, ask, |peeked| peeked.locked && peeked.holders.is_empty()).await
 }
 
-async fn ask_until_known(
+async fn ask_until_known<T>(
     began: Instant,
-    ask: impl AsyncFn() -> Result<WithDelay<Peeked>, RequestError>,
-) -> Result<WithDelay<Peeked>, RequestError> {
+    ask: impl AsyncFn() -> Result<T, RequestError>,
+    is_unknown: impl Fn(&T) -> bool,
+) -> Result<T, RequestError> {
     loop {
         let peeked = ask().await?;
         if !is_unknown(&peeked) || began.elapsed() >= SHOWN_WITHIN {
@@ -89,9 +85,4 @@ async fn ask_until_known(
         }
         sleep(ASK_INTERVAL).await;
     }
-}
-
-/// Whether the lock is held, and nobody says by whom or why.
-pub(crate) fn is_unknown(peeked: &WithDelay<Peeked>) -> bool {
-    peeked.locked && peeked.holders.is_empty() && peeked.delay.is_none()
 }

@@ -1,19 +1,46 @@
 //! Lists of which a part may be missing. What is known is shown, and never as if it were all.
 
+use std::cmp::Reverse;
+
+use crate::account::LockView;
+use crate::base::name_pattern::matches;
 use crate::cli::text::output::{escaped, message};
-use distrilock_client::{Client, Listed, LockName, RequestError, WithDelay};
+use distrilock_client::{Client, LockName, NameSettings, RequestError};
+use distrilock_protocol::v1::is_pattern;
 
 /// What is known of a list, and why that may not be all.
-pub(crate) fn known<T>(
-    listed: Result<Vec<T>, RequestError>,
-    convert: impl Fn(WithDelay<Listed>) -> T,
-) -> Result<(Vec<T>, Option<String>), RequestError> {
+pub(crate) fn known(
+    listed: Result<Vec<impl Into<LockView>>, RequestError>,
+) -> Result<(Vec<LockView>, Option<String>), RequestError> {
     match listed {
         Err(RequestError::IncompleteList { locks, why, .. }) => {
-            Ok((locks.into_iter().map(convert).collect(), Some(why)))
+            Ok((locks.into_iter().map(Into::into).collect(), Some(why)))
         }
-        listed => Ok((listed?, None)),
+        listed => Ok((listed?.into_iter().map(Into::into).collect(), None)),
     }
+}
+
+/// The names and patterns that have pauses or hosts, each as a lock that nobody uses.
+pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, RequestError> {
+    let all = client.settings().await?;
+    let patterns: Vec<_> = all.iter().filter(|own| is_pattern(&own.name)).collect();
+    let idle = |own: &NameSettings| {
+        let mut lock = LockView::free(own.name.clone());
+        (lock.settings.pauses, lock.settings.hosts) = (own.pauses.clone(), own.hosts.clone());
+        for pattern in patterns.iter().filter(|it| !is_pattern(&own.name) && matches(&it.name, &own.name)) {
+            for mut pause in pattern.pauses.iter().cloned() {
+                pause.pattern = Some(pattern.name.clone());
+                lock.settings.pauses.push(pause);
+            }
+        }
+        lock.settings
+            .pauses
+            .sort_by_key(|pause| (pause.member.clone(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX))));
+        lock.set_pool_size(own);
+        lock.explain(Some(own));
+        lock
+    };
+    Ok(all.iter().filter(|own| !own.pauses.is_empty() || !own.hosts.is_empty()).map(idle).collect())
 }
 
 /// Why other daemons may know more of this lock than was said. Only a list tells, and daemons up to

@@ -8,17 +8,31 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::connect::connect_to_ask;
+use super::lists;
+use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
-use crate::cli::text::delay;
-use distrilock_client::{ChangesWithDelays, Listed, SessionInfo, WithDelay};
+use distrilock_client::ChangesWithDelays;
 
 /// The pause before the next attempt to reach a daemon that has gone.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What changes, or why nobody knows at the moment.
-pub(crate) type News = Result<ChangesWithDelays, CommandError>;
+pub(crate) type News = Result<Update, CommandError>;
+
+/// The least pause between two readings of the settings, which a daemon does not push.
+const SETTINGS_PAUSE: Duration = Duration::from_secs(2);
+
+/// After a long reading, the pause is this many times as long.
+const SETTINGS_PAUSE_FACTOR: u32 = 20;
+
+/// One or both kinds of news.
+pub(crate) struct Update {
+    changes: Option<ChangesWithDelays>,
+    /// All names that have pauses or hosts.
+    restricted: Option<Vec<LockView>>,
+}
 
 /// Follows what the daemon shows, in a task of its own. After an error it connects again and begins
 /// with all locks. `here` leaves out those of other daemons.
@@ -41,11 +55,31 @@ async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News
     let client = connect_to_ask(servers).await?;
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
     let mut watch = watch.map_err(CommandError::request(&client))?;
-    loop {
-        let changes = watch.next_with_delays().await.map_err(CommandError::request(&client))?;
-        if to.send(Ok(changes)).await.is_err() {
-            return Ok(());
+    let mut first = lists::restricted(&client).await.ok();
+    let follow_locks = async {
+        loop {
+            let changes = watch.next_with_delays().await.map_err(CommandError::request(&client))?;
+            if to.send(Ok(Update { changes: Some(changes), restricted: first.take() })).await.is_err() {
+                return Ok(());
+            }
         }
+    };
+    let follow_settings = async {
+        let (mut pause, mut known) = (SETTINGS_PAUSE, None);
+        loop {
+            sleep(pause).await;
+            let began = Instant::now();
+            let restricted = lists::restricted(&client).await.ok();
+            pause = SETTINGS_PAUSE.max(began.elapsed() * SETTINGS_PAUSE_FACTOR);
+            if restricted.is_some() && restricted != known {
+                known.clone_from(&restricted);
+                let _ = to.send(Ok(Update { changes: None, restricted })).await;
+            }
+        }
+    };
+    tokio::select! {
+        ended = follow_locks => ended,
+        never = follow_settings => never,
     }
 }
 
@@ -53,6 +87,8 @@ async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     seen: BTreeMap<String, Seen>,
+    /// The names with pauses or hosts, as they are shown while nobody uses them.
+    idle: BTreeMap<String, LockView>,
     /// Why these may not be all.
     pub(crate) missing: Option<String>,
 }
@@ -60,14 +96,25 @@ pub(crate) struct Snapshot {
 /// A lock, and when it was like that.
 #[derive(Debug)]
 struct Seen {
-    lock: WithDelay<Listed>,
+    lock: LockView,
     at: Instant,
 }
 
 impl Snapshot {
     /// Changes the snapshot. Returns the locks that are new or have changed, and those that nobody
     /// holds or waits for any more, which have neither holders nor waiters.
-    pub(crate) fn change(&mut self, changes: ChangesWithDelays) -> Vec<WithDelay<Listed>> {
+    pub(crate) fn update(&mut self, Update { changes, restricted }: Update) -> Vec<LockView> {
+        let mut changed = changes.map(|changes| self.change(changes)).unwrap_or_default();
+        let Some(restricted) = restricted else { return changed };
+        let new = restricted.into_iter().map(|lock| (lock.lock.clone(), lock)).collect();
+        let old = std::mem::replace(&mut self.idle, new);
+        let different = self.idle.values().filter(|lock| old.get(&lock.lock) != Some(lock)).cloned();
+        let lifted = old.keys().filter(|name| !self.idle.contains_key(*name)).cloned().map(LockView::free);
+        changed.extend(different.chain(lifted).filter(|lock| !self.seen.contains_key(&lock.lock)));
+        changed
+    }
+
+    fn change(&mut self, changes: ChangesWithDelays) -> Vec<LockView> {
         let at = Instant::now();
         let unlisted = || "there are more locks than daemons show live; ask each daemon with ls --here".to_owned();
         self.missing = changes.incomplete.or_else(|| (changes.unlisted > 0).then(unlisted));
@@ -78,17 +125,18 @@ impl Snapshot {
         }
         let free = |name: String| {
             let alias_of = self.seen.remove(&name).and_then(|seen| seen.lock.alias_of);
-            WithDelay::from(Listed::free(name)).with_alias_of(alias_of)
+            LockView { alias_of, ..self.idle.get(&name).cloned().unwrap_or_else(|| LockView::free(name)) }
         };
         let gone: Vec<_> = gone.into_iter().map(free).collect();
-        for lock in &changes.locks {
+        let locks: Vec<LockView> = changes.locks.into_iter().map(LockView::from).collect();
+        for lock in &locks {
             self.seen.insert(lock.lock.clone(), Seen { lock: lock.clone(), at });
         }
-        changes.locks.into_iter().chain(gone).collect()
+        locks.into_iter().chain(gone).collect()
     }
 
     /// Adds the locks of which some of these are aliases.
-    pub(crate) fn add_aliased(&self, locks: &mut Vec<WithDelay<Listed>>) {
+    pub(crate) fn add_aliased(&self, locks: &mut Vec<LockView>) {
         let there: HashSet<&str> = locks.iter().map(|lock| lock.lock.as_str()).collect();
         let present: HashSet<&str> = locks.iter().filter_map(|lock| lock.alias_of.as_deref()).collect();
         let present = present.into_iter().filter(|name| !there.contains(name));
@@ -97,21 +145,18 @@ impl Snapshot {
     }
 
     /// The locks in the order of their names, with times as they are now.
-    pub(crate) fn locks(&self) -> Vec<WithDelay<Listed>> {
-        self.seen.values().map(Seen::now).collect()
+    pub(crate) fn locks(&self) -> Vec<LockView> {
+        let idle = self.idle.values().filter(|lock| !self.seen.contains_key(&lock.lock)).cloned();
+        let mut locks: Vec<LockView> = self.seen.values().map(Seen::now).chain(idle).collect();
+        locks.sort_by(|one, other| one.lock.cmp(&other.lock));
+        locks
     }
 }
 
 impl Seen {
-    fn now(&self) -> WithDelay<Listed> {
-        let passed = millis(self.at.elapsed());
+    fn now(&self) -> LockView {
         let mut shown = self.lock.clone();
-        delay::age(&mut shown.delay, passed);
-        let lock = &mut shown.inner;
-        let older = |session: &mut SessionInfo| session.since_ms = session.since_ms.saturating_add(passed);
-        lock.holders.iter_mut().chain(&mut lock.waiters).for_each(older);
-        let known = lock.last_known.iter_mut().filter_map(|session| session.seen_ms.as_mut());
-        known.for_each(|seen_ms| *seen_ms = seen_ms.saturating_add(passed));
+        shown.age(millis(self.at.elapsed()));
         shown
     }
 }
@@ -130,8 +175,7 @@ mod tests {
     #[test]
     fn a_snapshot() {
         let lock = |name: &str| json!({"lock": name, "holders": [{"session": "s-1", "since_ms": 1000}]});
-        let names =
-            |locks: &[WithDelay<Listed>]| locks.iter().map(|lock| lock.lock.clone()).collect::<Vec<_>>().join(" ");
+        let names = |locks: &[LockView]| locks.iter().map(|lock| lock.lock.clone()).collect::<Vec<_>>().join(" ");
         let mut snapshot = Snapshot::default();
         snapshot.change(changes(json!({"reset": true, "locks": [lock("a"), lock("b")]})));
         let changed = snapshot.change(changes(json!({"locks": [lock("c")], "gone": ["a"]})));

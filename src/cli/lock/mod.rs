@@ -4,6 +4,8 @@
 //! - `connect` finds the daemon, and `acquire` turns options into a held lock, within a
 //!   `time_limit`; `any` takes one of several names, and `waiting` shows the wait.
 //!   `suspension` deals with Ctrl-Z during it.
+//! - `account` gathers what is known of a name. `refusal` explains a busy lock with it, and
+//!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //! - `stop_time` is how long ending the work takes, which the client has to know.
 //! - `environment` and `guard_socket` are what a command that runs under a lock finds: variables,
 //!   and whom to ask. `nesting` deals with a lock under which this process already runs.
@@ -12,6 +14,7 @@
 //! - `other_servers` is about the servers that are named beside the one that answers, and
 //!   `other_log` about the log of a daemon that does not log to the journal.
 
+pub(super) mod account;
 pub(super) mod acquire;
 mod any;
 pub(super) mod connect;
@@ -22,11 +25,13 @@ pub(super) mod health;
 pub(super) mod holders;
 pub(super) mod lists;
 pub(super) mod live;
+mod misuse;
 pub(super) mod nesting;
 mod nesting_fallback;
 pub(super) mod other_log;
 pub(super) mod other_servers;
 mod pool_environment;
+pub(super) mod refusal;
 pub(super) mod stop_monitor;
 pub(super) mod stop_time;
 pub(super) mod suspension;

@@ -15,12 +15,13 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
 use super::holders::SHOWN_WITHIN;
+use crate::account::LockView;
 use crate::base::clock::{millis, now_ms};
 use crate::cli::options::names::{Names, shown};
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::terminal::{StatusLine, controls_from_stderr, is_dumb};
-use crate::cli::text::{delay, pools, sessions};
-use distrilock_client::{Client, Peeked, WithDelay};
+use crate::cli::text::{pools, sessions};
+use distrilock_client::{CauseWord, Client, Peeked, WithDelay};
 use distrilock_protocol::name::LockName;
 
 /// How long a wait lasts before anything is said, and how often the line of a terminal is renewed.
@@ -41,6 +42,11 @@ const OLD_MS: u64 = 6000;
 
 /// Set by the usual CI systems for their jobs.
 const CI_VARIABLE: &str = "CI";
+
+/// Whether stderr is a terminal or the log of a CI job, and so is not mailed by cron.
+pub(crate) fn is_read_by_people() -> bool {
+    controls_from_stderr() || env::var_os(CI_VARIABLE).is_some_and(|value| !value.is_empty())
+}
 
 /// Who looks at a wait.
 #[derive(Clone, Copy)]
@@ -63,7 +69,7 @@ pub(crate) async fn show(
     verbose: bool,
 ) -> Infallible {
     let is_logged = matches!(audience, Audience::Job(_)) && !controls_from_stderr();
-    if is_logged && !verbose && env::var_os(CI_VARIABLE).is_none_or(|value| value.is_empty()) {
+    if is_logged && !verbose && !is_read_by_people() {
         return pending().await;
     }
     let (mut asked_ms, mut answer) = (0, None);
@@ -77,11 +83,7 @@ pub(crate) async fn show(
         if let Ok(name) = LockName::parse(peeked.lock.as_bytes()) {
             peeked.lock = named.present(&name).to_string();
         }
-        let is_early = is_logged
-            && peeked.holders.is_empty()
-            && peeked.delay.is_none()
-            && peeked.pause.is_none()
-            && waited < SHOWN_WITHIN;
+        let is_early = is_logged && waited < SHOWN_WITHIN && !is_explained(&peeked);
         (!is_early).then(|| describe(peeked, waited, now_ms - asked_ms))
     })
     .await
@@ -132,6 +134,12 @@ fn is_due(asked_ms: u64, now_ms: u64, waited_ms: u64) -> bool {
     asked_ms / interval_ms != now_ms / interval_ms
 }
 
+/// Whether an answer says what is in the way.
+fn is_explained(peeked: &WithDelay<Peeked>) -> bool {
+    let needs_paused = peeked.details.iter().any(|detail| detail.cause == Some(CauseWord::MemberPaused));
+    !peeked.holders.is_empty() || peeked.delay.is_some() || peeked.pause.is_some() || needs_paused
+}
+
 /// Whether the lock delay of an answer has ended since the answer came.
 fn has_delay_ended(known: Option<&WithDelay<Peeked>>, age_ms: u64) -> bool {
     known.and_then(|known| known.delay.as_ref()).is_some_and(|delay| (1..=age_ms).contains(&delay.left_ms))
@@ -172,15 +180,16 @@ async fn awaited(client: &Client, names: &[LockName]) -> Option<WithDelay<Peeked
 }
 
 /// The line for an answer of this age. Not escaped.
-fn describe(mut peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64) -> String {
+fn describe(peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64) -> String {
     let waited = output::duration(millis(waited));
-    peeked.holders.iter_mut().for_each(|holder| holder.since_ms = holder.since_ms.saturating_add(age_ms));
-    delay::age(&mut peeked.delay, age_ms);
     let why = peeked.details.iter().find_map(pools::further_reason).map(str::to_owned);
-    let obstacles = why.into_iter().chain(sessions::obstacle(&peeked)).reduce(|why, held| format!("{why}; {held}"));
+    let place = place(&peeked);
+    let mut lock = LockView::from(peeked);
+    lock.age(age_ms);
+    let obstacles = why.into_iter().chain(sessions::obstacle(&lock)).reduce(|why, held| format!("{why}; {held}"));
     let holder = obstacles.map(|obstacles| format!(": {obstacles}")).unwrap_or_default();
     let age = if age_ms < OLD_MS { String::new() } else { format!(" (checked {} ago)", output::duration(age_ms)) };
-    format!("waiting for {} for {waited}{}{age}{holder}", shown(&peeked.lock), place(&peeked))
+    format!("waiting for {} for {waited}{place}{age}{holder}", shown(&lock.lock))
 }
 
 /// The place in the whole queue or, if the daemon does not know that, in its own.
@@ -209,7 +218,7 @@ mod tests {
     /// The place is that among the waiters of all hosts. The line admits doubt and age.
     #[test]
     fn the_whole_queue() {
-        let mut peeked = json!({"lock": "a", "locked": true, "waiters": 4, "place": 1, "waiters_elsewhere": 3,
+        let mut peeked = json!({"lock": "a", "locked": false, "waiters": 4, "place": 1, "waiters_elsewhere": 3,
             "waiters_on_other_hosts": 2, "place_everywhere": 3});
         assert_eq!(text(peeked.clone()), "waiting for a for 1 min 12 s, place 3 of 7 in the queue, 2 on other hosts");
         peeked["place_everywhere_max"] = json!(4);

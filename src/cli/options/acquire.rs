@@ -21,7 +21,7 @@ use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, LOCKS_PER_REQUEST_MAX};
 pub(crate) struct AcquireOptions {
     /// Take the lock exclusively; this is the default
     #[arg(short = 'x', short_alias = 'e', long, conflicts_with = "shared")]
-    exclusive: bool,
+    pub(crate) exclusive: bool,
 
     /// Share the lock with other shared holders
     #[arg(short, long)]

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use super::acquire::lock_names;
 use super::names::{NamePattern, Names};
-use super::values;
+use super::{pool_choice, values};
 
 /// The options of `peek` and `who`.
 #[derive(Args, Clone, Debug)]
@@ -18,6 +18,18 @@ pub(crate) struct PeekOptions {
     /// Status 0 also while one of the N slots of the lock can be taken
     #[arg(short = 'N', long, value_name = "N", conflicts_with = "shared", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) slots: Option<u16>,
+
+    /// Status 0 only if this many slots or members of the pool would be granted now
+    #[arg(long, value_name = "N", conflicts_with_all = ["shared", "slots"], value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) take: Option<u32>,
+
+    /// Status 0 only if members with this label would be granted now; repeatable
+    #[arg(long = "where", value_name = "KEY=VALUE", conflicts_with_all = ["shared", "slots"], value_parser = pool_choice::label)]
+    pub(crate) labels: Vec<(String, String)>,
+
+    /// Status 0 only if a run with this sequence number would be granted now
+    #[arg(long, value_name = "N", value_parser = values::sequence)]
+    pub(crate) sequence: Option<u64>,
 
     /// Print a line of JSON for each name
     #[arg(long)]

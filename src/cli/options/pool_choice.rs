@@ -10,9 +10,11 @@ use super::headings::OF_LOCK;
 use super::names::{Names, as_argument};
 use super::usage_error::UsageError;
 use super::values::ValueError;
+use crate::account::LockRequest;
 use crate::base::human_values;
 use distrilock_client::{LockName, Wanted, shell};
 use distrilock_protocol::limits::{POOL_TAKE_MAX, WHERE_BYTES_MAX};
+use distrilock_protocol::want::Mode;
 
 /// Which part of a pool to take.
 #[derive(Args, Clone, Debug)]
@@ -51,6 +53,12 @@ impl PoolChoice {
         pool.chain(self.take.map(|take| format!("--take {take}"))).chain(labels)
     }
 
+    /// The request for this part of a pool.
+    pub(crate) fn request(&self) -> LockRequest {
+        let labels = self.labels.iter().cloned().collect();
+        LockRequest { take: self.take.unwrap_or(1), labels, ..LockRequest::new(Mode::POOL) }
+    }
+
     /// Checks what clap cannot.
     pub(super) fn check(&self) -> Result<(), UsageError> {
         let labels = &self.labels;
@@ -71,7 +79,7 @@ fn name(text: &str) -> Result<LockName, ValueError> {
     }
 }
 
-fn label(text: &str) -> Result<(String, String), UsageError> {
+pub(super) fn label(text: &str) -> Result<(String, String), UsageError> {
     let is_key = |key: &str| !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     let parts = text.split_once('=').filter(|(key, value)| is_key(key) && !value.contains(char::is_control));
     parts.map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or(UsageError::Label)

@@ -16,10 +16,3 @@ pub(crate) fn length(delay: &LockDelay) -> String {
         left_ms => format!("lock delay, up to {} more", output::duration(left_ms.div_ceil(1000).saturating_mul(1000))),
     }
 }
-
-/// Makes a delay that was shown so many milliseconds ago what it is now.
-pub(crate) fn age(delay: &mut Option<LockDelay>, passed_ms: u64) {
-    if let Some(delay) = delay {
-        delay.left_ms = delay.left_ms.saturating_sub(passed_ms);
-    }
-}

@@ -4,8 +4,9 @@
 use nix::sys::signal::Signal;
 
 use super::output::duration;
+use crate::account::LockView;
 use crate::cli::status;
-use distrilock_client::{Attempt, LastRun, Listed};
+use distrilock_client::{Attempt, LastRun};
 
 /// What the state of a [`Row`] says of a run that failed.
 const FAILED: &str = " and failed";
@@ -29,7 +30,7 @@ pub(crate) struct Row {
 
 impl<'a> Job<'a> {
     /// `None` if no run is remembered.
-    pub(crate) fn of(lock: &'a Listed, is_held: bool) -> Option<Self> {
+    pub(crate) fn of(lock: &'a LockView, is_held: bool) -> Option<Self> {
         let known = lock.run.is_some() || lock.attempt.is_some();
         known.then_some(Self { run: lock.run, attempt: lock.attempt.as_ref(), is_held })
     }
@@ -112,7 +113,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn said(lock: Value, is_held: bool) -> (String, [String; 3]) {
-        let lock: Listed = serde_json::from_value(lock).unwrap();
+        let lock: LockView = serde_json::from_value(lock).unwrap();
         let job = Job::of(&lock, is_held).unwrap();
         let Row { state, host, note } = job.row();
         (job.sentence(), [state, host, note])

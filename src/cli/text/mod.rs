@@ -1,6 +1,6 @@
 //! What people read.
 //!
-//! - `sessions`, `delay` and `jobs` put into words what a daemon tells.
+//! - `sessions`, `delay`, `restrictions` and `jobs` put into words what a daemon tells.
 //! - `table` and `terminal` lay text out.
 //! - `hint` guesses what a wrong command line meant, and `warnings` what a valid one did not;
 //!   both recognize `programs`.
@@ -13,6 +13,7 @@ pub(super) mod output;
 pub(super) mod pause;
 pub(super) mod pools;
 mod programs;
+pub(super) mod restrictions;
 pub(super) mod sessions;
 pub(super) mod stderr;
 pub(super) mod table;

@@ -1,15 +1,16 @@
 //! Pools and the reasons of waits, for people. Nothing here is escaped.
 
-use distrilock_client::{Detail, PoolUse, SessionInfo};
+use crate::account::{Claimant, PoolShare};
+use distrilock_client::{Detail, PoolUse};
 use distrilock_protocol::pool::labels_text;
 
 /// How many members of a holder are named.
 const NAMED_MAX: usize = 4;
 
 /// What a holder has of a pool: its members, or how many slots.
-pub(crate) fn part_of(holder: &SessionInfo, details: &[Detail]) -> Option<String> {
-    let Detail { take, members, .. } = holder.detail(details)?;
-    Some(match ((*take)?, members.len()) {
+pub(crate) fn part_of(holder: &Claimant) -> Option<String> {
+    let PoolShare { take, members, .. } = holder.share.as_deref()?;
+    Some(match (*take, members.len()) {
         (1, 0) => "1 slot".to_owned(),
         (take, 0) => format!("{take} slots"),
         (_, 1) => format!("member {}", members[0]),
@@ -19,8 +20,8 @@ pub(crate) fn part_of(holder: &SessionInfo, details: &[Detail]) -> Option<String
 }
 
 /// What a waiter wants of a pool, after a comma.
-pub(crate) fn wanted_by(waiter: &SessionInfo, details: &[Detail]) -> String {
-    let Some(Detail { take: Some(take), labels, .. }) = waiter.detail(details) else { return String::new() };
+pub(crate) fn wanted_by(waiter: &Claimant) -> String {
+    let Some(PoolShare { take, labels, .. }) = waiter.share.as_deref() else { return String::new() };
     if labels.is_empty() { format!(", wants {take}") } else { format!(", wants {take} with {}", labels_text(labels)) }
 }
 

@@ -1,13 +1,13 @@
 //! The sessions that the daemon reports, holders and waiters, as text and as JSON.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::{delay, output, pause};
+use super::{delay, output, pause, restrictions};
+use crate::account::{Claimant, LockView, Reserved};
 use crate::cli::options::names::shown;
-use distrilock_client::{Listed, LockDelay, ModeWord, Peeked, Reservation, SessionInfo, WithDelay};
+use distrilock_client::{ModeWord, Peeked, SessionInfo};
 use distrilock_protocol::want::rank;
 
 /// A session for people: its name, what else is known about it, and since when it holds or waits.
@@ -42,47 +42,22 @@ pub(crate) fn describe_last_known(session: &SessionInfo) -> String {
 
 /// Who holds a lock, and what pauses or delays it, in a few words for a line; `None` if nothing is
 /// in the way. Not escaped.
-pub(crate) fn obstacle(peeked: &WithDelay<Peeked>) -> Option<String> {
-    let Peeked { holders, holders_total, contender, .. } = &peeked.inner;
-    let held = held(
-        first_of(holders, &peeked.reserved, *holders_total, *contender && peeked.delay.is_none()),
-        peeked.delay.as_ref(),
-    );
-    peeked
-        .pause
-        .as_deref()
-        .map(pause::describe)
-        .into_iter()
-        .chain(held)
-        .reduce(|pause, held| format!("{pause}; {held}"))
-}
-
-/// The delay comes first, since a terminal cuts the end of a line off.
-fn held(holder: Option<String>, delay: Option<&LockDelay>) -> Option<String> {
-    let delay = delay.map(|delay| format!("in a {}", delay::describe(delay)));
-    let parts: Vec<String> = delay.into_iter().chain(holder).collect();
+pub(crate) fn obstacle(lock: &LockView) -> Option<String> {
+    let delay = lock.delay.as_ref().map(|delay| format!("in a {}", delay::describe(delay)));
+    // The holder comes last, since a terminal cuts the end of a line off.
+    let parts: Vec<String> = [lock.pause().map(pause::describe), delay, holders(lock)].into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 /// What there is to say about a lock in one line. Not escaped.
-pub(crate) fn summary(lock: &Listed) -> String {
+pub(crate) fn summary(lock: &LockView) -> String {
     format!("{} is {}", shown(&lock.lock), state(lock))
 }
 
-/// The same with its lock delay.
-pub(crate) fn summary_with_delay(lock: &WithDelay<Listed>) -> String {
-    format!("{} is {}", shown(&lock.lock), state_with(lock, lock.delay.as_ref(), &lock.reserved))
-}
-
-/// By whom a lock is held, and how many wait. Not escaped.
-pub(crate) fn state(lock: &Listed) -> String {
-    state_with(lock, None, &[])
-}
-
-fn state_with(lock: &Listed, delay: Option<&LockDelay>, reserved: &[Reservation]) -> String {
-    let holder = first_of(&lock.holders, reserved, lock.holders_total, lock.contender && delay.is_none());
-    let held = held(holder, delay).unwrap_or_else(|| "free".to_owned());
-    format!("{held}{}", and_waiters(lock.waiters_total.unwrap_or(lock.waiters.len())))
+/// By whom a lock is held, how many wait, and what restricts it. Not escaped.
+pub(crate) fn state(lock: &LockView) -> String {
+    let held = obstacle(lock).unwrap_or_else(|| "free".to_owned());
+    held + &and_waiters(lock.waiter_count()) + &restrictions::briefly(lock)
 }
 
 /// How many wait, after what is said of the holder.
@@ -95,29 +70,24 @@ pub(crate) fn and_waiters(count: usize) -> String {
 }
 
 /// `held by` a session, or `reserved by` it and why. Not escaped.
-pub(crate) fn held_by(holder: &SessionInfo, reserved: &[Reservation]) -> String {
-    match holder.reservation(reserved) {
+pub(crate) fn held_by(holder: &Claimant) -> String {
+    match &holder.reserved {
         Some(reservation) => format!("reserved by {}, which {}", describe(holder), waits_for(reservation)),
         None => format!("held by {}", describe(holder)),
     }
 }
 
 /// What the request that has reserved a lock waits for. Not escaped.
-pub(crate) fn waits_for(reservation: &Reservation) -> String {
+pub(crate) fn waits_for(reservation: &Reserved) -> String {
     format!("waits for {}", reservation.waits_for.as_deref().map_or_else(|| "another lock".to_owned(), shown))
 }
 
-fn first_of(
-    holders: &[SessionInfo],
-    reserved: &[Reservation],
-    total: Option<usize>,
-    contender: bool,
-) -> Option<String> {
-    let Some(first) = holders.iter().min_by_key(|holder| holder.reservation(reserved).is_some()) else {
-        return contender.then(|| "held by another daemon, or a program that locks its file".to_owned());
+fn holders(lock: &LockView) -> Option<String> {
+    let Some(first) = lock.first_holder().map(held_by) else {
+        let is_unknown = lock.contender && lock.delay.is_none();
+        return is_unknown.then(|| "held by another daemon, or a program that locks its file".to_owned());
     };
-    let first = held_by(first, reserved);
-    Some(match total.unwrap_or(holders.len()) {
+    Some(match lock.holder_count() {
         0 | 1 => first,
         2 => format!("{first} and another"),
         total => format!("{first} and {} others", total - 1),
@@ -125,8 +95,8 @@ fn first_of(
 }
 
 /// The sessions that wait for a lock, in the order of the queue: they come daemon by daemon.
-pub(crate) fn in_order(waiters: &[SessionInfo]) -> Vec<&SessionInfo> {
-    let mut waiters: Vec<&SessionInfo> = waiters.iter().collect();
+pub(crate) fn in_order(waiters: &[Claimant]) -> Vec<&Claimant> {
+    let mut waiters: Vec<&Claimant> = waiters.iter().collect();
     waiters.sort_by_key(|waiter| rank(0, waiter.priority).saturating_sub_unsigned(waiter.since_ms));
     waiters
 }
@@ -186,12 +156,9 @@ pub(crate) struct SlotUse {
 }
 
 impl SlotUse {
-    /// `None` if the lock is not held in slots. Holders that are not listed count as one slot each.
-    pub(crate) fn of(holders: &[SessionInfo], holders_total: Option<usize>) -> Option<Self> {
-        let slots = holders.iter().find_map(|holder| holder.slots)?;
-        let taken: BTreeSet<u16> = holders.iter().flat_map(|holder| holder.taken.iter().copied()).collect();
-        let unlisted = holders_total.map_or(0, |total| total.saturating_sub(holders.len()));
-        Some(Self { taken: taken.len() + unlisted, slots })
+    /// `None` if the lock is not held in slots.
+    pub(crate) fn of(lock: &LockView) -> Option<Self> {
+        Some(Self { slots: lock.holders.iter().find_map(|holder| holder.slots)?, taken: lock.slots_taken() })
     }
 }
 
@@ -206,52 +173,21 @@ fn numbers(numbers: &[u16]) -> String {
 }
 
 /// A lock as `--json` prints it (docs/reference/json.md).
-pub(crate) fn lock_to_json(lock: &WithDelay<Listed>) -> Value {
-    let holders_total = lock.holders_total.unwrap_or(lock.holders.len());
-    let mut object = json!({
-        "lock": lock.lock,
-        "locked": holders_total > 0 || lock.contender,
-        "holders": lock.holders,
-        "holders_total": holders_total,
-        "waiters": in_order(&lock.waiters),
-        "waiters_total": lock.waiters_total.unwrap_or(lock.waiters.len()),
-        "contender": lock.contender,
-    });
-    if let Some(mode) = &lock.mode {
-        object["mode"] = json!(mode);
+pub(crate) fn lock_to_json(lock: &LockView) -> Value {
+    let mut object = json!(lock.clone().into_wire());
+    for (on_wire, printed) in [("run", "last_run"), ("attempt", "last_attempt")] {
+        if let Some(value) = object.as_object_mut().and_then(|fields| fields.remove(on_wire)) {
+            object[printed] = value;
+        }
     }
-    if let Some(SlotUse { taken, slots }) = SlotUse::of(&lock.holders, lock.holders_total) {
+    object["waiters"] = in_order(&lock.waiters).into_iter().map(|waiter| json!(waiter.info)).collect();
+    (object["locked"], object["contender"]) = (json!(lock.is_locked()), json!(lock.contender));
+    (object["holders_total"], object["waiters_total"]) = (json!(lock.holder_count()), json!(lock.waiter_count()));
+    if let Some(SlotUse { taken, slots }) = SlotUse::of(lock) {
         (object["slots"], object["slots_taken"]) = (json!(slots), json!(taken));
     }
-    if lock.waiters_on_other_hosts > 0 {
-        object["waiters_on_other_hosts"] = json!(lock.waiters_on_other_hosts);
-    }
-    if !lock.last_known.is_empty() {
-        object["last_known"] = json!(lock.last_known);
-    }
-    if let Some(pause) = &lock.pause {
-        object["pause"] = json!(pause);
-    }
-    if let Some(delay) = &lock.delay {
-        object["delay"] = json!(delay);
-    }
-    if let Some(present) = &lock.alias_of {
-        object["alias_of"] = json!(present);
-    }
-    if let Some(pool) = &lock.pool {
-        object["pool"] = json!(pool);
-    }
-    if !lock.details.is_empty() {
-        object["details"] = json!(lock.details);
-    }
-    if !lock.reserved.is_empty() {
-        object["reserved"] = json!(lock.reserved);
-    }
-    if let Some(run) = lock.run {
-        object["last_run"] = json!(run);
-    }
-    if let Some(attempt) = &lock.attempt {
-        object["last_attempt"] = json!(attempt);
+    if let Some(recorded) = &lock.sequence {
+        object["sequence"] = json!(recorded.sequence);
     }
     object
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
+use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::health::DaemonHealth;
@@ -17,7 +18,7 @@ use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, print};
 use crate::cli::text::sessions;
 use crate::cli::text::table::columns;
-use distrilock_client::{Client, Listed, RequestError, SessionInfo, Welcome, WithDelay};
+use distrilock_client::{Client, RequestError, SessionInfo, Welcome};
 
 /// A name that nobody uses. To say whether it is free, the daemon has to ask the file system.
 const PROBE: &str = "distrilock-status";
@@ -43,16 +44,11 @@ struct DaemonStatus {
     answered_us: u64,
     /// How long the file system took to answer, or why it did not.
     storage: Result<u64, String>,
-    locks: Vec<WithDelay<Listed>>,
+    locks: Vec<LockView>,
     /// Why these may not be all.
     missing: Option<String>,
     others: Vec<Other>,
     health: DaemonHealth,
-}
-
-/// The holders of a lock, without those that have only reserved it.
-fn holders(lock: &WithDelay<Listed>) -> impl Iterator<Item = &SessionInfo> {
-    lock.holders.iter().filter(|holder| holder.reservation(&lock.reserved).is_none())
 }
 
 impl DaemonStatus {
@@ -67,8 +63,7 @@ impl DaemonStatus {
             Err(RequestError::Refused { word, message }) => Err((word, message)),
             Err(error) => return Err(failed(error)),
         };
-        let (locks, missing) =
-            lists::known(client.list_everywhere_with_delays().await, |lock| lock).map_err(&failed)?;
+        let (locks, missing) = lists::known(client.list_everywhere_with_delays().await).map_err(&failed)?;
         let began = Instant::now();
         let health = DaemonHealth::ask(client).await;
         let storage = match (health.problems().iter().find(|it| it.problem == "storage"), probe) {
@@ -92,16 +87,16 @@ impl DaemonStatus {
     }
 
     fn held(&self, is_one: impl Fn(&SessionInfo) -> bool) -> usize {
-        self.locks.iter().filter(|lock| holders(lock).any(&is_one)).count()
+        self.locks.iter().filter(|lock| lock.working().any(|holder| is_one(holder))).count()
     }
 
     fn waiters(&self) -> usize {
-        self.locks.iter().map(|lock| lock.waiters_total.unwrap_or(lock.waiters.len())).sum()
+        self.locks.iter().map(LockView::waiter_count).sum()
     }
 
     /// The lock that has been held for the longest time.
-    fn oldest(&self) -> Option<&WithDelay<Listed>> {
-        let age = |lock: &&WithDelay<Listed>| holders(lock).map(|holder| holder.since_ms).max();
+    fn oldest(&self) -> Option<&LockView> {
+        let age = |lock: &&LockView| lock.working().map(|holder| holder.since_ms).max();
         self.locks.iter().filter(|lock| age(lock).is_some()).max_by_key(age)
     }
 
@@ -139,7 +134,7 @@ impl DaemonStatus {
         .map(|row| row.map(str::to_owned));
         let mut rows = rows.to_vec();
         rows.extend(self.missing.as_deref().map(|why| ["incomplete".to_owned(), escaped(why)]));
-        rows.extend(self.oldest().map(|lock| ["oldest".to_owned(), escaped(&sessions::summary_with_delay(lock))]));
+        rows.extend(self.oldest().map(|lock| ["oldest".to_owned(), escaped(&sessions::summary(lock))]));
         rows.extend(identity.as_ref().map(|identity| ["you are".to_owned(), escaped(identity)]));
         rows.extend(log.as_ref().map(|log| ["log".to_owned(), format!("goes to {}", described(log))]));
         rows.extend(self.health.rows());

@@ -102,12 +102,12 @@ async fn held(client: &Client) -> Result<Vec<Listed>, CommandError> {
 }
 
 fn line(lock: &Listed) -> String {
-    format!("{}\n", escaped(&sessions::summary(lock)))
+    format!("{}\n", escaped(&sessions::summary(&lock.clone().into())))
 }
 
 /// What is left, in a line. Not escaped.
 fn describe(left: &[Listed]) -> Option<String> {
-    let first = sessions::summary(left.first()?);
+    let first = sessions::summary(&left.first()?.clone().into());
     Some(match left.len() {
         1 => format!("1 lock is left: {first}"),
         count => format!("{count} locks are left: {first}"),

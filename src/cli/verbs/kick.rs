@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::cli::error::{CommandError, VerbError};
+use crate::cli::lock::account::{Account, Membership};
 use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask, servers_of};
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
@@ -16,8 +18,9 @@ use crate::cli::options::{KickOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped, print};
 use crate::cli::text::sessions;
+use crate::cli::text::{delay, restrictions};
 use distrilock_client::shell;
-use distrilock_client::{Client, ErrorWord, KickOutcome, Listed, ModeWord, Peeked, RequestError, SessionInfo};
+use distrilock_client::{Client, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
 use distrilock_protocol::name::LockName;
 
 /// How long all locks may take to be listed.
@@ -46,11 +49,10 @@ async fn kick_both(
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
     let Some(former) = names.former(name) else { return kick_holders(client, name, options, servers).await };
-    let peek =
-        async |name: &LockName| client.peek_everywhere(name.as_str()).await.map_err(CommandError::request(client));
+    let peek = async |name: &LockName| peek(client, name, true).await.map_err(CommandError::request(client));
     let (now, before) = (peek(name).await?, peek(former).await?);
-    let has_others = holders::each_once(now.holders.clone(), before.holders).len() > now.holders.len();
-    if now.locked || !before.locked {
+    let has_others = holders::each_once(now.holders.clone(), before.holders.clone()).len() > now.holders.len();
+    if now.is_locked() || !before.is_locked() {
         let told = kick_holders(client, name, options, servers).await?;
         if !has_others {
             return Ok(told);
@@ -68,7 +70,7 @@ async fn kick_session(
 ) -> Result<u8, CommandError> {
     // A lock directory that hangs must not keep anybody from ending a session here.
     let listed = timeout(LISTED_WITHIN, client.list_everywhere()).await.unwrap_or_else(|_| Ok(Vec::new()));
-    let (listed, missing) = lists::known(listed, |lock| lock.inner).map_err(CommandError::request(client))?;
+    let (listed, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     let Some(seen) = session_elsewhere(client, &listed, session, node)? else {
         return match client.kick_with(session, &options.reason, options.after).await {
             Ok(kicked) => say_told(session, &kicked),
@@ -86,7 +88,7 @@ async fn kick_session(
         if !uses_same_directory(client, &other) {
             continue;
         }
-        let own = other.list().await.unwrap_or_default();
+        let (own, _) = lists::known(other.list().await).unwrap_or_default();
         if sessions_of(&own).any(|own| is_same(&other, own, seen))
             && let Ok(kicked) = other.kick_with(session, &options.reason, options.after).await
         {
@@ -101,7 +103,7 @@ async fn kick_session(
 /// from 1, so several may have the same number.
 fn session_elsewhere<'a>(
     client: &Client,
-    listed: &'a [Listed],
+    listed: &'a [LockView],
     session: &str,
     node: Option<&str>,
 ) -> Result<Option<&'a SessionInfo>, KickError> {
@@ -126,8 +128,8 @@ fn session_elsewhere<'a>(
 }
 
 /// The sessions that hold these locks or wait for them.
-fn sessions_of(locks: &[Listed]) -> impl Iterator<Item = &SessionInfo> {
-    locks.iter().flat_map(|lock| lock.holders.iter().chain(&lock.waiters))
+fn sessions_of(locks: &[LockView]) -> impl Iterator<Item = &SessionInfo> {
+    locks.iter().flat_map(|lock| lock.holders.iter().chain(&lock.waiters)).map(|session| &session.info)
 }
 
 /// Whether a daemon's own session is the one that another daemon has shown.
@@ -150,22 +152,19 @@ async fn kick_holders(
     options: &KickOptions,
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
-    let peeked = client.peek_everywhere(name.as_str()).await.map_err(CommandError::request(client))?;
-    let (mut elsewhere, here): (Vec<_>, Vec<_>) = peeked.holders.iter().partition(|holder| holder.node.is_some());
+    let peeked = peek(client, name, true).await.map_err(CommandError::request(client))?;
+    let (mut elsewhere, here): (Vec<_>, Vec<_>) =
+        peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
     if !here.is_empty() {
         let kicked = client.kick_holders_with(name.as_str(), &options.reason, options.after).await;
         print(&told(&peeked, &kicked.map_err(CommandError::request(client))?))?;
     }
     // After the kick: a lock directory that hangs must not delay it.
     let is_alone = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
-    let missing = if peeked.locked && !is_alone { lists::missing_of(client, name).await } else { None };
+    let missing = if peeked.is_locked() && !is_alone { lists::missing_of(client, name).await } else { None };
     lists::warn(missing.as_deref());
     if here.is_empty() && elsewhere.is_empty() {
-        return Err(match peeked.locked {
-            true => KickError::Unknown(name.clone()),
-            false => KickError::Nobody(format!("nobody holds the lock {}", shown(name.as_str()))),
-        }
-        .into());
+        return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
     }
     for server in servers_of(servers)?.into_iter().filter(|server| server != client.server()) {
         if elsewhere.is_empty() {
@@ -184,6 +183,32 @@ async fn kick_holders(
     Err(KickError::elsewhere(what, &as_argument(name.as_str()), &options.reason, elsewhere).into())
 }
 
+async fn peek(client: &Client, name: &LockName, everywhere: bool) -> Result<LockView, RequestError> {
+    client.peek_with_delay(name.as_str(), everywhere).await.map(LockView::from)
+}
+
+/// What keeps a lock without a known holder closed, or whom the user may have meant.
+async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason: &str) -> KickError {
+    match &lock.delay {
+        Some(left) => return KickError::Delayed(name.clone(), delay::describe(left)),
+        None if lock.is_locked() => return KickError::Unknown(name.clone()),
+        None => {}
+    }
+    let Account { lock, .. } = Account::of(client, lock).await;
+    let mut parts = vec![format!("nobody holds the lock {}", shown(name.as_str()))];
+    parts.extend(restrictions::each(&lock).iter().map(|restriction| format!("it {restriction}")));
+    for membership in Membership::all(client, &lock.lock, &lock.settings.member_of).await.unwrap_or_default() {
+        parts.push(membership.describe());
+        if let Some(holder) = membership.pool.holder_of(&membership.member) {
+            let node = holder.node.as_ref().unwrap_or(&client.welcome().node);
+            let place = holder.node.as_ref().map(|node| format!(", ask its daemon at {node}")).unwrap_or_default();
+            let (whom, reason) = (format!("{}@{node}", holder.session), shell::word(reason));
+            parts.push(format!("to end that job{place}: distrilock kick {} --reason {reason}", shell::word(&whom)));
+        }
+    }
+    KickError::Nobody(parts.join("; "))
+}
+
 /// Tells the holders at another daemon of the same lock directory. `None` if there are none, or it
 /// does not let us.
 async fn kick_beside(
@@ -191,17 +216,17 @@ async fn kick_beside(
     other: &Client,
     name: &LockName,
     options: &KickOptions,
-) -> Option<(Peeked, KickOutcome)> {
+) -> Option<(LockView, KickOutcome)> {
     if !uses_same_directory(client, other) {
         return None;
     }
-    let peeked = other.peek(name.as_str()).await.ok()?;
+    let peeked = peek(other, name, false).await.ok()?;
     let kicked = other.kick_holders_with(name.as_str(), &options.reason, options.after).await.ok()?;
     Some((peeked, kicked))
 }
 
 /// Who was told, with what is known about them.
-fn told(peeked: &Peeked, kicked: &KickOutcome) -> String {
+fn told(peeked: &LockView, kicked: &KickOutcome) -> String {
     let mut text = String::new();
     for session in &kicked.told.sessions {
         let holder = peeked.holders.iter().find(|holder| holder.node.is_none() && holder.session == *session);
@@ -253,6 +278,8 @@ enum KickError {
          (--no-board); lslocks(8) on the host of that program finds it", shown(.0.as_str())
     )]
     Unknown(LockName),
+    #[error("the lock {} has no holder to kick, and becomes free by itself: it is in a {}", shown(.0.as_str()), .1)]
+    Delayed(LockName, String),
 }
 
 /// How to ask the daemons of the sessions from this host, as far as their addresses are known.
@@ -287,7 +314,7 @@ impl VerbError for KickError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Nobody(_) => status::BUSY,
-            Self::Elsewhere { .. } | Self::Several { .. } | Self::Unknown(_) => status::REFUSED,
+            Self::Elsewhere { .. } | Self::Several { .. } | Self::Unknown(_) | Self::Delayed(..) => status::REFUSED,
         })
     }
 }

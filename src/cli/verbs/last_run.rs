@@ -6,16 +6,20 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::account::LockView;
 use crate::cli::error::CommandError;
+use crate::cli::lock::account::{Account, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
-use crate::cli::options::names::{Names, shown};
+use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::options::{LastRunOptions, ServerOptions};
 use crate::cli::status;
+use crate::cli::text::delay;
 use crate::cli::text::jobs::Job;
-use crate::cli::text::output::{escaped, print};
-use distrilock_client::{AcquireError, Client, ErrorWord, Listed, LockName, RequestError, Wanted};
+use crate::cli::text::output::{escaped, message, print};
+use crate::cli::text::restrictions;
+use distrilock_client::{AcquireError, Client, ErrorWord, Listed, LockName, RequestError, Wanted, shell};
 
 /// How long the daemon may take to read what is recorded.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
@@ -27,8 +31,10 @@ pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<
         let client = connect_to_ask(servers).await?;
         let mut status = status::DONE;
         for name in &options.names.0 {
-            let (said, is_held) = match options.forget {
-                true => forget(&client, &options.names, name).await.map(|(said, is_held)| (Some(said), is_held))?,
+            let (said, is_held, reasons) = match options.forget {
+                true => forget(&client, &options.names, name)
+                    .await
+                    .map(|(said, is_held)| (Some(said), is_held, String::new()))?,
                 false => tell(&client, &options.names, name).await?,
             };
             if is_held {
@@ -37,23 +43,24 @@ pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<
                 status = options.no_run_exit_code.unwrap_or(status::DONE);
             }
             let said = said.as_deref().unwrap_or("no run is recorded");
-            print(&format!("{}: {said}\n", escaped(&shown(name.as_str()))))?;
+            print(&format!("{}: {said}{reasons}\n", escaped(&shown(name.as_str()))))?;
         }
         Ok(status)
     })
 }
 
-/// What is recorded under a name, and whether somebody holds it.
-async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option<String>, bool), CommandError> {
+/// What is recorded under a name, whether somebody holds it, and what may keep runs from starting.
+async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option<String>, bool, String), CommandError> {
     // It also says whether this client may look at the name at all.
     let peeked = holders::peek(client, names, name).await.map_err(CommandError::request(client))?;
-    let is_held = peeked.locked;
-    let lock = look(client, name).await.map_err(CommandError::record(client))?;
-    let said = lock
-        .as_ref()
-        .and_then(|lock| Job::of(lock, is_held && peeked.reserved.is_empty()))
-        .map(|job| escaped(&job.sentence()));
-    Ok((said, is_held))
+    let Account { lock, .. } = Account::of(client, peeked).await;
+    let listed = look(client, name).await.map_err(CommandError::record(client))?.unwrap_or_default();
+    let lock = LockView { run: listed.run, attempt: listed.attempt, ..lock };
+    let said = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
+    let mut reasons = restrictions::each(&lock);
+    reasons.extend(lock.delay.as_ref().map(|it| format!("is in a {}", delay::describe(it))));
+    reasons.extend(skipped_runs(client, &lock).await.map(|skipped| format!("was {skipped}")));
+    Ok((said, lock.is_locked(), reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect()))
 }
 
 /// Asks again while the lock directory is slow.
@@ -74,12 +81,19 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<(Stri
     let mut both = names.both(name).map(|name| Wanted::new(name.as_str()));
     let held = match UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await {
         Ok(held) => held,
+        Err(error) if error.is_paused() => return Ok((escaped(&format!("nothing is forgotten: {error}")), true)),
         Err(AcquireError::Busy { .. }) => {
-            let name = escaped(&shown(name.as_str()));
+            let name = escaped(&shell::word(&as_argument(name.as_str())));
             return Ok((format!("the lock is held, perhaps by a run; to see by whom: distrilock who {name}"), true));
         }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error }),
     };
+    if matches!(held.last_run().await, Ok(None)) {
+        message(&escaped(&format!(
+            "no run is recorded under {}; to see the jobs: distrilock ls",
+            shown(name.as_str())
+        )));
+    }
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
     held.release().await.map_err(CommandError::request(client))?;
     Ok(("the next run is due at once".to_owned(), false))

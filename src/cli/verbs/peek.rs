@@ -1,53 +1,40 @@
-//! `distrilock peek`: whether a lock is held, and by whom; and `who`, which explains it and says
-//! who waits.
+//! `distrilock peek`: whether a lock is held, and by whom; and `who`, which says everything that is
+//! known of a name.
 
+use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
+use crate::cli::lock::account::{Account, Membership, skipped_runs};
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
-use crate::cli::lock::lists;
-use crate::cli::options::names::{Names, shown};
+use crate::cli::options::names::shown;
 use crate::cli::options::{PeekOptions, ServerOptions};
 use crate::cli::status;
-use crate::cli::text::delay;
+use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
-use crate::cli::text::pause;
-use crate::cli::text::pools;
 use crate::cli::text::sessions::{self, SlotUse};
-use distrilock_client::{Client, Listed, LockName, ModeWord, Peeked, SessionInfo, WithDelay};
+use crate::cli::text::{delay, pools, restrictions};
+use distrilock_client::{CauseWord, Client, LockName, NameSettings, RequestError, SessionInfo};
+use distrilock_protocol::want::Mode;
+
+/// How many free members `who` names.
+const MEMBERS_NAMED_MAX: usize = 32;
 
 /// Reports on each name. The status says whether any of them is held.
 pub(super) fn main(options: &PeekOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(report(options, servers, false))
 }
 
-/// The same with all that is known.
+/// Reports everything that is known of each name.
 pub(super) fn main_of_who(options: &PeekOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(report(options, servers, true))
 }
 
-async fn report(options: &PeekOptions, servers: &ServerOptions, explains: bool) -> Result<u8, CommandError> {
-    let (client, names) = (connect_to_ask(servers).await?, &options.names);
+async fn report(options: &PeekOptions, servers: &ServerOptions, in_full: bool) -> Result<u8, CommandError> {
+    let client = connect_to_ask(servers).await?;
     let mut status = status::DONE;
-    for name in &names.0 {
-        let peeked = match explains {
-            true => holders::peek_until_known(&client, names, name).await,
-            false => holders::peek(&client, names, name).await,
-        };
-        let peeked = peeked.map_err(CommandError::request(&client))?;
-        let text = match (options.json, explains) {
-            (true, _) => json(&client, names, name, &peeked).await?,
-            (false, true) => explanation(&peeked, &queue(&client, names, name, &peeked).await?),
-            (false, false) => {
-                // Whether it is held is known from its file; by whom, only from the boards.
-                if peeked.locked {
-                    lists::warn(lists::missing_of(&client, name).await.as_deref());
-                }
-                to_text(&peeked)
-            }
-        };
-        if is_taken(options, &peeked) || peeked.pause.is_some() {
-            status = status::BUSY;
-        }
+    for name in &options.names.0 {
+        let (text, own) = report_on(&client, name, options, in_full).await.map_err(CommandError::request(&client))?;
+        status = status.max(own);
         match print(&text) {
             // The status still says whether it is held.
             Ok(()) | Err(CommandError::ReaderGone) => {}
@@ -57,127 +44,159 @@ async fn report(options: &PeekOptions, servers: &ServerOptions, explains: bool) 
     Ok(status)
 }
 
-/// Whether somebody who comes now does not get the lock in this way.
-fn is_taken(options: &PeekOptions, peeked: &Peeked) -> bool {
-    // Whoever waits comes first.
-    if !peeked.locked || peeked.holders.is_empty() || peeked.waiters > 0 {
-        return peeked.locked;
-    }
-    match options.slots {
-        Some(slots) => SlotUse::of(&peeked.holders, peeked.holders_total)
-            .is_none_or(|used| used.slots != slots || used.taken >= usize::from(slots)),
-        None => !options.shared || peeked.holders.iter().any(|holder| holder.mode != ModeWord::Shared),
-    }
-}
-
-/// The lock with nothing but its waiters. Their places and their number are of the same moment.
-async fn queue(
+/// The text and the exit status for one name.
+async fn report_on(
     client: &Client,
-    names: &Names,
     name: &LockName,
-    peeked: &Peeked,
-) -> Result<WithDelay<Listed>, CommandError> {
-    let (mut queue, mut details) = (Listed::free(peeked.lock.clone()), Vec::new());
+    options: &PeekOptions,
+    in_full: bool,
+) -> Result<(String, u8), RequestError> {
+    let lock = match in_full {
+        true => holders::peek_until_known(client, &options.names, name).await?,
+        false => holders::peek(client, &options.names, name).await?,
+    };
+    let mut account = Account::of(client, lock).await;
     // Even if nobody seems to wait: only a list says whether something may be missing.
-    for name in names.both(name) {
-        let listed = client.look_with_details(name.as_str()).await.map(Vec::from_iter);
-        let (mut listed, missing) = lists::known(listed, |lock| lock).map_err(CommandError::request(client))?;
-        lists::warn(missing.as_deref());
-        let Some(listed) = listed.pop().filter(|listed| !listed.waiters.is_empty()) else { continue };
-        details.extend(listed.waiters.iter().filter_map(|waiter| waiter.detail(&listed.details)).cloned());
-        let listed = listed.inner;
-        let before = queue.waiters_total.unwrap_or(0);
-        queue.waiters_total = Some(before.saturating_add(listed.waiters_total.unwrap_or(listed.waiters.len())));
-        queue.waiters_on_other_hosts = queue.waiters_on_other_hosts.saturating_add(listed.waiters_on_other_hosts);
-        queue.waiters = holders::each_once(queue.waiters, listed.waiters);
-        if before > 0 {
-            // The queues of two names have no common order.
-            queue.waiters.iter_mut().for_each(|waiter| (waiter.place, waiter.place_max) = (None, None));
-        }
+    if in_full || options.json || account.lock.is_locked() {
+        account.add_waiters(client, &options.names, name).await?;
     }
-    queue.waiters_total.get_or_insert(sessions::waiters(peeked));
-    let mut queue = WithDelay::from(queue);
-    queue.details = details;
-    Ok(queue)
+    let knows_sequence = (in_full || options.sequence.is_some()) && account.add_sequence(client).await;
+    if in_full {
+        account.add_run(client).await;
+    }
+    account.lock.obstacle = account.obstacle(&request(options, &account.lock)).map(Box::new);
+    let status = match is_taken(options, &account) {
+        true => status::BUSY,
+        false if options.sequence.is_some() && !knows_sequence => status::SYSTEM,
+        false => status::DONE,
+    };
+    let lock = &account.lock;
+    if options.json {
+        return Ok((json_line(&sessions::lock_to_json(lock)), status));
+    }
+    let memberships = Membership::all(client, &lock.lock, &lock.settings.member_of).await?;
+    let membership = |it: &Membership| format!("{}; see: distrilock who {}", it.describe(), it.pool_argument());
+    let mut lines: Vec<String> = memberships.iter().map(membership).collect();
+    lines.extend(if in_full { everything(&account) } else { briefly(lock) });
+    if in_full {
+        lines.extend(skipped_runs(client, lock).await.map(|skipped| format!("{} was {skipped}", shown(&lock.lock))));
+    }
+    Ok((lines.iter().map(|line| escaped(line) + "\n").collect(), status))
 }
 
-/// What `peek` says.
-fn to_text(peeked: &WithDelay<Peeked>) -> String {
-    let unknown = "through another daemon, or by another program that locks its file";
-    let mut text = held_by(peeked, unknown, |_| String::new());
-    text.push_str(&count_of_waiters(sessions::waiters(peeked), ""));
-    if peeked.holders.is_empty() {
-        text.push_str(&last_known(peeked));
-    }
-    text
+/// The request that the options ask about.
+fn request(options: &PeekOptions, lock: &LockView) -> LockRequest {
+    let mode = match options.slots {
+        Some(slots) => Mode::Slots(slots),
+        None if options.shared => Mode::Shared,
+        None if options.take.is_some() || !options.labels.is_empty() => Mode::POOL,
+        None => lock.usual_request().mode,
+    };
+    let labels = options.labels.iter().cloned().collect();
+    LockRequest { mode, take: options.take.unwrap_or(1), labels, sequence: options.sequence }
 }
 
-/// Who holds the lock, with something more about each; `unknown` is who may hold it if nobody says
-/// so.
-fn held_by(peeked: &WithDelay<Peeked>, unknown: &str, more: impl Fn(&SessionInfo) -> String) -> String {
-    let name = escaped(&shown(&peeked.lock));
-    let mut text = String::new();
-    if let Some(pause) = &peeked.pause {
-        text.push_str(&format!("{name} is {}\n", escaped(&pause::describe(pause))));
-    } else if !peeked.locked {
-        text.push_str(&format!("{name} is free\n"));
+/// Whether the status says busy.
+fn is_taken(options: &PeekOptions, Account { lock, own }: &Account) -> bool {
+    let request = request(options, lock);
+    if options.take.is_some() || !options.labels.is_empty() || options.sequence.is_some() {
+        return lock.obstacle_for(&request, own.as_ref()).is_some();
     }
-    for holder in &peeked.holders {
-        let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder, &peeked.details));
-        let mode = mode.map(|mode| format!(", {}", escaped(&mode))).unwrap_or_default();
-        text.push_str(&format!(
-            "{name} is {}{mode}\n{}",
-            escaped(&sessions::held_by(holder, &peeked.reserved)),
-            more(holder)
-        ));
-    }
-    if let Some(total) = peeked.holders_total {
-        text.push_str(&format!("{name} is held by {total} sessions in all\n"));
-    }
-    if let Some(used) = SlotUse::of(&peeked.holders, peeked.holders_total) {
-        text.push_str(&format!("{used} are held\n"));
-    }
-    if let Some(pool) = &peeked.pool {
-        text.push_str(&format!("{name} is a pool, {}\n", pools::in_use(pool)));
-    }
-    if let Some(delay) = &peeked.delay {
-        text.push_str(&format!("{name} is in a {}\n", delay::describe(delay)));
-    }
-    if holders::is_unknown(peeked) {
-        text.push_str(&format!("{name} is held {unknown}\n"));
-    }
-    text
-}
-
-fn count_of_waiters(count: usize, more: &str) -> String {
-    match count {
-        0 => String::new(),
-        1 => format!("1 session waits for it{more}\n"),
-        count => format!("{count} sessions wait for it{more}\n"),
+    // Scripts ask about the lock itself, from any host and through any daemon.
+    let refusal = lock.refusal.clone().filter(|refusal| refusal.cause == CauseWord::Storage);
+    let may_join = (options.shared || options.slots.is_some()) && !lock.holders.is_empty();
+    match (LockView { refusal, ..lock.clone() }).obstacle_for(&request, own.as_ref()).map(|it| it.cause) {
+        Some(CauseWord::Storage | CauseWord::Paused | CauseWord::MemberPaused) => true,
+        cause => lock.is_locked() && (cause.is_some() || !may_join),
     }
 }
 
-fn last_known(peeked: &Peeked) -> String {
-    let name = escaped(&shown(&peeked.lock));
-    let known = peeked.last_known.iter();
-    known.map(|holder| format!("{name} was held by {}\n", escaped(&sessions::describe_last_known(holder)))).collect()
+/// The lines of `peek`. Not escaped.
+fn briefly(lock: &LockView) -> Vec<String> {
+    let mut lines = state(lock, "through another daemon, or by another program that locks its file", |_| None);
+    lines.extend(count_of_waiters(lock.waiter_count(), ""));
+    lines.extend(last_known(lock).filter(|_| lock.holders.is_empty()));
+    lines
 }
 
-/// What `who` says.
-fn explanation(peeked: &WithDelay<Peeked>, queue: &WithDelay<Listed>) -> String {
+/// The lines of `who`. Not escaped.
+fn everything(Account { lock, own }: &Account) -> Vec<String> {
     let unknown =
         "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)";
-    let mut text = held_by(peeked, unknown, |holder| format!("  {}\n", escaped(&details(holder))));
-    let total = queue.waiters_total.unwrap_or(0);
-    text.push_str(&count_of_waiters(total, &sessions::on_other_hosts(queue.waiters_on_other_hosts)));
-    for waiter in sessions::in_order(&queue.waiters) {
-        let how = escaped(&pools::wanted_by(waiter, &queue.details)) + &sessions::how_it_waits(waiter, total);
-        text.push_str(&format!("  {}{how}\n", escaped(&sessions::describe(waiter))));
-        if let Some(why) = waiter.detail(&queue.details).and_then(|detail| detail.why.as_ref()) {
-            text.push_str(&format!("    why: {}\n", escaped(why)));
-        }
+    let mut lines = state(lock, unknown, |holder| Some(format!("  {}", details(holder))));
+    lines.extend(own.as_ref().and_then(|own| free_members(lock, own)));
+    let total = lock.waiter_count();
+    lines.extend(count_of_waiters(total, &sessions::on_other_hosts(lock.waiters_on_other_hosts)));
+    for waiter in sessions::in_order(&lock.waiters) {
+        let how = pools::wanted_by(waiter) + &sessions::how_it_waits(waiter, total);
+        lines.push(format!("  {}{how}", sessions::describe(waiter)));
+        lines.extend(waiter.obstacle.as_ref().map(|obstacle| format!("    why: {}", obstacle.why)));
     }
-    text + &last_known(peeked)
+    lines.extend(last_known(lock));
+    if let Some((number, by)) = lock.sequence.as_ref().and_then(|it| it.sequence.zip(it.by.as_ref())) {
+        lines.push(format!("its highest sequence number is {number}, granted to {by}"));
+    }
+    lines.extend(Job::of(lock, lock.is_worked_under()).map(|job| job.sentence()));
+    lines
+}
+
+/// What keeps the lock from others, with a further line about each holder; `unknown` is who may
+/// hold it if nobody says so.
+fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<String>) -> Vec<String> {
+    let (name, mut lines) = (shown(&lock.lock), Vec::new());
+    let cause = lock.obstacle.as_ref().map(|obstacle| &obstacle.cause);
+    let is_closed = lock.pause().is_some() || matches!(cause, Some(CauseWord::MemberPaused | CauseWord::Storage));
+    if !lock.is_locked() && !is_closed {
+        let which = if lock.settings.member_of.is_empty() { "" } else { "the separate lock " };
+        lines.push(format!("{which}{name} is free"));
+    }
+    lines.extend(restrictions::each(lock).iter().map(|restriction| format!("{name} {restriction}")));
+    for holder in &lock.holders {
+        let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder));
+        let mode = mode.map(|mode| format!(", {mode}")).unwrap_or_default();
+        lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
+        lines.extend(more(holder));
+    }
+    lines.extend(lock.holders_total.map(|total| format!("{name} is held by {total} sessions in all")));
+    lines.extend(SlotUse::of(lock).map(|used| format!("{used} are held")));
+    lines.extend(lock.pool.as_ref().map(|pool| format!("{name} is a pool, {}", pools::in_use(pool))));
+    lines.extend(lock.delay.as_ref().map(|delay| format!("{name} is in a {}", delay::describe(delay))));
+    if lock.has_unknown_holder() {
+        lines.push(format!("{name} is held {unknown}"));
+    }
+    // The other causes have their own lines.
+    if let Some(obstacle) = &lock.obstacle
+        && matches!(
+            obstacle.cause,
+            CauseWord::Mismatch | CauseWord::Outdated | CauseWord::MemberPaused | CauseWord::Full | CauseWord::Queue
+        )
+    {
+        lines.push(format!("a request would not be granted now: {}", obstacle.why));
+    }
+    lines
+}
+
+/// The members that are neither held nor paused, if that is known.
+fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
+    let used = lock.pool.as_ref()?;
+    let is_known = used.members_in_use.len() == used.in_use as usize && (used.in_use > 0 || !lock.is_locked());
+    let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && own.member_pause(name).is_none();
+    let free: Vec<&str> = own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
+    let (named, others) = free.split_at(free.len().min(MEMBERS_NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    (is_known && !free.is_empty()).then(|| format!("its free members are {}{more}", named.join(",")))
+}
+
+fn count_of_waiters(count: usize, more: &str) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some(format!("1 session waits for it{more}")),
+        count => Some(format!("{count} sessions wait for it{more}")),
+    }
+}
+
+fn last_known(lock: &LockView) -> impl Iterator<Item = String> {
+    lock.last_known.iter().map(|it| format!("{} was held by {}", shown(&lock.lock), sessions::describe_last_known(it)))
 }
 
 /// Through which daemon a session holds a lock, and as whom. Not escaped.
@@ -195,32 +214,10 @@ fn details(holder: &SessionInfo) -> String {
     details.join(", ")
 }
 
-/// The same object as a line of `ls --json`.
-async fn json(
-    client: &Client,
-    names: &Names,
-    name: &LockName,
-    peeked: &WithDelay<Peeked>,
-) -> Result<String, CommandError> {
-    let queue = queue(client, names, name, peeked).await?;
-    let lock = Listed {
-        mode: peeked.holders.first().map(|holder| holder.mode.clone()),
-        holders: peeked.holders.clone(),
-        holders_total: peeked.holders_total,
-        contender: peeked.contender,
-        last_known: peeked.last_known.clone(),
-        ..queue.inner
-    };
-    let mut lock = WithDelay::new(lock, peeked.delay.clone())
-        .with_pause(peeked.pause.as_deref().cloned())
-        .with_reserved(peeked.reserved.clone());
-    (lock.pool, lock.details) = (peeked.pool.clone(), [&peeked.details[..], &queue.details].concat());
-    Ok(json_line(&sessions::lock_to_json(&lock)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::options::names::Names;
     use serde_json::json;
 
     /// Whoever asks for a slot, or shares, is told whether that is possible, not whether anybody
@@ -228,12 +225,21 @@ mod tests {
     #[test]
     fn what_is_taken() {
         let names = Names::parse("a".as_ref()).unwrap();
-        let plain = PeekOptions { shared: false, slots: None, json: false, names };
+        let plain = PeekOptions {
+            shared: false,
+            slots: None,
+            take: None,
+            labels: Vec::new(),
+            sequence: None,
+            json: false,
+            names,
+        };
         let shared = PeekOptions { shared: true, ..plain.clone() };
         let slots = |slots| PeekOptions { slots: Some(slots), ..plain.clone() };
-        let peeked = |holders: serde_json::Value, waiters: usize| -> WithDelay<Peeked> {
-            serde_json::from_value(json!({"lock": "a", "locked": true, "holders": holders, "waiters": waiters}))
-                .unwrap()
+        let peeked = |holders: serde_json::Value, waiters: usize| {
+            let waiters = vec![json!({"session": "s-9", "mode": "exclusive"}); waiters];
+            let lock = json!({"lock": "a", "contender": true, "holders": holders, "waiters": waiters});
+            Account { lock: serde_json::from_value(lock).unwrap(), own: None }
         };
         let slot = |taken: &[u16]| json!({"session": "s-1", "mode": "slots", "slots": 3, "taken": taken});
         let two = peeked(json!([slot(&[0]), slot(&[1])]), 0);
@@ -246,10 +252,6 @@ mod tests {
         let sharing = peeked(json!([{"session": "s-1", "mode": "shared"}]), 0);
         assert_eq!([&plain, &shared, &slots(3)].map(|options| is_taken(options, &sharing)), [true, false, true]);
         assert!(is_taken(&shared, &peeked(json!([]), 0)), "nobody knows how it is held");
-        assert!(
-            to_text(&two).ends_with("a is held by s-1 for 0 s, slot 1 of 3\n2 of 3 slots are held\n"),
-            "{}",
-            to_text(&two)
-        );
+        assert_eq!(briefly(&two.lock)[1..], ["a is held by s-1 for 0 s, slot 1 of 3", "2 of 3 slots are held"]);
     }
 }

@@ -5,13 +5,16 @@ use std::time::Duration;
 use nix::unistd::getpgrp;
 use tokio::time::sleep;
 
+use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect, introduction, only_asking};
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::waiting::{self, Audience};
+use crate::cli::options::names::{as_argument, shown};
 use crate::cli::options::{ServerOptions, WaitOptions};
 use crate::cli::status;
-use distrilock_client::LockName;
+use crate::cli::text::output::{escaped, message};
+use distrilock_client::{LockName, shell};
 
 /// How often the daemon is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,7 +27,13 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
         let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
         let free = async {
             for name in &names {
-                while client.peek(name.as_str()).await.map_err(CommandError::request(&client))?.locked {
+                loop {
+                    let peeked =
+                        client.peek_with_delay(name.as_str(), false).await.map_err(CommandError::request(&client))?;
+                    if !peeked.locked {
+                        warn_if_member(&peeked.into());
+                        break;
+                    }
                     let left = options.wait.map_or(POLL_INTERVAL, |time| time.saturating_sub(limit.elapsed()));
                     if left.is_zero() {
                         return Ok(options.conflict_exit_code);
@@ -45,4 +54,17 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
             Err(CommandError::NoAnswer { server: client.server().clone(), after: limit.elapsed(), so })
         })
     })
+}
+
+/// Warns if the name is a member's, whose holder was not waited for. A pause gets no warning:
+/// `pause` and then `wait` is how people let the running jobs finish.
+fn warn_if_member(lock: &LockView) {
+    for pool in &lock.settings.member_of {
+        message(&escaped(&format!(
+            "{} is a member of the pool {}, and may still be in use; to wait for the whole pool: distrilock wait {}",
+            lock.lock,
+            shown(pool),
+            shell::word(&as_argument(pool))
+        )));
+    }
 }

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
 use crate::cli::lock::live::{self, Snapshot};
@@ -12,7 +13,6 @@ use crate::cli::options::{ServerOptions, WatchOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, json_line, print, report};
 use crate::cli::text::sessions;
-use distrilock_client::{Listed, WithDelay};
 
 /// Watches until a signal, or until nobody reads.
 pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -24,15 +24,15 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
         let mut has_failed = false;
         while let Some(news) = news.recv().await {
             match news {
-                Ok(changes) => {
+                Ok(update) => {
                     let was_complete = snapshot.missing.is_none();
-                    let mut changed = snapshot.change(changes);
+                    let mut changed = snapshot.update(update);
                     lists::warn(snapshot.missing.as_deref().filter(|_| was_complete));
                     if !options.json {
                         snapshot.add_aliased(&mut changed);
                         former_names::leave_out(&mut changed);
                     }
-                    let is_wanted = |lock: &&WithDelay<Listed>| is_chosen(&options.patterns, &lock.lock);
+                    let is_wanted = |lock: &&LockView| is_chosen(&options.patterns, &lock.lock);
                     print(&changed.iter().filter(is_wanted).map(|lock| line(options, lock)).collect::<String>())?;
                     (has_begun, has_failed) = (true, false);
                 }
@@ -49,10 +49,10 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
     })
 }
 
-fn line(options: &WatchOptions, lock: &WithDelay<Listed>) -> String {
+fn line(options: &WatchOptions, lock: &LockView) -> String {
     if options.json {
         return json_line(&sessions::lock_to_json(lock));
     }
     let now = Timestamp::now().to_zoned_datetime(TimeZone::system());
-    format!("{}  {}\n", now.strftime("%H:%M:%S"), escaped(&sessions::summary_with_delay(lock)))
+    format!("{}  {}\n", now.strftime("%H:%M:%S"), escaped(&sessions::summary(lock)))
 }

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::file::BoardContent;
+use crate::account::{Claimant, LockView, PoolShare};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
-use crate::views::listing::{ShownLock, shortened};
+use crate::views::listing::shortened;
 use crate::views::shard_cache::CachedLock;
 use crate::views::waits::Waits;
 use distrilock_protocol::limits::{
@@ -12,7 +13,7 @@ use distrilock_protocol::limits::{
     HELLO_USER_BYTES_MAX, LIST_SESSIONS_MAX, SLOTS_MAX, WHERE_BYTES_MAX,
 };
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{DelayWord, ModeWord, SessionInfo};
+use distrilock_protocol::v1::{DelayWord, LockSettings, ModeWord};
 
 /// The longest text of a session's number.
 const SESSION_BYTES_MAX: usize = 32;
@@ -64,7 +65,7 @@ pub(super) struct Board {
     /// is how long a session had held the lock or waited for it at `now_ms`. Likewise, `left_ms` of
     /// a delay is the time at which it ends, and then how much of it was left.
     #[serde(skip_serializing)]
-    pub(super) locks: Vec<ShownLock>,
+    pub(super) locks: Vec<LockView>,
     /// How many locks are left out.
     #[serde(default)]
     pub(super) unlisted: usize,
@@ -74,7 +75,7 @@ pub(super) struct Board {
 }
 
 /// One of this daemon's own locks, as its text on the board. That takes a fraction of the memory of
-/// a [`ShownLock`], and the daemon keeps it for as long as the lock is held.
+/// a [`LockView`], and the daemon keeps it for as long as the lock is held.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LockText {
     whole: Box<[u8]>,
@@ -84,8 +85,9 @@ pub(super) struct LockText {
 }
 
 impl CachedLock for LockText {
-    fn cached(mut lock: ShownLock, _: &[Self]) -> Self {
-        let text = |lock: &ShownLock| Box::from(&json_of(lock)[..]);
+    fn cached(lock: LockView, _: &[Self]) -> Self {
+        let mut lock = lock.into_wire();
+        let text = |lock: &_| Box::from(&json_of(lock)[..]);
         if lock.waiters.len() <= BOARD_SESSIONS_MAX {
             return Self { whole: text(&lock), cut: None, has_waiters: !lock.waiters.is_empty() };
         }
@@ -160,15 +162,11 @@ impl BoardContent for Board {
             let delay = lock.delay.take().filter(|delay| !matches!(delay.cause, DelayWord::Other(_)));
             lock.delay = delay.map(|delay| shortened(delay, board.now_ms));
             lock.alias_of.take_if(|name| LockName::parse(name.as_bytes()).is_err());
-            lock.reserved.truncate(BOARD_SESSIONS_MAX);
-            lock.reserved.shrink_to_fit();
-            for reservation in &mut lock.reserved {
-                clean(&mut reservation.session, SESSION_BYTES_MAX);
-                (reservation.node, reservation.node_pid) = (None, None);
-                reservation.waits_for.take_if(|name| LockName::parse(name.as_bytes()).is_err());
+            if let Some(pool) = &mut lock.pool {
+                pool.size = None;
+                tidy_members(&mut pool.members_in_use);
             }
-            tidy_pool(lock);
-            let lock = &mut lock.inner;
+            (lock.settings, lock.refusal, lock.obstacle) = (LockSettings::default(), None, None);
             lock.contender = false;
             lock.last_known = Vec::new();
             lock.mode = lock.mode.take().filter(is_known);
@@ -194,30 +192,26 @@ fn is_known(mode: &ModeWord) -> bool {
     !matches!(mode, ModeWord::Other(_)) || *mode == ModeWord::POOL
 }
 
-fn tidy_pool(lock: &mut ShownLock) {
-    let tidy_members = |members: &mut Vec<String>| {
-        members.retain(|name| LockName::parse(name.as_bytes()).is_ok());
-        members.truncate(SLOTS_MAX.into());
-    };
-    if let Some(pool) = &mut lock.pool {
-        pool.size = None;
-        tidy_members(&mut pool.members_in_use);
-    }
-    lock.details.truncate(BOARD_SESSIONS_MAX + LIST_SESSIONS_MAX);
-    for detail in &mut lock.details {
-        clean(&mut detail.session, SESSION_BYTES_MAX);
-        tidy_members(&mut detail.members);
-        detail.ranges.truncate(SLOTS_MAX.into());
-        detail.why = None;
-        let texts = || detail.labels.iter().flat_map(|(key, value)| [key, value]);
-        if texts().map(String::len).sum::<usize>() > WHERE_BYTES_MAX || texts().any(|it| it.contains(char::is_control))
-        {
-            detail.labels.clear();
-        }
+fn tidy_members(members: &mut Vec<String>) {
+    members.retain(|name| LockName::parse(name.as_bytes()).is_ok());
+    members.truncate(SLOTS_MAX.into());
+}
+
+fn tidy_share(share: &mut PoolShare) {
+    tidy_members(&mut share.members);
+    share.ranges.truncate(SLOTS_MAX.into());
+    let texts = || share.labels.iter().flat_map(|(key, value)| [key, value]);
+    if texts().map(String::len).sum::<usize>() > WHERE_BYTES_MAX || texts().any(|it| it.contains(char::is_control)) {
+        share.labels.clear();
     }
 }
 
-fn tidy(session: &mut SessionInfo, now_ms: u64) {
+fn tidy(Claimant { info: session, reserved, share, obstacle }: &mut Claimant, now_ms: u64) {
+    if let Some(reserved) = reserved {
+        reserved.waits_for.take_if(|name| LockName::parse(name.as_bytes()).is_err());
+    }
+    share.as_deref_mut().into_iter().for_each(tidy_share);
+    *obstacle = None;
     clean(&mut session.session, SESSION_BYTES_MAX);
     if let Some(identity) = &mut session.identity {
         clean(identity, IDENTITY_BYTES_MAX);
@@ -260,7 +254,7 @@ mod tests {
     use serde_json::json;
 
     fn texts(locks: serde_json::Value) -> Vec<LockText> {
-        let locks: Vec<ShownLock> = serde_json::from_value(locks).unwrap();
+        let locks: Vec<LockView> = serde_json::from_value(locks).unwrap();
         locks.into_iter().map(|lock| LockText::cached(lock, &[])).collect()
     }
 

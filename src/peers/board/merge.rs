@@ -5,17 +5,17 @@ use std::time::Instant;
 
 use super::content::Board;
 use super::file::FoundBoard;
+use crate::account::{Claimant, LockView};
 use crate::base::clock::now_ms;
 use crate::limits::LAST_KNOWN_MAX;
 use crate::storage::keeper_file::KeptLocks;
-use crate::views::listing::{ShownLock, agreed, later, reserved_by, shortened};
-use crate::views::pools;
+use crate::views::listing::{agreed, later, shortened, total_use};
 use crate::views::queue_position::{Part, Position, Queue};
 use crate::views::remote::RemoteLocks;
 use crate::views::waits::RemoteWaits;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{DelayWord, Listed, LockDelay, Reservation, SessionInfo};
+use distrilock_protocol::v1::{DelayWord, LockDelay};
 use distrilock_protocol::want::rank;
 
 impl RemoteLocks {
@@ -49,16 +49,15 @@ impl RemoteLocks {
         let is_full = |found: &FoundBoard<Board>| found.runs && found.board.unlisted > 0;
         let full = boards.iter().filter(|found| is_full(found)).count();
         for (name, shown) in by_name {
-            let mut lock = Listed::free(name.to_string());
+            let mut lock = LockView::free(name.to_string());
             reading.add_holders(&shown, &mut lock);
             let queue = reading.add_waiters(&shown, &mut lock);
             if shown.iter().filter(|(found, _)| is_full(found)).count() == full {
                 elsewhere.queues.insert(name.clone(), queue);
             }
-            let reserved = reserved_by(&lock.holders, &reserved(&shown));
-            let alias_of = agreed(shown.iter().map(|(_, lock)| lock.alias_of.clone()));
-            let mut lock = ShownLock::new(lock, reading.delay(&shown)).with_reserved(reserved).with_alias_of(alias_of);
-            add_pool(&shown, &mut lock);
+            lock.alias_of = agreed(shown.iter().map(|(_, lock)| lock.alias_of.clone()));
+            lock.delay = reading.delay(&shown);
+            lock.pool = total_use(shown.iter().filter_map(|(found, lock)| lock.pool.as_deref().filter(|_| found.runs)));
             elsewhere.locks.insert(name, lock);
         }
         elsewhere
@@ -68,7 +67,7 @@ impl RemoteLocks {
     pub(super) fn add_kept(&mut self, kept: Vec<KeptLocks>) {
         for KeptLocks { locks, left_ms } in kept {
             for name in locks {
-                let lock = self.locks.entry(name).or_insert_with_key(|name| Listed::free(name.to_string()).into());
+                let lock = self.locks.entry(name).or_insert_with_key(|name| LockView::free(name.to_string()));
                 lock.contender = true;
                 lock.delay = later(lock.delay.take(), Some(LockDelay::new(DelayWord::Crash, left_ms)));
             }
@@ -77,19 +76,7 @@ impl RemoteLocks {
 }
 
 /// A board, and what it shows of a lock.
-type OnBoard<'a> = (&'a FoundBoard<Board>, &'a ShownLock);
-
-/// The reservations on the boards of daemons that run.
-fn reserved(shown: &[OnBoard<'_>]) -> Vec<Reservation> {
-    let mut all = Vec::new();
-    for (found, lock) in shown.iter().filter(|(found, _)| found.runs) {
-        for mut reservation in lock.reserved.iter().cloned() {
-            (reservation.node, reservation.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
-            all.push(reservation);
-        }
-    }
-    all
-}
+type OnBoard<'a> = (&'a FoundBoard<Board>, &'a LockView);
 
 /// The boards of daemons whose waiters may have no place in the queue. Release 0.3 has a place for
 /// as many names as fit on its page.
@@ -98,19 +85,6 @@ fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
     let names = |board: &Board| board.locks.iter().filter(|lock| !lock.waiters.is_empty()).count();
     let competes = |board: &&Board| !board.queues || board.ahead_ms.is_none() && names(board) > PAGE_NAMES;
     boards.iter().filter(|found| found.runs).map(|found| &*found.board).filter(competes).collect()
-}
-
-/// Adds what the boards of daemons that run show of a pool.
-fn add_pool(shown: &[OnBoard<'_>], all: &mut ShownLock) {
-    let running = || shown.iter().filter(|(found, _)| found.runs);
-    all.pool = pools::total(running().filter_map(|(_, lock)| lock.pool.as_deref()));
-    for (found, lock) in running() {
-        for mut detail in lock.details.iter().cloned() {
-            (detail.node, detail.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
-            all.details.push(detail);
-        }
-    }
-    pools::keep_listed(all);
 }
 
 /// Where and when boards were read.
@@ -123,18 +97,16 @@ struct ReadContext<'a> {
 }
 
 impl ReadContext<'_> {
-    fn seen(&self, found: &FoundBoard<Board>, session: &SessionInfo) -> SessionInfo {
+    fn seen(&self, found: &FoundBoard<Board>, session: &Claimant) -> Claimant {
         let age_ms = found.age_ms.saturating_add(self.took_ms);
         // What a board shows goes on for as long as its daemon is known to have lived.
         let lived_ms = if found.runs { age_ms } else { found.lived_ms };
-        SessionInfo {
-            node: Some(found.board.node.clone()),
-            node_pid: Some(found.board.pid),
-            node_server: found.board.server.clone(),
-            since_ms: session.since_ms.saturating_add(lived_ms),
-            seen_ms: (!found.runs).then_some(age_ms.saturating_sub(lived_ms)),
-            ..session.clone()
-        }
+        let mut seen = session.clone();
+        (seen.node, seen.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
+        seen.node_server.clone_from(&found.board.server);
+        seen.since_ms = session.since_ms.saturating_add(lived_ms);
+        seen.seen_ms = (!found.runs).then_some(age_ms.saturating_sub(lived_ms));
+        seen
     }
 
     fn waits(&self, found: &FoundBoard<Board>) -> Option<RemoteWaits> {
@@ -154,13 +126,12 @@ impl ReadContext<'_> {
         shown.iter().filter_map(now).max_by_key(|delay| delay.left_ms)
     }
 
-    fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut Listed) {
+    fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut LockView) {
         for (found, lock) in shown {
             let (list, most) =
                 if found.runs { (&mut all.holders, LIST_SESSIONS_MAX) } else { (&mut all.last_known, LAST_KNOWN_MAX) };
             // A reservation ends with its daemon, and nobody has worked under it.
-            let holders =
-                lock.holders.iter().filter(|holder| found.runs || holder.reservation(&lock.reserved).is_none());
+            let holders = lock.holders.iter().filter(|holder| found.runs || holder.reserved.is_none());
             list.extend(holders.take(most - list.len()).map(|holder| self.seen(found, holder)));
         }
         all.mode = all.holders.first().map(|holder| holder.mode.clone());
@@ -176,10 +147,10 @@ impl ReadContext<'_> {
     }
 
     /// Lists the first waiters of all boards, and counts the others.
-    fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut Listed) -> Queue {
+    fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut LockView) -> Queue {
         let (mut queue, mut waiters) = (Queue::EMPTY, Vec::new());
         for (found, lock) in shown.iter().filter(|(found, lock)| found.runs && !lock.waiters.is_empty()) {
-            let total = lock.waiters_total.unwrap_or(0).max(lock.waiters.len());
+            let total = lock.waiter_count();
             all.waiters_total = Some(all.waiters_total.unwrap_or(0).saturating_add(total));
             if found.board.node != self.node {
                 all.waiters_on_other_hosts = all.waiters_on_other_hosts.saturating_add(total);
@@ -238,9 +209,9 @@ mod tests {
         let elsewhere = read(boards);
         let mut lock = elsewhere.lock(&name()).unwrap();
         elsewhere.queue(&name()).unwrap().number(None, &mut lock);
-        let texts = lock.inner.waiters.into_iter().map(|waiter| {
+        let texts = lock.waiters.into_iter().map(|waiter| {
             let worst = waiter.place_max.map(|worst| format!("-{worst}")).unwrap_or_default();
-            format!("{}{}{worst}", waiter.node.unwrap(), waiter.place.unwrap())
+            format!("{}{}{worst}", waiter.node.as_ref().unwrap(), waiter.place.unwrap())
         });
         texts.collect::<Vec<_>>().join(" ")
     }

@@ -4,12 +4,11 @@
 use super::Boards;
 use super::content::Board;
 use super::file::OrphanedBoard;
+use crate::account::{Claimant, LockView, PoolShare};
 use crate::telemetry::backlog::OrphanedHold;
-use crate::views::listing::ShownLock;
 use distrilock_engine::{Claim, Extent, Mode, Taken};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Member, Share};
-use distrilock_protocol::v1::{Detail, ModeWord, SessionInfo};
 
 /// Adds the holds of this host's dead daemons to the history, unless another daemon has done that.
 pub(super) fn report(boards: &Boards) {
@@ -19,29 +18,22 @@ pub(super) fn report(boards: &Boards) {
     for orphaned in files.claim_orphaned_boards(is_of_this_host) {
         for lock in &orphaned.board.locks {
             let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
-            let holders = lock.holders.iter().filter(|holder| holder.reservation(&lock.reserved).is_none());
-            for hold in holders.filter_map(|holder| hold_of(&orphaned, holder, lock)) {
+            for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
                 boards.telemetry.history.orphaned(&name, hold);
             }
         }
     }
 }
 
-fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &SessionInfo, lock: &ShownLock) -> Option<OrphanedHold> {
+fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<OrphanedHold> {
     let (ago_ms, ended) = match orphaned.died_ago_ms {
         Some(ago_ms) => (ago_ms, "its daemon died"),
         None => (orphaned.age_ms, "its daemon died, at this time or later"),
     };
-    let mode = match (&holder.mode, holder.slots) {
-        (ModeWord::Slots, Some(of)) => Mode::Slots(of),
-        (ModeWord::Shared, _) => Mode::Shared,
-        (word, _) if *word == ModeWord::POOL => Mode::POOL,
-        _ => Mode::Exclusive,
-    };
     let since_ms = orphaned.board.now_ms.saturating_sub(holder.since_ms);
-    let mut claim = Claim::new(holder.session.parse().ok()?, mode.into(), since_ms);
+    let mut claim = Claim::new(holder.session.parse().ok()?, holder.lock_mode().into(), since_ms);
     claim.slots = holder.taken.clone().into();
-    if let Some(Detail { take: Some(take), members, .. }) = holder.detail(&lock.details) {
+    if let Some(PoolShare { take, members, .. }) = holder.share.as_deref() {
         let mut share = Share::wanted(*take, Labels::new());
         share.members = members.iter().map(|name| Member::new(name.clone(), Labels::new())).collect();
         (claim.extent, claim.slots) = (Extent::new(Mode::POOL, *take), Taken::Pool(share.into()));

@@ -11,6 +11,7 @@ use super::content::{Board, LockText};
 use super::daemons::DaemonList;
 use super::file::{OwnBoard, ReadBoards};
 use super::{Boards, LastBoard, orphans, runs_reader};
+use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::limits::{
@@ -18,7 +19,7 @@ use crate::limits::{
     BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
 };
 use crate::peers::state::PeerState;
-use crate::views::listing::ShownLock;
+use crate::views::conditions::Conditions;
 use crate::views::remote::RemoteLocks;
 use crate::views::shard_cache::{CachedLock, ShownShards};
 use crate::views::snapshot::Snapshot;
@@ -69,7 +70,7 @@ fn take_snapshots(boards: &Boards) {
             shards.locks().cloned(),
             shards.unlisted(),
             &elsewhere,
-            &boards.locks.name_settings.current(),
+            &Conditions::now(&boards.locks),
         );
         // The other thread waits for this, to look again.
         drop(elsewhere);
@@ -175,9 +176,9 @@ impl BoardThread {
         let mut shards: ShownShards = ShownShards::new();
         shards.include_young();
         shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
-        let handed = |lock: &Arc<ShownLock>| {
-            let mut lock = ShownLock::clone(lock);
-            (lock.inner.waiters, lock.inner.waiters_total) = (Vec::new(), None);
+        let handed = |lock: &Arc<LockView>| {
+            let mut lock = LockView::clone(lock);
+            (lock.waiters, lock.waiters_total) = (Vec::new(), None);
             lock.delay = Some(LockDelay::new(DelayWord::Restart, free_at_ms));
             LockText::cached(lock, &[])
         };

@@ -17,7 +17,7 @@ pub(super) fn summary(
     let mut summary = HistorySummary::default();
     let (mut waits, mut whole, mut parts_ms) = (Vec::new(), Vec::new(), 0.0);
     let mut users: HashMap<String, (HistoryUser, f64)> = HashMap::new();
-    for event in events {
+    for event in events.filter(|event| !event.is_skipped()) {
         summary.lock.clone_from(&event.lock);
         let ended_ms = event.ended_at_ms.unwrap_or(now_ms);
         let waited_ms = event.granted_at_ms.unwrap_or(ended_ms).saturating_sub(event.asked_at_ms);

@@ -206,6 +206,12 @@ impl<'a> Writer<'a> {
                     self.open.remove(&id);
                     self.add(&Record::End(id, event));
                 }
+                Ending::Skipped { name, claim, who } => {
+                    let mut event = events.open(&name, &claim, false, who);
+                    (event.ended_at_ms, event.ended) =
+                        (Some(event.asked_at_ms), Some(HistoryEvent::SKIPPED.to_owned()));
+                    self.add(&Record::End(id_of(events.node, &name, &claim, false), event));
+                }
                 Ending::Orphaned(_, hold) if hold.is_alias => {}
                 Ending::Orphaned(name, hold) => {
                     let id = id_of(hold.node.as_deref().unwrap_or(events.node), &name, &hold.claim, true);

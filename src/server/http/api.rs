@@ -143,7 +143,7 @@ fn name(query: &Query<'_>, parameter: &str) -> Result<Option<LockName>, Refusal>
     name.map_err(|error| (StatusCode::BAD_REQUEST, format!("{parameter}: {error}")))
 }
 
-/// A page of locks, as the protocol's `list` has it.
+/// A page of locks, as the protocol's `list` has it; or one name, even if nobody uses it.
 pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
     let after = name(query, "after")?;
     let all = query.get("here").is_none();
@@ -152,7 +152,11 @@ pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Res
     }
     // Thousands may ask at the same time.
     let _turn = site.pages.acquire().await.expect("it is never closed");
-    let (mut page, mut slice, mut picked) = (PartialListing::after(after, all), TimeSlice::begin(), None);
+    let mut page = match name(query, "lock")? {
+        Some(lock) => PartialListing::even_idle(lock, all),
+        None => PartialListing::after(after, all),
+    };
+    let (mut slice, mut picked) = (TimeSlice::begin(), None);
     loop {
         let allowed = site.shared.access.allowed(who, picked.as_ref());
         let sees = |lock: &LockName| allowed.as_ref().is_none_or(|allowed| allowed.sees(lock));

@@ -67,7 +67,7 @@ impl Route {
     /// What may stand behind the question mark.
     pub(super) fn parameters(self) -> &'static [&'static str] {
         match self {
-            Self::Locks => &["after", "here"],
+            Self::Locks => &["after", "here", "lock"],
             Self::Sessions | Self::Jobs => &["after"],
             Self::History => &["lock"],
             Self::Events | Self::Summary => &["lock", "since_ms", "age_ms", "until_ms", "after"],

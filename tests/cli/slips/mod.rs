@@ -2,6 +2,7 @@
 //! message works, and correct use stays silent. `harness` describes a row; every other file has the
 //! rows of one area.
 
+mod account;
 mod correct_use;
 mod daemon;
 mod empty_variables;

@@ -33,6 +33,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny};
 
 pub use id::{Id, Text};
+pub use op::account::{LockSettings, Obstacle};
 pub use op::acquire::{Entry, Grant, Grants, LockObject, Wait};
 pub use op::admin::{Drained, Kick, KickReply, Kicked, Whom};
 pub use op::change::{Change, ChangeError, is_pattern};
@@ -55,7 +56,7 @@ pub use op::stamp::PeekedStamp;
 pub use op::timing::{Timing, TimingReply};
 pub use op::{Cancelled, Op, OpKind, Pong, Request, RequestObject, Stamped};
 pub use reply::{Done, Event, Head, Refusal, Rejected, Reply};
-pub use word::{DelayWord, ErrorWord, ModeWord};
+pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord};
 
 /// What can still be read of a request that is refused.
 #[derive(Deserialize)]

@@ -113,6 +113,39 @@ words! {
 }
 
 words! {
+    /// Why a request would not be granted now. Of several causes, the first in this list is named.
+    #[non_exhaustive]
+    CauseWord {
+        /// The daemon is drained, or stops.
+        Closing = "closing",
+        /// The settings of the lock do not list the session's host.
+        WrongHost = "wrong_host",
+        /// The settings cannot be read, so any lock may be paused.
+        Storage = "storage",
+        /// The lock is paused.
+        Paused = "paused",
+        /// The request does not fit the pool, or the mode in which the lock is held.
+        Mismatch = "mismatch",
+        /// The lock has been granted with a higher sequence number.
+        Outdated = "outdated",
+        /// The request needs a member that is paused.
+        MemberPaused = "member_paused",
+        /// A lock delay keeps the lock closed.
+        Delay = "delay",
+        /// Another session holds the lock.
+        Held = "held",
+        /// A request for several locks has this one, and waits for another.
+        Reserved = "reserved",
+        /// Another process holds the lock, and no daemon shows for whom.
+        Elsewhere = "elsewhere",
+        /// Too few slots or members are free.
+        Full = "full",
+        /// Earlier requests go first.
+        Queue = "queue",
+    }
+}
+
+words! {
     /// Why a request was refused, for programs (docs/reference/protocol.md, chapter 5).
     ErrorWord {
         /// Another session or another process holds the lock, or others wait for it.

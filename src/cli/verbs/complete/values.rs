@@ -69,7 +69,7 @@ fn names(begun: &str, servers: &[String]) -> Vec<Candidate> {
     let given: Vec<&str> = before.split(',').collect();
     let locks = locks(last, servers);
     let new = locks.into_iter().filter(|(name, _)| !given.contains(&name.as_str()));
-    new.map(|(name, lock)| (format!("{before}{name}"), Some(escaped(&sessions::state(&lock))))).collect()
+    new.map(|(name, lock)| (format!("{before}{name}"), Some(escaped(&sessions::state(&lock.into()))))).collect()
 }
 
 /// The locks that are held or waited for, and whose names begin like this, as far as the daemon

@@ -50,7 +50,7 @@ pub(super) fn main(options: &LockOptions, servers: &ServerOptions) -> Result<u8,
         print(&json::not_held(error, &options.acquire.names))?;
     }
     match ended {
-        Err(error) if error.is_busy() && !error.is_paused() && !options.acquire.verbose => Ok(busy),
+        Err(error) if error.is_busy() && !error.is_closed() && !options.acquire.verbose => Ok(busy),
         Err(error) => Ok(output::report(&error, busy)),
         done => done,
     }

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 
-use super::{pauses, rows};
+use super::{idle, rows};
+use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::{former_names, lists};
 use crate::cli::options::names::{exact_names, is_chosen};
@@ -11,7 +12,7 @@ use crate::cli::options::{LsOptions, SortBy};
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
 use crate::cli::text::terminal::size;
-use distrilock_client::{Client, Listed, LockName, WithDelay};
+use distrilock_client::{Client, LockName};
 
 /// Each name is a request of its own. With more than this many, the whole list is quicker.
 const NAMED_MAX: usize = 16;
@@ -20,43 +21,42 @@ const NAMED_MAX: usize = 16;
 pub(super) async fn list(
     client: &Client,
     options: &LsOptions,
-) -> Result<(Vec<WithDelay<Listed>>, Option<String>), CommandError> {
+) -> Result<(Vec<LockView>, Option<String>), CommandError> {
     let listed = match exact_names(&options.patterns).filter(|names| !options.here && names.len() <= NAMED_MAX) {
         Some(names) => client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await,
         None => client.list_with_delays(!options.here).await,
     };
-    let (mut locks, missing) = lists::known(listed, |lock| lock).map_err(CommandError::request(client))?;
-    // Without a period, it is not a run of `--once-per`: units that hold a lock keep a mark there.
-    for lock in &mut locks {
-        lock.run = lock.run.filter(|run| run.period_ms.is_some());
-        lock.attempt = lock.attempt.take().filter(|attempt| attempt.period_ms.is_some());
-    }
-    locks.retain(|lock| *lock != Listed::free(lock.lock.clone()).into());
-    let unread = pauses::add(client, &options.patterns, &mut locks).await;
+    let (mut locks, missing) = lists::known(listed).map_err(CommandError::request(client))?;
+    locks.iter_mut().for_each(LockView::keep_only_job_runs);
+    locks.retain(|lock| {
+        let has_run = lock.run.is_some() || lock.attempt.is_some();
+        has_run || lock.has_sessions() || lock.is_locked() || lock.delay.is_some() || lock.is_restricted()
+    });
+    let unread = idle::add(client, &options.patterns, &mut locks).await;
     select(options, &mut locks);
     Ok((locks, missing.or(unread)))
 }
 
 /// What is printed of them.
-pub(super) fn text(options: &LsOptions, locks: &[WithDelay<Listed>]) -> String {
+pub(super) fn text(options: &LsOptions, locks: &[LockView]) -> String {
     let columns_max = (io::stdout().is_terminal() && !options.wide).then(|| size(io::stdout()).columns);
     if options.json { to_json(locks) } else { rows::table(locks, columns_max) }
 }
 
 /// Leaves what was asked for, in the order that was asked for.
-pub(super) fn select(options: &LsOptions, locks: &mut Vec<WithDelay<Listed>>) {
+pub(super) fn select(options: &LsOptions, locks: &mut Vec<LockView>) {
     former_names::leave_out(locks);
     locks.retain(|lock| is_chosen(&options.patterns, &lock.lock));
-    let age = |lock: &WithDelay<Listed>| lock.holders.iter().map(|holder| holder.since_ms).max();
+    let age = |lock: &LockView| lock.holders.iter().map(|holder| holder.since_ms).max();
     match options.sort {
         // So they came.
         SortBy::Name => {}
         SortBy::Age => locks.sort_by_key(|lock| Reverse(age(lock))),
-        SortBy::Waiters => locks.sort_by_key(|lock| Reverse(lock.waiters_total.unwrap_or(lock.waiters.len()))),
+        SortBy::Waiters => locks.sort_by_key(|lock| Reverse(lock.waiter_count())),
     }
 }
 
 /// A line for each lock.
-fn to_json(locks: &[WithDelay<Listed>]) -> String {
+fn to_json(locks: &[LockView]) -> String {
     locks.iter().map(|lock| json_line(&sessions::lock_to_json(lock))).collect()
 }

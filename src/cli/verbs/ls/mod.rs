@@ -2,8 +2,8 @@
 //! chooses them, and `rows` makes a table of them; `watch` shows it as it changes, on a `screen` of
 //! its own.
 
+mod idle;
 mod list;
-mod pauses;
 mod rows;
 mod screen;
 mod watch;

@@ -1,5 +1,6 @@
 //! The table of locks: a row for each holder and each waiter.
 
+use crate::account::{Claimant, LockView};
 use crate::cli::lock::holders::SHOWN_WITHIN;
 use crate::cli::options::names::shown;
 use crate::cli::text::delay;
@@ -7,9 +8,10 @@ use crate::cli::text::jobs::{self, Job};
 use crate::cli::text::output::{duration, escaped};
 use crate::cli::text::pause;
 use crate::cli::text::pools;
+use crate::cli::text::restrictions;
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::table::{Limit, columns};
-use distrilock_client::{Listed, SessionInfo, WithDelay};
+use distrilock_client::SessionInfo;
 
 /// The columns of the table.
 const HEADINGS: [&str; 7] = ["LOCK", "STATE", "AGE", "HOLDER", "PID", "COMMAND", "NOTE"];
@@ -17,7 +19,7 @@ const HEADINGS: [&str; 7] = ["LOCK", "STATE", "AGE", "HOLDER", "PID", "COMMAND",
 type Row = [String; HEADINGS.len()];
 
 /// The table as lines, the first one with headings. `columns_max` is the width of the terminal.
-pub(super) fn table(locks: &[WithDelay<Listed>], columns_max: Option<usize>) -> String {
+pub(super) fn table(locks: &[LockView], columns_max: Option<usize>) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     locks.iter().for_each(|lock| add(lock, &mut rows));
     if columns_max.is_some() {
@@ -29,14 +31,10 @@ pub(super) fn table(locks: &[WithDelay<Listed>], columns_max: Option<usize>) -> 
     columns(&rows, columns_max.map(|columns_max| Limit { columns_max, cut_first: 2 }))
 }
 
-fn add(lock: &WithDelay<Listed>, rows: &mut Vec<Row>) {
+fn add(lock: &LockView, rows: &mut Vec<Row>) {
     let name = escaped(&shown(&lock.lock));
-    let used = SlotUse::of(&lock.holders, lock.holders_total);
-    if let Some(paused) = &lock.pause {
-        let [name, state, _, by, pid, command, _] = words(&name, "paused".to_owned(), escaped(&paused.by));
-        let note = escaped(&format!("{}{}", paused.reason, pause::until(paused)));
-        rows.push([name, state, pause::age(paused), by, pid, command, note]);
-    }
+    let used = SlotUse::of(lock);
+    add_settings(lock, &name, rows);
     rows.extend(lock.holders.iter().map(|holder| row(&name, state(holder, used, lock), holder)));
     rows.extend(more(&name, "held", lock.holders_total, lock.holders.len()));
     if let Some(delay) = &lock.delay {
@@ -45,15 +43,15 @@ fn add(lock: &WithDelay<Listed>, rows: &mut Vec<Row>) {
     } else if lock.contender && lock.holders.iter().all(|holder| holder.node.is_none()) {
         rows.push(words(&name, "elsewhere".to_owned(), String::new()));
     }
-    let total = lock.waiters_total.unwrap_or(lock.waiters.len());
+    let total = lock.waiter_count();
     for waiter in sessions::in_order(&lock.waiters) {
-        let wanted = escaped(&pools::wanted_by(waiter, &lock.details));
+        let wanted = escaped(&pools::wanted_by(waiter));
         rows.push(row(&name, format!("waits{wanted}{}", sessions::how_it_waits(waiter, total)), waiter));
     }
     rows.extend(more(&name, "waits", lock.waiters_total, lock.waiters.len()));
     // What began just now at another daemon is not shown yet.
     let is_new = lock.attempt.as_ref().is_some_and(|attempt| u128::from(attempt.age_ms) < SHOWN_WITHIN.as_millis());
-    let is_held = is_new || lock.contender || lock.holders.len() > lock.reserved.len();
+    let is_held = is_new || lock.contender || lock.is_worked_under();
     rows.extend(Job::of(lock, is_held).map(|job| {
         let jobs::Row { state, host, note } = job.row();
         let [name, state, age, _, pid, command, _] = words(&name, state, String::new());
@@ -66,11 +64,34 @@ fn add(lock: &WithDelay<Listed>, rows: &mut Vec<Row>) {
     }));
 }
 
+/// Adds a row for each pause, for the hosts, and for each pool that has a member of this name.
+fn add_settings(lock: &LockView, name: &str, rows: &mut Vec<Row>) {
+    let mut add = |state: &str, age: &str, by: &str, note: &str| {
+        rows.push([
+            name.to_owned(),
+            escaped(state),
+            age.to_owned(),
+            escaped(by),
+            String::new(),
+            String::new(),
+            escaped(note),
+        ]);
+    };
+    for paused in &lock.settings.pauses {
+        let state = paused.member.as_ref().map_or_else(|| "paused".to_owned(), |member| format!("{member} paused"));
+        add(&state, &pause::age(paused), &paused.by, &format!("{}{}", paused.reason, pause::until(paused)));
+    }
+    restrictions::hosts(lock).into_iter().for_each(|hosts| add("only on hosts", "", "", &hosts));
+    lock.settings.member_of.iter().for_each(|pool| add("member", "", "", &format!("of the pool {}", shown(pool))));
+    if lock.settings.more {
+        add("and more", "", "", "see: distrilock pool ls");
+    }
+}
+
 /// How a holder holds, and how much of the lock is in use if it has slots.
-fn state(holder: &SessionInfo, used: Option<SlotUse>, lock: &WithDelay<Listed>) -> String {
-    let mode =
-        sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder, &lock.details).map(|it| escaped(&it)));
-    if let Some(reservation) = holder.reservation(&lock.reserved) {
+fn state(holder: &Claimant, used: Option<SlotUse>, lock: &LockView) -> String {
+    let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder).map(|it| escaped(&it)));
+    if let Some(reservation) = &holder.reserved {
         let mode = mode.map(|mode| format!(" {mode}")).unwrap_or_default();
         return format!("reserved{mode}, {}", escaped(&sessions::waits_for(reservation)));
     }
@@ -110,7 +131,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn locks() -> Vec<WithDelay<Listed>> {
+    fn locks() -> Vec<LockView> {
         let locks = json!([
             {"lock": "gpu", "mode": "slots",
              "holders": [{"session": "s-3", "mode": "slots", "slots": 4, "taken": [0, 2], "since_ms": 0},
@@ -151,7 +172,7 @@ mod tests {
             {"lock": "nightly", "run": {"age_ms": 27_000, "period_ms": 600_000}},
             {"lock": "weekly", "run": {"age_ms": 27_000, "period_ms": 20_000}},
         ]);
-        let locks: Vec<WithDelay<Listed>> = serde_json::from_value(locks).unwrap();
+        let locks: Vec<LockView> = serde_json::from_value(locks).unwrap();
         let text = table(&locks, None);
         assert!(text.contains("nightly  ran 27 s ago, next in 9 min 33 s\n"), "{text}");
         assert!(text.contains("weekly   ran 27 s ago, the next one is due\n"), "{text}");
@@ -167,7 +188,7 @@ mod tests {
         let names = ["terraform-eu-west-1".to_owned(), format!("{0}-1-{0}", "x".repeat(50)), "_t-a__b".to_owned()];
         let mut locks: Vec<_> = names.iter().map(|name| json!({"lock": name, "holders": [holder]})).collect();
         locks.push(json!({"lock": "export", "attempt": attempt}));
-        let locks: Vec<WithDelay<Listed>> = serde_json::from_value(locks.into()).unwrap();
+        let locks: Vec<LockView> = serde_json::from_value(locks.into()).unwrap();
         for columns_max in 30..150 {
             let text = table(&locks, Some(columns_max));
             assert!(text.lines().all(|line| line.chars().count() <= columns_max), "{text}");

@@ -58,8 +58,8 @@ struct Shown<'a> {
 impl Shown<'_> {
     fn add(&mut self, news: News) {
         match news {
-            Ok(changes) => {
-                self.snapshot.change(changes);
+            Ok(update) => {
+                self.snapshot.update(update);
                 self.failure = None;
             }
             Err(error) => self.failure = Some(error),

@@ -110,7 +110,7 @@ impl<'a> Additions<'a> {
         if self.added.is_empty() {
             return (Vec::new(), None);
         }
-        let listed = lists::known(client.list_with_delays(true).await, |lock| lock);
+        let listed = lists::known(client.list_with_delays(true).await);
         let (locks, unknown) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
         let mut moves = Vec::new();
         for lock in &locks {

@@ -193,7 +193,7 @@ impl Guard {
             }
             Err(NotStarted::Error(error)) => {
                 let status = report_not_acquired(&self.options, &error);
-                if !self.options.run_anyway || error.is_replaced() || error.is_paused() || error.is_wrong_host() {
+                if !self.options.run_anyway || error.is_replaced() || error.may_be_paused() || error.is_wrong_host() {
                     return self.link.report(Ending::Status(status), GuardAfterwards::Ends);
                 }
                 output::message("running the command without the lock, as --run-anyway says");

@@ -28,6 +28,7 @@
 //! - `witness` is a fourth process while CMD has the terminal, which shows Ctrl-C to the guard.
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
+//!   `other_host` leaves a trace of a run that is not for this host.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
 //!
 //! docs/internals/decisions/0015 has the reasons. It calls the launcher the front, and the exec
@@ -44,6 +45,7 @@ mod launcher;
 mod launcher_link;
 mod no_fork;
 mod once;
+mod other_host;
 mod process_tree;
 mod random;
 mod report;
@@ -121,8 +123,10 @@ fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
         output::message(&format!("--only-on: {warning}"));
     }
     let runs_here = is_listed(&Host::local(), &options.only_on)?;
-    if !runs_here && options.acquire.verbose {
-        output::message(&format!("doing nothing: this host, {}, is not in the list of --only-on", host_name()));
+    if !runs_here {
+        let why = format!("this host, {}, is not in the list of --only-on", host_name());
+        other_host::report(options, &why);
+        other_host::log(options, &why);
     }
     Ok(runs_here)
 }

@@ -13,6 +13,7 @@ use nix::unistd::{dup2_stdin, getpgrp};
 use tokio::time::{sleep, timeout};
 
 use super::blocked::BlockedError;
+use super::other_host;
 use super::random::jitter;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::{AcquiredLock, Request};
@@ -26,7 +27,7 @@ use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job::HoldsUntil;
-use distrilock_client::{Client, Standing};
+use distrilock_client::{AcquireError, Client, Standing};
 
 /// How long the daemon may take to answer requests that are left over from the wait.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -87,16 +88,14 @@ async fn settle(AcquiredLock { client, held }: &AcquiredLock) -> Result<(), Comm
 }
 
 /// Says why the lock could not be acquired, and returns the status for that. Like flock(1), it says
-/// nothing if the lock is busy, and like `--only-on` nothing on a host that is not listed.
+/// nothing if somebody else works under the lock.
 pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) -> u8 {
     let busy = options.busy_status();
-    if error.is_paused() {
+    if error.is_closed() || lacks_resource(options, error) {
         return output::report(&BlockedError::new(options, error).into(), busy);
     }
     if error.is_wrong_host() {
-        if options.acquire.verbose {
-            output::message(&output::escaped(&format!("doing nothing: {error}")));
-        }
+        other_host::report(options, &error.to_string());
         return status::DONE;
     }
     let status = match error.is_busy() && !options.acquire.verbose {
@@ -104,6 +103,13 @@ pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) ->
         false => output::report(error, busy),
     };
     if status == status::UNREACHABLE && !error.is_busy() { options.unreachable_status() } else { status }
+}
+
+/// Whether this host may not have something that the job needs, as opposed to the job itself.
+fn lacks_resource(RunOptions { acquire, .. }: &RunOptions, error: &CommandError) -> bool {
+    let CommandError::Acquire { error: AcquireError::WrongHost { lock, .. }, .. } = error else { return false };
+    let Some(lock) = lock.as_ref().or(acquire.names.0.first()) else { return false };
+    acquire.any || acquire.pool.is(lock) || acquire.resources().any(|resource| resource == lock)
 }
 
 /// Makes this process's input, and that of the programs that it starts, end at once.

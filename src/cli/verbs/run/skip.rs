@@ -5,10 +5,15 @@
 //! takes a *marker* first instead: a lock that later runs try, and that nobody waits for
 //! (docs/internals/decisions/0036).
 
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
 use super::blocked::BlockedError;
 use crate::base::checksum::fnv1a;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::{AcquiredLock, Request, acquire, wanted};
+use crate::cli::lock::refusal;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::options::{AcquireOptions, RunOptions};
 use distrilock_client::{AcquireError, Builder, Client, LockName};
@@ -17,13 +22,35 @@ use distrilock_protocol::name::NAME_BYTES_MAX;
 /// What the name of a marker ends with. Rules that allow `build*` allow the marker of `build`.
 const MARKER_SUFFIX: &str = ".skip-if-busy";
 
-/// Acquires the locks. The error is a busy lock if the job is skipped.
+/// How long a run waits for the end of a lock delay, unless `-w` says so, and how often it tries.
+const DELAY_WAIT_MAX: Duration = Duration::from_secs(300);
+const DELAY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Acquires the locks. The error is a busy lock if the job is skipped. A lock delay does not mean
+/// that the job is running, so the run waits for its end.
 pub(super) async fn obtain(
     request: Request<'_>,
     builder: Builder,
     run: &RunOptions,
 ) -> Result<AcquiredLock, CommandError> {
-    let mut options = run.acquire.clone();
+    let (began, mut options) = (Instant::now(), run.acquire.clone());
+    loop {
+        let error = match attempt(request, builder.clone(), run, options.clone()).await {
+            Err(error) if error.is_closed() && !error.is_paused() => error,
+            done => return done,
+        };
+        let left = run.acquire.wait.unwrap_or(DELAY_WAIT_MAX).checked_sub(began.elapsed() + DELAY_INTERVAL);
+        options.wait = options.wait.and(Some(left.ok_or(error)?));
+        sleep(DELAY_INTERVAL).await;
+    }
+}
+
+async fn attempt(
+    request: Request<'_>,
+    builder: Builder,
+    run: &RunOptions,
+    mut options: AcquireOptions,
+) -> Result<AcquiredLock, CommandError> {
     let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
     let markers: Vec<LockName> = options.names.0.iter().map(marker).collect();
     // Whichever of the two the request does not try has to be free all the same.
@@ -40,7 +67,7 @@ pub(super) async fn obtain(
         acquire(client, &options, &limit, request.audience).await
     });
     acquired.await.map_err(|error| match &error {
-        _ if error.is_paused() => error,
+        _ if error.is_closed() => error,
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. }
             if options.resources().all(|resource| Some(resource) != lock.as_ref()) =>
         {
@@ -74,7 +101,7 @@ async fn check_free(
     };
     match limit.bound(tried).await {
         Some(Err(error @ (AcquireError::Busy { .. } | AcquireError::WrongHost { .. }))) => {
-            Err(CommandError::Acquire { server: client.server().clone(), error })
+            Err(refusal::explained(client, options, error).await)
         }
         // If anything else is wrong with the job's own locks, the request itself reports it.
         _ => Ok(()),

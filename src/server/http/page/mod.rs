@@ -28,6 +28,7 @@ macro_rules! script {
             include_str!("script/ask.js"),
             include_str!("script/jobs.js"),
             include_str!("script/settings.js"),
+            include_str!("script/account.js"),
             include_str!("script/timeline.js"),
             include_str!("script/usage.js"),
             include_str!("script/address.js"),

@@ -2,13 +2,13 @@
 //! longer keep it, and for how long.
 //!
 //! Programs build and destructure `Peeked`, `Listed` and `Changes`, so
-//! these cannot get another field. [`WithDelay`] puts the member next to theirs, and `reserved`
-//! and `pause` as well.
+//! these cannot get another field. [`WithDelay`] puts all later fields next to theirs.
 
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 
+use super::account::{LockSettings, Obstacle};
 use super::detail::Detail;
 use super::reserved::Reservation;
 use super::settings::Pause;
@@ -72,12 +72,34 @@ pub struct WithDelay<T> {
     /// What its sessions have or want of a pool, and why its waiters wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<Detail>,
+    /// The settings that apply to it, if any do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Box<LockSettings>>,
+    /// Why it would not be granted now: as one slot or member if it is a pool, or else exclusively.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Box<Obstacle>>,
 }
 
 impl<T> WithDelay<T> {
     /// Puts the two together.
     pub fn new(inner: T, delay: Option<LockDelay>) -> Self {
-        Self { inner, delay, reserved: Vec::new(), alias_of: None, pause: None, pool: None, details: Vec::new() }
+        Self {
+            inner,
+            delay,
+            reserved: Vec::new(),
+            alias_of: None,
+            pause: None,
+            pool: None,
+            details: Vec::new(),
+            settings: None,
+            obstacle: None,
+        }
+    }
+
+    /// Converts `inner`, and keeps the other fields.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> WithDelay<U> {
+        let Self { inner, delay, reserved, alias_of, pause, pool, details, settings, obstacle } = self;
+        WithDelay { inner: convert(inner), delay, reserved, alias_of, pause, pool, details, settings, obstacle }
     }
 
     /// The same with these reservations.

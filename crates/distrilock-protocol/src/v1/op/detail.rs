@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::pool::{Labels, Share};
+use crate::v1::CauseWord;
 
 /// What else is known of a holder or a waiter of a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub struct Detail {
     /// Why it waits, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// Why it waits, for programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<CauseWord>,
 }
 
 impl Detail {
@@ -42,7 +46,8 @@ impl Detail {
         const RANGE: usize = 16;
         let labels = self.labels.iter().flat_map(|(key, value)| [key, value]);
         let texts = labels.chain(&self.members).chain(&self.node).chain(&self.why);
-        ROW + RANGE * self.ranges.len() + texts.map(|text| text.len() + 3).sum::<usize>()
+        let cause = self.cause.as_ref().map_or(0, |cause| cause.len());
+        ROW + cause + RANGE * self.ranges.len() + texts.map(|text| text.len() + 3).sum::<usize>()
     }
 
     /// The part of a pool that a session of this daemon has or wants.

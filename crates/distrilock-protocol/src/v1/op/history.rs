@@ -126,6 +126,17 @@ pub struct HistoryEvent {
     pub status: Option<u8>,
 }
 
+impl HistoryEvent {
+    /// The [`ended`](Self::ended) of a request from a host that the lock's settings do not list.
+    pub const SKIPPED: &str = "skipped: not one of its hosts";
+
+    /// Whether the request was refused for its host.
+    #[must_use]
+    pub fn is_skipped(&self) -> bool {
+        self.ended.as_deref() == Some(Self::SKIPPED)
+    }
+}
+
 /// How a name was used in a period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -289,7 +289,10 @@ impl WithDelay<Listed> {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let members = self.pool.iter().flat_map(|pool| &pool.members_in_use).map(|name| name.len() + 3);
-        self.inner.bytes() + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
+        let settings = self.settings.iter().flat_map(serde_json::to_vec).map(|text| text.len());
+        let texts = self.obstacle.iter().map(|it| &it.why).chain(self.pause.iter().map(|it| &it.reason));
+        let account: usize = settings.chain(texts.map(|text| text.len() + 40)).sum();
+        self.inner.bytes() + account + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
     }
 }
 

@@ -6,6 +6,7 @@
 //! that no other op has go into [`RequestObject`]. If the reply contains more than `ok`, the type
 //! of its body is here or in the file of the op.
 
+pub mod account;
 pub mod acquire;
 pub mod admin;
 pub mod change;

@@ -121,7 +121,7 @@ function showDetail() {
   const view = views[state.view];
   const item = view.item(cursor.key);
   const missing = link.known ? view.gone : "Connecting to the daemon.";
-  const besides = [missing, node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
+  const besides = [missing, accountVersion(), node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
   if (detailed && !detailed.isOld && detailed.item === item && detailed.key === cursor.key && detailed.besides === besides && detailed.named === settings.byName) {
     for (const [time, text] of ages) put(time, text());
     return;
@@ -133,8 +133,9 @@ function showDetail() {
   // Whoever is at a button or a line stays at it.
   const idOf = (element) => element.dataset.focus ?? element.ariaLabel;
   const focused = at("detail-body").contains(document.activeElement) && idOf(document.activeElement);
-  const gone = () => [...(state.view === "locks" ? [...pausesOf(cursor.key).map((pause) => aboutPause(pause, cursor.key)), ...aboutFailure(cursor.key)] : []), make("p", "", missing)];
-  at("detail-body").replaceChildren(...(item ? view.about(item) : gone()));
+  const isMember = account.key === cursor.key && account.pools.length > 0;
+  const gone = () => [...(state.view === "locks" ? [...pausesOf(cursor.key).map((pause) => aboutPause(pause, cursor.key)), ...aboutFailure(cursor.key)] : []), ...(isMember ? [] : [make("p", "", missing)])];
+  at("detail-body").replaceChildren(...aboutAccount(cursor.key), ...(item ? view.about(item) : gone()));
   if (focused) [...at("detail-body").querySelectorAll("button, summary")].find((one) => idOf(one) === focused)?.focus({ preventScroll: true });
   showPast(view.hasPast && isName(cursor.key) ? cursor.key : null);
 }

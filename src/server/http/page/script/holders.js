@@ -63,7 +63,8 @@ function waiterLine(session) {
 /** A line for each member of a pool, and for each that is still held after it was removed. */
 function memberLines(lock, { members }) {
   const holders = new Map(lock.holders.flatMap((holder) => (holder.members ?? []).map((name) => [name, holder])));
-  const pauses = new Map(memberPauses(lock.key).map((pause) => [pause.member, pause]));
+  // Of a member's pauses, the first ends last.
+  const pauses = new Map(memberPauses(lock.key).toReversed().map((pause) => [pause.member, pause]));
   const inUse = new Set([...holders.keys(), ...(lock.pool?.members_in_use ?? [])]);
   const present = new Set(members.map(({ name }) => name));
   const all = [...members, ...[...inUse].filter((name) => !present.has(name)).map((name) => ({ name, isRemoved: true }))];

@@ -83,7 +83,9 @@ function delayText({ cause, until }) {
 function whoOf({ key, who, delay }) {
   if (delay) return [who[0], `lock delay, ${delayText(delay)}`, who[2], "warn"];
   const [pause] = pausesOf(key);
-  return pause ? [who[0], pauseText(pause), who[2]] : who;
+  if (pause) return [who[0], pauseText(pause), who[2]];
+  const hosts = settings.byName.get(key)?.hosts.join(", ");
+  return hosts && !who[1] ? [who[0], `only on the hosts ${hosts}`, who[2]] : who;
 }
 
 /** A lock that is in use, or has a row for its settings. */

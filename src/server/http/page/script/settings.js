@@ -21,8 +21,8 @@ async function readSettings() {
     if (text === settings.text) return;
     const byName = new Map(names.map((named) => [named.name, { members: [], hosts: [], pauses: [], ...named }]));
     const all = [...byName.values()];
-    // Pools and paused names have a row even while nobody uses them.
-    const idle = all.filter((named) => sizeOf(named) || named.pauses.length).map(({ name }) => [name, dated({ lock: name, isIdle: true })]);
+    // Pools, and names with pauses or hosts, have a row even while nobody uses them.
+    const idle = all.map(({ name }) => [name, dated({ lock: name, isIdle: true })]);
     all.forEach((named) => (named.text = wordsOf(named)));
     settings = { ...settings, byName, patterns: all.filter(({ name }) => isPattern(name)), idle: new Map(idle), pauses: new Map(), failure: "", text };
   } catch (error) {
@@ -35,7 +35,7 @@ async function readSettings() {
 function wordsOf(named) {
   const members = named.members.flatMap((member) => [member.name, labelsText(member.labels)]);
   const pauses = named.pauses.flatMap(({ by, reason }) => ["paused", by, reason]);
-  return [sizeOf(named) ? "pool" : "", ...members, ...pauses].join("\n").toLowerCase();
+  return [sizeOf(named) ? "pool" : "", ...members, ...pauses, ...named.hosts].join("\n").toLowerCase();
 }
 
 const sizeOf = (named) => named && (named.size ?? named.members.length);
@@ -56,8 +56,8 @@ function fits(pattern, name) {
 /** The pauses of a whole name, each with the name or pattern that has it. */
 function pausesOf(key) {
   if (!settings.pauses.has(key)) {
-    // A pattern matches the name, or the text that the name stands for.
-    const spellings = isPattern(key) ? [] : [key, textOf(key)].filter(Boolean);
+    // A pattern matches the name, or the text or path that the name stands for.
+    const spellings = isPattern(key) ? [] : [key, textOf(key) ?? shownName(key)].filter(Boolean);
     const concerned = [settings.byName.get(key), ...settings.patterns.filter(({ name }) => spellings.some((one) => fits(name, one)))];
     const whole = ({ name, pauses }) => pauses.filter(({ member }) => !member).map((pause) => ({ ...pause, name }));
     // Names come and go for as long as the page is open.
@@ -72,7 +72,7 @@ const pauseText = ({ by, reason }) => `paused by ${by}${reason ? `: ${reason}` :
 
 /** The word in a row for the pauses of a name or of its members. */
 function pauseFlag(key) {
-  const members = memberPauses(key).length;
+  const members = new Set(memberPauses(key).map(({ member }) => member)).size;
   return pausesOf(key).length ? "paused" : members ? `${number(members)} paused` : "";
 }
 

@@ -36,7 +36,7 @@ const views = {
     about: aboutLock,
     hasPast: true,
     gone: "Nobody holds it or waits for it now.",
-    extent: "Locks that are held or waited for longer than a second, through all daemons of the lock directory; pools; and paused names.",
+    extent: "Locks that are held or waited for longer than a second, through all daemons of the lock directory; pools; and names with pauses or hosts.",
   },
   jobs: {
     label: "Jobs that run only so often", kind: "plain jobs", first: "amount",

@@ -1,0 +1,15 @@
+//! The account of a name: everything that is known of a lock ([`LockView`]), and one function that
+//! says whether a request would be granted now, and if not, why ([`LockView::obstacle_for`]).
+//!
+//! The daemon's listings and refusals, and the command's verbs, all go through it. It only
+//! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other
+//! daemons hold is as old as their boards (docs/internals/decisions/0044).
+
+mod obstacle;
+#[cfg(test)]
+mod tests;
+mod view;
+mod wire;
+
+pub(crate) use obstacle::{LockRequest, disagreement, paused_members};
+pub(crate) use view::{Claimant, LockView, PoolShare, Reserved};

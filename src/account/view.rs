@@ -1,0 +1,192 @@
+//! [`LockView`]: everything that is known of a lock.
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+
+use distrilock_protocol::pool::{Labels, PoolUse};
+use distrilock_protocol::v1::{
+    Attempt, LastRun, LockDelay, LockSettings, ModeWord, NameSettings, Obstacle, Pause, RecordedSequence, SessionInfo,
+};
+
+/// A lock with its sessions and settings. Its times are ages, except on boards and in snapshots,
+/// where they are moments; `left_ms` of the delay is then the moment at which the delay ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LockView {
+    /// Its name.
+    pub(crate) lock: String,
+    /// How it is held.
+    pub(crate) mode: Option<ModeWord>,
+    pub(crate) holders: Vec<Claimant>,
+    /// How many hold it, if more do than are listed.
+    pub(crate) holders_total: Option<usize>,
+    /// The waiters at this daemon in their order, then those at others.
+    pub(crate) waiters: Vec<Claimant>,
+    /// How many wait, if more do than are listed.
+    pub(crate) waiters_total: Option<usize>,
+    pub(crate) waiters_on_other_hosts: usize,
+    /// Whether another process holds its file.
+    pub(crate) contender: bool,
+    /// Its holders at daemons that no longer run.
+    pub(crate) last_known: Vec<Claimant>,
+    pub(crate) delay: Option<LockDelay>,
+    /// The lock of which this is only a second name.
+    pub(crate) alias_of: Option<String>,
+    pub(crate) pool: Option<Box<PoolUse>>,
+    pub(crate) settings: LockSettings,
+    /// The last run that counts.
+    pub(crate) run: Option<LastRun>,
+    /// How the latest run went.
+    pub(crate) attempt: Option<Attempt>,
+    /// The highest sequence number that was granted, if that was asked for.
+    pub(crate) sequence: Option<Box<RecordedSequence>>,
+    /// Why the daemon refuses this client every request for the lock, whoever holds it.
+    pub(crate) refusal: Option<Box<Obstacle>>,
+    /// What is in the way of the usual request, once the view is [explained](Self::explain).
+    pub(crate) obstacle: Option<Box<Obstacle>>,
+}
+
+/// A holder or a waiter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Claimant {
+    pub(crate) info: SessionInfo,
+    pub(crate) reserved: Option<Reserved>,
+    pub(crate) share: Option<Box<PoolShare>>,
+    /// Why a waiter waits.
+    pub(crate) obstacle: Option<Box<Obstacle>>,
+}
+
+/// A holder's request still waits for another lock, so nobody works under this one yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Reserved {
+    /// That lock, if the client may see it.
+    pub(crate) waits_for: Option<String>,
+}
+
+/// What a session has or wants of a pool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PoolShare {
+    pub(crate) take: u32,
+    pub(crate) labels: Labels,
+    pub(crate) members: Vec<String>,
+    /// Its slots, each range as its first slot and its length.
+    pub(crate) ranges: Vec<(u32, u32)>,
+}
+
+impl LockView {
+    /// A lock that nobody holds or waits for.
+    pub(crate) fn free(lock: String) -> Self {
+        Self { lock, ..Self::default() }
+    }
+
+    pub(crate) fn holder_count(&self) -> usize {
+        self.holders_total.unwrap_or(0).max(self.holders.len())
+    }
+
+    pub(crate) fn waiter_count(&self) -> usize {
+        self.waiters_total.unwrap_or(0).max(self.waiters.len())
+    }
+
+    /// Whether any session or process holds it.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.contender || self.holder_count() > 0
+    }
+
+    /// Whether it is held, and nobody says by whom or why.
+    pub(crate) fn has_unknown_holder(&self) -> bool {
+        self.is_locked() && self.holders.is_empty() && self.delay.is_none()
+    }
+
+    pub(crate) fn has_sessions(&self) -> bool {
+        !(self.holders.is_empty() && self.waiters.is_empty() && self.last_known.is_empty())
+    }
+
+    /// The holders, without those that have only reserved it.
+    pub(crate) fn working(&self) -> impl Iterator<Item = &Claimant> {
+        self.holders.iter().filter(|holder| holder.reserved.is_none())
+    }
+
+    /// Whether it is held, and not only reserved.
+    pub(crate) fn is_worked_under(&self) -> bool {
+        self.working().next().is_some() || self.is_locked() && self.holders.is_empty()
+    }
+
+    /// The holder to name if there is room for one.
+    pub(crate) fn first_holder(&self) -> Option<&Claimant> {
+        self.working().next().or(self.holders.first())
+    }
+
+    /// How many of its slots are held. Holders that are not listed count as one slot each.
+    pub(crate) fn slots_taken(&self) -> usize {
+        let taken: BTreeSet<u16> = self.holders.iter().flat_map(|holder| holder.taken.iter().copied()).collect();
+        taken.len().saturating_add(self.holder_count() - self.holders.len())
+    }
+
+    /// The pause of the whole lock that ends last.
+    pub(crate) fn pause(&self) -> Option<&Pause> {
+        self.settings.pauses.first().filter(|pause| pause.member.is_none())
+    }
+
+    /// Who holds a member of this pool, or the whole pool.
+    pub(crate) fn holder_of(&self, member: &str) -> Option<&Claimant> {
+        let has = |share: &PoolShare| share.members.iter().any(|name| name == member);
+        self.holders.iter().find(|holder| holder.share.as_deref().map_or(holder.mode != ModeWord::POOL, has))
+    }
+
+    /// Whether it has pauses or a list of hosts.
+    pub(crate) fn is_restricted(&self) -> bool {
+        !(self.settings.pauses.is_empty() && self.settings.hosts.is_empty())
+    }
+
+    /// Drops runs without a period. They are not of `--once-per`: `hold` keeps a mark there.
+    pub(crate) fn keep_only_job_runs(&mut self) {
+        self.run.take_if(|run| run.period_ms.is_none());
+        self.attempt.take_if(|attempt| attempt.period_ms.is_none());
+    }
+
+    /// Records that the lock is a pool, if its own settings say so.
+    pub(crate) fn set_pool_size(&mut self, own: &NameSettings) {
+        let size = own.size.or(u32::try_from(own.members.len()).ok()).filter(|size| *size > 0);
+        self.settings.pool = size.is_some();
+        if self.settings.pool {
+            self.pool.get_or_insert_default().size = size;
+        }
+    }
+
+    /// Changes each time of its sessions: ages go on, and moments and ages turn into each other.
+    pub(crate) fn map_times(&mut self, map: impl Fn(u64) -> u64) {
+        for session in self.holders.iter_mut().chain(&mut self.waiters) {
+            session.since_ms = map(session.since_ms);
+        }
+        for session in &mut self.last_known {
+            session.seen_ms = session.seen_ms.map(&map);
+        }
+    }
+
+    /// Lets this many milliseconds pass.
+    pub(crate) fn age(&mut self, passed_ms: u64) {
+        self.map_times(|age_ms| age_ms.saturating_add(passed_ms));
+        if let Some(delay) = &mut self.delay {
+            delay.left_ms = delay.left_ms.saturating_sub(passed_ms);
+        }
+    }
+}
+
+impl From<SessionInfo> for Claimant {
+    fn from(info: SessionInfo) -> Self {
+        Self { info, reserved: None, share: None, obstacle: None }
+    }
+}
+
+impl Deref for Claimant {
+    type Target = SessionInfo;
+
+    fn deref(&self) -> &SessionInfo {
+        &self.info
+    }
+}
+
+impl DerefMut for Claimant {
+    fn deref_mut(&mut self) -> &mut SessionInfo {
+        &mut self.info
+    }
+}

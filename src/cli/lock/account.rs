@@ -1,0 +1,161 @@
+//! Gathers the account of a name from a daemon. Each further fact is a request of its own, which
+//! an earlier daemon may not know.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{holders, lists};
+use crate::account::{LockRequest, LockView};
+use crate::cli::options::names::{Names, as_argument, shown};
+use crate::cli::text::output::{duration, escaped, message};
+use crate::cli::text::{pause, sessions};
+use distrilock_client::{Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell};
+
+/// How long the daemon may take for a fact that it reads from the lock directory.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How far back the history is searched for skipped runs: far enough for a weekly job.
+const SKIPS_WITHIN_MS: u64 = 8 * 24 * 60 * 60 * 1000;
+
+/// How many hosts with skipped runs are named.
+const SKIPS_MAX: usize = 5;
+
+/// A lock with its own settings in full.
+pub(crate) struct Account {
+    pub(crate) lock: LockView,
+    pub(crate) own: Option<NameSettings>,
+}
+
+impl Account {
+    /// Completes a lock that was peeked at with the settings that a peek has no room for.
+    pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
+        let needs_own = lock.settings.pool || lock.settings.more;
+        let own = if needs_own { client.settings_of(&lock.lock).await.ok().flatten() } else { None };
+        if let Some(own) = &own {
+            let pauses = &mut lock.settings.pauses;
+            let others: Vec<_> = own.pauses.iter().filter(|pause| !pauses.contains(pause)).cloned().collect();
+            pauses.extend(others);
+            lock.settings.hosts.clone_from(&own.hosts);
+        }
+        Self { lock, own }
+    }
+
+    /// Why this request would not be granted now.
+    pub(crate) fn obstacle(&self, request: &LockRequest) -> Option<Obstacle> {
+        self.lock.obstacle_for(request, self.own.as_ref())
+    }
+
+    /// Adds the waiters, with places and a count of the same moment, and warns if some are missing.
+    pub(crate) async fn add_waiters(
+        &mut self,
+        client: &Client,
+        names: &Names,
+        name: &LockName,
+    ) -> Result<(), RequestError> {
+        let (lock, mut total) = (&mut self.lock, 0_usize);
+        lock.waiters_on_other_hosts = 0;
+        for name in names.both(name) {
+            let listed = client.look_with_details(name.as_str()).await.map(Vec::from_iter);
+            let (mut listed, missing) = lists::known(listed)?;
+            lists::warn(missing.as_deref());
+            let Some(listed) = listed.pop().filter(|listed| !listed.waiters.is_empty()) else { continue };
+            let is_second_queue = total > 0;
+            total = total.saturating_add(listed.waiter_count());
+            lock.waiters_total = Some(total);
+            lock.waiters_on_other_hosts = lock.waiters_on_other_hosts.saturating_add(listed.waiters_on_other_hosts);
+            lock.waiters = holders::each_once(std::mem::take(&mut lock.waiters), listed.waiters);
+            if is_second_queue {
+                // The queues of two names have no common order.
+                lock.waiters.iter_mut().for_each(|waiter| (waiter.place, waiter.place_max) = (None, None));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the sequence number. Returns whether the daemon could tell.
+    pub(crate) async fn add_sequence(&mut self, client: &Client) -> bool {
+        let recorded = optional("its sequence number", client.sequence(&self.lock.lock)).await;
+        let is_known = recorded.is_some();
+        self.lock.sequence = recorded.filter(|recorded| recorded.sequence.is_some()).map(Box::new);
+        is_known
+    }
+
+    /// Adds the last run.
+    pub(crate) async fn add_run(&mut self, client: &Client) {
+        if let Some(listed) = optional("its last run", client.look_with_runs(&self.lock.lock)).await.flatten() {
+            (self.lock.run, self.lock.attempt) = (listed.run, listed.attempt);
+            self.lock.keep_only_job_runs();
+        }
+    }
+}
+
+/// Awaits a fact without which the rest is still worth showing, and warns if it is not known.
+async fn optional<T>(what: &str, request: impl Future<Output = Result<T, RequestError>>) -> Option<T> {
+    let why = match timeout(ANSWERED_WITHIN, request).await {
+        Ok(Ok(fact)) => return Some(fact),
+        // An earlier release keeps no such thing.
+        Ok(Err(RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. })) => return None,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the daemon did not answer in time".to_owned(),
+    };
+    message(&escaped(&format!("cannot tell {what}: {why}")));
+    None
+}
+
+/// On which hosts runs were skipped because of the lock's list of hosts. Not escaped.
+pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<String> {
+    let mut query = HistoryQuery::default();
+    let name = LockName::parse(lock.lock.as_bytes()).ok().filter(|_| !lock.settings.hosts.is_empty())?;
+    (query.lock, query.age_ms) = (Some(name), Some(SKIPS_WITHIN_MS));
+    let page = optional("which runs were skipped", client.history(&query)).await?;
+    let (mut hosts, mut skips) = (BTreeSet::new(), Vec::new());
+    for event in page.events.iter().filter(|event| event.is_skipped()) {
+        let host = event.introduction.host.as_ref().unwrap_or(&event.node);
+        if hosts.insert(host) && skips.len() < SKIPS_MAX {
+            skips.push(format!("{host} ({} ago)", duration(page.now_ms.saturating_sub(event.asked_at_ms))));
+        }
+    }
+    let more = if hosts.len() > skips.len() { " and more" } else { "" };
+    (!skips.is_empty()).then(|| format!("skipped on {}{more}", skips.join(", ")))
+}
+
+/// A pool that has a member with the name of a lock.
+pub(crate) struct Membership {
+    pub(crate) member: String,
+    pub(crate) pool: LockView,
+}
+
+impl Membership {
+    /// Asks about each of the pools that have this member.
+    pub(crate) async fn all(client: &Client, member: &str, pools: &[String]) -> Result<Vec<Self>, RequestError> {
+        let mut all = Vec::new();
+        for pool in pools {
+            let peeked = client.peek_with_delay(pool, true).await?;
+            all.push(Self { member: member.to_owned(), pool: Account::of(client, peeked.into()).await.lock });
+        }
+        Ok(all)
+    }
+
+    /// The pool as a word of a command line.
+    pub(crate) fn pool_argument(&self) -> String {
+        shell::word(&as_argument(&self.pool.lock)).into_owned()
+    }
+
+    /// Which pool it is, and the state of the member there. Not escaped.
+    pub(crate) fn describe(&self) -> String {
+        let Self { member, pool } = self;
+        let pauses = pool.settings.pauses.iter().filter(|pause| pause.member.as_ref().is_none_or(|it| it == member));
+        let held = match pool.holder_of(member) {
+            Some(holder) => Some(sessions::held_by(holder)),
+            None if pool.pool.as_ref().is_some_and(|used| used.members_in_use.contains(member)) => {
+                Some("in use".into())
+            }
+            None => (pool.is_locked() && pool.holders.is_empty()).then(|| "possibly in use".into()),
+        };
+        let states: Vec<String> = held.into_iter().chain(pauses.map(pause::describe)).collect();
+        let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };
+        format!("{member} is a member of the pool {}, and is {state}", shown(&pool.lock))
+    }
+}

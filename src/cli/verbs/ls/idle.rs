@@ -1,0 +1,30 @@
+//! A daemon lists only locks that are in use. Those that are paused or limited to some hosts often
+//! are not, and this adds them.
+
+use crate::account::LockView;
+use crate::cli::lock::lists;
+use crate::cli::options::names::{NamePattern, exact_names};
+use distrilock_client::{Client, ErrorWord, RequestError};
+
+/// Adds such locks, in the order of the names. Returns why some may be missing.
+pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut Vec<LockView>) -> Option<String> {
+    // Only the daemon knows which patterns, pools and delays concern a name.
+    for name in exact_names(patterns).unwrap_or_default() {
+        if locks.iter().all(|lock| lock.lock != name.as_str()) {
+            let lock = client.peek_with_delay(name.as_str(), false).await.ok().map(LockView::from);
+            locks.extend(
+                lock.filter(|it| it.is_restricted() || it.delay.is_some() || !it.settings.member_of.is_empty()),
+            );
+        }
+    }
+    match lists::restricted(client).await {
+        Ok(restricted) => locks.extend(restricted),
+        Err(RequestError::Refused { word: ErrorWord::Storage, message }) => return Some(message),
+        // Earlier releases have no settings.
+        Err(_) => {}
+    }
+    // The sort is stable, so what the daemon has listed stays.
+    locks.sort_by(|one, other| one.lock.cmp(&other.lock));
+    locks.dedup_by(|later, first| later.lock == first.lock);
+    None
+}
