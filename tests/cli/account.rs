@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use distrilock_testing::{Daemon, Dice, V1, command, eventually, http};
+use distrilock_testing::{Daemon, Dice, V1, comes_true, command, http};
 use serde_json::{Value, json};
 
 use super::json::Schema;
@@ -115,15 +115,20 @@ impl World {
 
     /// Waits until both daemons show the same sessions, and every waiter has a reason to wait.
     fn settle(&self) {
-        eventually("the boards show everything", || {
+        let state =
+            |lock: &Value| json!([lock["holders_total"], lock["waiters_total"], lock["pool"], lock["delay"]["cause"]]);
+        let is_explained =
+            |lock: &Value| lock["details"].as_array().into_iter().flatten().all(|it| it["cause"] != "elsewhere");
+        let mut unsettled = String::new();
+        let has_settled = comes_true(|| {
             let [one, other] = self.daemons.each_ref().map(|daemon| printed(&daemon.tcp(), "ls"));
-            let state = |lock: &Value| {
-                json!([lock["holders_total"], lock["waiters_total"], lock["pool"], lock["delay"]["cause"]])
-            };
-            let details = one.values().chain(other.values()).filter_map(|lock| lock["details"].as_array());
-            one.values().map(state).eq(other.values().map(state))
-                && details.flatten().all(|it| it["cause"] != "elsewhere")
+            let mut pairs = one.values().zip(other.values());
+            let found =
+                pairs.find(|(one, other)| state(one) != state(other) || !is_explained(one) || !is_explained(other));
+            unsettled = found.map(|(one, other)| format!("{one}\n{other}")).unwrap_or_default();
+            found.is_none() && one.keys().eq(other.keys())
         });
+        assert!(has_settled, "{unsettled}");
     }
 }
 
