@@ -3,6 +3,7 @@ No name server is asked, so they are the same while the network fails."""
 
 from __future__ import annotations
 
+import io
 import socket
 from typing import List
 
@@ -12,7 +13,7 @@ NAMES_MAX, NAME_BYTES_MAX = 16, 255
 def of_this_host() -> List[str]:
     """This host's name, followed by its names with other domains in /etc/hosts."""
     try:
-        with open("/etc/hosts", "rb") as file:
+        with io.FileIO("/etc/hosts") as file:  # The built-in open() is gone while Python ends.
             hosts = file.read().decode(errors="replace")
     except OSError:
         hosts = ""

@@ -151,7 +151,7 @@ class ScriptedTest(unittest.IsolatedAsyncioTestCase):
         threads, errors = set(threading.enumerate()), []
         for opening in (aio.connect, partial(aio.lock, "a")):
             try:
-                await asyncio.wait_for(opening(server=daemon.server)._begin(), 0.1)
+                await asyncio.wait_for(opening(server=daemon.server), 0.1)
             except asyncio.TimeoutError as error:
                 errors.append(error)
         self.assertEqual(len(errors), 2)

@@ -176,7 +176,7 @@ class NestingTest(unittest.TestCase):
         async def main() -> None:
             await asyncio.gather(nest(), nest())
             held = await aio.lock("h")
-            waits = asyncio.ensure_future(aio.lock("h", wait=None)._begin())
+            waits = asyncio.ensure_future(aio.lock("h", wait=None))
             await asyncio.sleep(0.1)
             await held.release()
             await (await waits).release()
