@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use super::options::STOP_MARGIN;
+use super::options::invocation::DISTRILOCK;
 use super::options::names::{as_argument, shown, with_paths};
 use super::options::usage_error::UsageError;
 use super::status;
@@ -29,8 +30,8 @@ pub(super) enum CommandError {
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
     Closed { lock: LockName, obstacle: Obstacle, refusal: Box<Self> },
     #[error(
-        "the distrilock run around this command holds {}, and waits for this command to end: take the lock only once, or \
-         run under the lock of the outer run with: distrilock run --reenter", shown(.0.as_str())
+        "the distrilock run around this command holds {}, and waits for this command to end: take the lock only once; if \
+         the outer run holds it exclusively, a run that needs nothing else can use its lock with: distrilock run --reenter", shown(.0.as_str())
     )]
     OwnLock(LockName),
     #[error("{server}: the daemon did not answer within {} ms, so {so}; look at that daemon (systemctl status distrilock)", .after.as_millis())]
@@ -288,9 +289,13 @@ fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
     let remedy = match error {
         AcquireError::TooSlow { stop_within_max, .. } => return too_slow_remedy(*stop_within_max).into(),
         _ if error.is_paused() => "",
-        AcquireError::WrongHost { .. } => "; distrilock pool ls shows them",
+        AcquireError::WrongHost { .. } => return format!("; {DISTRILOCK} pool ls shows them").into(),
         AcquireError::Busy { lock, .. } => {
-            return format!("; wait for it, as with -w 10m, or see who holds it: {}", who(lock.as_ref())).into();
+            return format!(
+                "; wait for it, with -w 10m in place of -n (for try, use lock), or see who holds it: {}",
+                who(lock.as_ref())
+            )
+            .into();
         }
         AcquireError::Timeout { lock, .. } => return format!("; see who holds it: {}", who(lock.as_ref())).into(),
         // What a pool cannot grant has nothing to do with others.
@@ -310,8 +315,8 @@ fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
 /// The command that says who holds this lock.
 fn who(lock: Option<&LockName>) -> String {
     match lock {
-        Some(lock) => format!("distrilock who {}", shell::word(&as_argument(lock.as_str()))),
-        None => "distrilock ls".to_owned(),
+        Some(lock) => format!("{DISTRILOCK} who {}", shell::word(&as_argument(lock.as_str()))),
+        None => format!("{DISTRILOCK} ls"),
     }
 }
 

@@ -82,7 +82,7 @@ impl Session {
     pub(super) fn describe_to_replaced(&self) -> String {
         let said = self.mailbox.introduction().unwrap_or_default();
         let name = said.name.unwrap_or_else(|| format!("session {} at {}", self.id, self.shared.node));
-        let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.note];
+        let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.note.filter(|note| !note.is_empty())];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 

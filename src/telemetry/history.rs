@@ -303,7 +303,10 @@ impl fmt::Display for SessionLabel<'_> {
             (None, None, None) => f.write_str(peer)?,
         }
         let pid = said.pid.map(|pid| format!("pid {pid}"));
-        for detail in [pid.as_ref(), said.command.as_ref(), said.note.as_ref()].into_iter().flatten() {
+        for detail in [pid.as_ref(), said.command.as_ref(), said.note.as_ref().filter(|note| !note.is_empty())]
+            .into_iter()
+            .flatten()
+        {
             write!(f, ", {detail}")?;
         }
         Ok(())

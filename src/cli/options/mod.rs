@@ -11,6 +11,7 @@ mod headings;
 mod hold;
 pub(super) mod hosts;
 mod inspect;
+pub(super) mod invocation;
 pub(super) mod lease;
 pub(super) mod names;
 pub(super) mod paths;
@@ -31,6 +32,7 @@ use nix::unistd::Pid;
 
 use super::status;
 use crate::base::human_values;
+use distrilock_client::shell;
 use names::{NamePattern, Names};
 
 pub(super) use acquire::AcquireOptions;
@@ -106,6 +108,16 @@ pub(super) struct ServerOptions {
     /// $DISTRILOCK_TOKEN_FILE, or what client.toml says
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
+}
+
+impl ServerOptions {
+    /// The options that say which daemon to use and how, as they can be typed into a shell.
+    pub(super) fn typed(&self) -> Vec<String> {
+        let servers = self.named.iter().flat_map(|list| &list.0).map(|server| ("server", server.to_string()));
+        let files = [("ca", &self.ca), ("cert", &self.cert), ("key", &self.key), ("token-file", &self.token_file)];
+        let files = files.into_iter().filter_map(|(option, path)| Some((option, path.as_ref()?.display().to_string())));
+        servers.chain(files).map(|(option, value)| format!("--{option} {}", shell::word(&value))).collect()
+    }
 }
 
 /// The options of `run` that mean nothing in `elect`, or are refused there.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nix::unistd::Pid;
 
+use super::invocation::DISTRILOCK;
 use super::values::ValueError;
 use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, KICK_REASON_BYTES_MAX, WHERE_BYTES_MAX};
 
@@ -35,7 +36,7 @@ pub(crate) enum UsageError {
     Reason,
     #[error(
         "there is no command to run under the lock {names}, as in: distrilock run nightly ./backup.sh; to hold it without \
-         one, use: distrilock lock {locks}"
+         one, use: {DISTRILOCK} lock {locks}"
     )]
     NoCommand { names: String, locks: String },
     #[error(
@@ -63,10 +64,10 @@ pub(crate) enum UsageError {
     NoProcess(Pid),
     #[error("elect waits for the lock again and again, and ends its command whenever it is lost: {0} does not fit")]
     NotInElect(&'static str),
-    #[error("try does not wait; use: distrilock lock -w {}s {locks}", .wait.as_secs_f64())]
+    #[error("try does not wait; use: {DISTRILOCK} lock -w {}s {locks}", .wait.as_secs_f64())]
     TryWaits { locks: String, wait: Duration },
     #[error(
-        "hold is for units of systemd with Type=notify, such as distrilock-hold@{names}.service; elsewhere, use: distrilock \
+        "hold is for units of systemd with Type=notify, such as distrilock-hold@{names}.service; elsewhere, use: {DISTRILOCK} \
          lock {locks}"
     )]
     NoService { names: String, locks: String },

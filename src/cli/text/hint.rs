@@ -54,7 +54,13 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     let root = CommandLine::command();
     let parent = verb_of(before);
     let similar = similar_verb(parent.as_ref().map_or(Some(&root), |parent| root.find_subcommand(parent))?, word);
-    if let Some(line) = similar.and_then(|verb| valid(&[before, &[verb], after])) {
+    // `check ./job` lacks its verb, and `pool pause` has one too many.
+    let has_script = parent.is_none() && after.first().is_some_and(|next| next.contains('/') && is_program(next));
+    let corrected =
+        similar.filter(|verb| *verb == "run" || !has_script).and_then(|verb| valid(&[before, &[verb], after]));
+    let without_pool =
+        || valid(&[before.strip_suffix(&["pool"]).filter(|_| ["pause", "resume"].contains(&word))?, &words[at..]]);
+    if let Some(line) = corrected.or_else(without_pool) {
         return Some(format!("you may mean: {line}"));
     }
     if let Some(parent) = parent {

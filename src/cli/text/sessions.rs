@@ -15,8 +15,11 @@ use distrilock_protocol::want::rank;
 pub(crate) fn describe(session: &SessionInfo) -> String {
     let mut text = called(session);
     let pid = session.introduction.pid.map(|pid| format!("pid {pid}"));
-    let details: Vec<String> =
-        pid.into_iter().chain(session.introduction.command.clone()).chain(session.introduction.note.clone()).collect();
+    let details: Vec<String> = pid
+        .into_iter()
+        .chain(session.introduction.command.clone())
+        .chain(session.introduction.note.clone().filter(|note| !note.is_empty()))
+        .collect();
     if !details.is_empty() {
         text.push_str(&format!(" ({})", details.join(", ")));
     }

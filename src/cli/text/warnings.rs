@@ -9,7 +9,8 @@ use std::io::{self, IsTerminal};
 
 use super::output::{complain, escaped, message};
 use super::programs::{file_name, is_program, launches};
-use crate::cli::options::names::Names;
+use crate::cli::options::names::{NamePattern, Names};
+use crate::cli::options::pool::PoolVerb;
 use crate::cli::options::{AcquireOptions, CommandLine, RunOptions, ServerOptions, Verb};
 use distrilock_client::{Server, shell};
 
@@ -29,7 +30,7 @@ const BARE_PERIOD_MAX: u8 = 24;
 /// Prints the warnings about a command line. `arguments` are its words.
 pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let mut mistakes = vec![unused_tls_files(&line.servers)];
+    let mut mistakes = vec![unused_tls_files(&line.servers), empty_pattern(&line.verb)];
     let mut doubts = Vec::new();
     let mut acquire = None;
     match &line.verb {
@@ -73,6 +74,23 @@ fn relative_path(path: &str) -> String {
         shell::word(&format!("name:{path}")),
         shell::word(&format!("./{path}")),
     )
+}
+
+/// `ls "$LOCK"` with an empty variable.
+fn empty_pattern(verb: &Verb) -> Option<String> {
+    let patterns = match verb {
+        Verb::Ls(options) => &options.patterns,
+        Verb::Watch(options) => &options.patterns,
+        Verb::History(options) => &options.names,
+        Verb::Pool(options) => match &options.verb {
+            PoolVerb::Ls { configured, .. } => configured,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    patterns
+        .contains(&NamePattern::parse("").ok()?)
+        .then(|| "an empty pattern matches no lock: is a variable empty?".to_owned())
 }
 
 /// `deploy-$STAGE` with an empty variable.

@@ -10,6 +10,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask, servers_of};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::waiting::{self, Audience};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::{DrainOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
@@ -47,7 +48,7 @@ pub(super) fn main(options: &DrainOptions, servers: &ServerOptions) -> Result<u8
             return Ok(status::DONE);
         }
         print(&format!(
-            "the daemon at {node} grants nothing new until distrilock drain --end, or until it is restarted\n"
+            "the daemon at {node} grants nothing new until {DISTRILOCK} drain --end, or until it is restarted\n"
         ))?;
         let left = held(&client).await?;
         print(&left.iter().take(LOCKS_SHOWN_MAX).map(line).collect::<String>())?;

@@ -12,10 +12,11 @@ use crate::cli::text::output::print;
 const MANUAL: &str = include_str!("../../../docs/reference/distrilock.md");
 
 /// The topics, with the headings of their sections.
-const TOPICS: [(&str, &str); 14] = [
+const TOPICS: [(&str, &str); 15] = [
     ("servers", "Where the daemon is"),
     ("names", "Names"),
     ("combining", "How options combine"),
+    ("warnings", "Warnings"),
     ("time-limits", "Time limits"),
     ("pools", "Taking from a pool"),
     ("once-per", "Once per day"),

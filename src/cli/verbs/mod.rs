@@ -32,6 +32,7 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use super::options::invocation::DISTRILOCK;
 use super::options::{CommandLine, Verb};
 use super::status;
 use super::text::{output, warnings};
@@ -41,6 +42,7 @@ pub(super) use run::run_as_helper;
 /// Does what the command line says. `arguments` are its words.
 pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     output::be_quiet(line.quiet);
+    DISTRILOCK.set_options(line.servers.typed());
     warnings::warn(&line, arguments);
     let servers = &line.servers;
     let ended = match line.verb {

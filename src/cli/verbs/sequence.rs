@@ -3,6 +3,7 @@
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, shown};
 use crate::cli::options::{SequenceOptions, ServerOptions};
 use crate::cli::status;
@@ -34,7 +35,7 @@ fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
     let path = options.names.doubtful_path().filter(|path| Names::one(path).is_ok_and(|names| names.0.contains(name)));
     let warning = match path {
         Some(path) => format!(
-            "{path} is taken as a path; if it is a name: distrilock sequence {}{}",
+            "{path} is taken as a path; if it is a name: {DISTRILOCK} sequence {}{}",
             if options.reset { "--reset " } else { "" },
             shell::word(&format!("name:{path}"))
         ),

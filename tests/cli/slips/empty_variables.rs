@@ -36,6 +36,18 @@ fn other_gaps_are_reported() {
         typed(r#"distrilock run deploy "$JOB""#).status(69).says("is a variable empty?"),
         typed("CI=1 distrilock run deploy-$STAGE ./job").says("write name:deploy-").runs_job(),
         typed(r#"distrilock run --note "$URL" x distrilock who x"#).status(1).prints("who x)"),
+        typed(r#"distrilock ls "$LOCK""#)
+            .says("an empty pattern")
+            .then(typed(r#"distrilock history "$LOCK""#).says("an empty pattern"))
+            .then(typed(r#"distrilock pool ls "$POOL""#).says("an empty pattern")),
+        typed(
+            r#"exec 3<>/dev/tcp/${TCP/://}
+            echo '{"op":"hello","version":1,"pid":7,"note":""}' >&3; read -r _ <&3
+            echo '{"op":"acquire","lock":"x"}' >&3; read -r _ <&3
+            distrilock who x"#,
+        )
+        .status(1)
+        .prints("(pid 7)"),
         typed("distrilock -q fence file $DISTRILOCK_FENCE").status(64).says("--fence"),
         typed("CI=1 DISTRILOCK_SERVER=$HOST distrilock run deploy ./job")
             .given(r#"mkdir -p .config/distrilock; echo "server = '$TCP'" >.config/distrilock/client.toml"#)

@@ -23,6 +23,9 @@ fn guessed_verbs_lead_to_real_ones() {
         refused("hist", "history").never("distrilock run"),
         refused("'' ./job", "unrecognized").never("distrilock run"),
         refused("help pool set", "you may mean").then(advice("distrilock pool set").prints("--hosts")),
+        refused("pool pause rig --reason repair", "you may mean")
+            .given("distrilock pool set rig rig1")
+            .then(advice("distrilock pause").prints("paused")),
         refused("man run", "man pages").then(advice("distrilock help").prints("--once-per")),
     ]);
 }
@@ -32,6 +35,7 @@ fn guessed_verbs_lead_to_real_ones() {
 fn habits_of_other_tools_lead_to_run() {
     let habits = [
         ("backup ./job", "run backup ./job"),
+        ("check ./job", "run check ./job"),
         ("backup -c ./job", "run backup -c ./job"),
         ("-n ./backup.lock ./job", "run -n ./backup.lock ./job"),
         ("-w 5 run backup ./job", "run -w 5 backup ./job"),
@@ -71,6 +75,28 @@ fn advice_keeps_the_options() {
         refused("run --pool rig --where board=b", "no command")
             .given("distrilock pool set rig rig1 board=a rig2 board=b")
             .then(lock("rig2")),
+    ]);
+}
+
+/// Advice reaches the daemon that the refused line named, and fits that line.
+#[test]
+fn advice_after_a_refusal_works() {
+    check([
+        typed("distrilock run --server $TCP -v -n db ./job")
+            .given("holding db")
+            .status(1)
+            .says("in place of -n")
+            .then(advice("distrilock --server tcp://").status(1).prints("db is held")),
+        typed("distrilock --server $DISTRILOCK_SERVER drain").prints("/socket drain --end"),
+        typed("distrilock run --pool rig ./job")
+            .status(65)
+            .says("not a pool")
+            .then(advice("distrilock pool set"))
+            .then(typed("distrilock run --pool rig ./job").runs_job()),
+        typed("distrilock run -s db distrilock run --reenter db ./job")
+            .status(65)
+            .says("holds it exclusively")
+            .then(typed("distrilock run db distrilock run --reenter db ./job").runs_job()),
     ]);
 }
 

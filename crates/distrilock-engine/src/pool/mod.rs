@@ -89,7 +89,9 @@ impl Pool {
     pub(crate) fn misfit(pool: Option<&Self>, name: &LockName, wanted: &Share) -> Option<String> {
         let Share { take, labels, .. } = wanted;
         let Some(pool) = pool else {
-            return Some(format!("{name} is not a pool; give it a size or members with `distrilock pool set {name}`"));
+            return Some(format!(
+                "{name} is not a pool; check the name, or give it a size or members, as in: distrilock pool set --size 1 {name}"
+            ));
         };
         let which = labels_text(labels);
         if let Self::Size(size) = pool {

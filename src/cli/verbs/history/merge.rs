@@ -122,5 +122,5 @@ fn holder_of(event: &HistoryEvent) -> String {
         (None, None, None) => event.peer.clone().unwrap_or_else(|| event.session.clone()),
     };
     let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.command.clone(), said.note.clone()];
-    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+    Vec::from_iter(parts.into_iter().flatten().filter(|part| !part.is_empty())).join(", ")
 }

@@ -8,6 +8,7 @@ use super::change::SettingsError;
 use super::target::Target;
 use crate::cli::lock::lists;
 use crate::cli::options::hosts::never_matching;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use distrilock_client::{Client, NameSettings};
 
@@ -49,7 +50,7 @@ impl<'a> Additions<'a> {
         let found = self.moves_in_use(client).await.0.into_iter().find(|it| !is_local(&it.member));
         let Some(Move { member, from, to }) = found else { return Ok(()) };
         let advice = match is_listed(&self.before, &from, &member) {
-            true => format!("; to keep further jobs off it: distrilock pool rm {} {member}", argument(&from)),
+            true => format!("; to keep further jobs off it: {DISTRILOCK} pool rm {} {member}", argument(&from)),
             false => String::new(),
         };
         Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })

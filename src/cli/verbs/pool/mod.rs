@@ -17,6 +17,7 @@ use crate::base::name_pattern;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{NamePattern, exact_names, is_chosen, shown};
 use crate::cli::options::pool::{PoolOptions, PoolVerb};
 use crate::cli::status;
@@ -83,7 +84,7 @@ async fn chosen(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSet
 /// Says where to look for a name that has no size, members or hosts.
 fn warn_of_missing(name: &str, all: &[NameSettings]) {
     let see = |what: &str, other: &str| {
-        warn(&format!("{} is {what} {}; see: distrilock pool ls {}", shown(name), shown(other), argument(other)));
+        warn(&format!("{} is {what} {}; see: {DISTRILOCK} pool ls {}", shown(name), shown(other), argument(other)));
     };
     pools_of(all, name).iter().for_each(|pool| see("a member of the pool", &pool.name));
     for pattern in all.iter().filter(|it| it.name != name && name_pattern::matches(&it.name, name)) {

@@ -7,6 +7,7 @@ use super::change::{SettingsError, failure, report};
 use super::members::{Additions, stem};
 use super::table;
 use crate::cli::error::CommandError;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::text::output::{escaped, print};
@@ -80,7 +81,7 @@ fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSetti
         match change {
             Change::Remove { .. } => {
                 warn(&format!(
-                    "{start}, and stays in it; to remove it: distrilock pool rm {} {name}",
+                    "{start}, and stays in it; to remove it: {DISTRILOCK} pool rm {} {name}",
                     argument(&pool.name)
                 ));
             }
@@ -89,7 +90,7 @@ fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSetti
     }
     if pools.is_empty() && !has_changed {
         let advice = match all.iter().any(|it| it.name == name && it.pause().is_some()) {
-            true => format!("; to end its pause: distrilock resume {}", argument(name)),
+            true => format!("; to end its pause: {DISTRILOCK} resume {}", argument(name)),
             false => suggestion(all, name).unwrap_or_default(),
         };
         warn(&format!("nothing was removed, because {} has no size, members or hosts{advice}", shown(name)));
@@ -101,7 +102,7 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
     let pool = argument(&old.name);
     // A pool with a size refuses members, so there is nothing to undo.
     let undo = |member: &str| {
-        if old.size.is_some() { String::new() } else { format!("distrilock pool rm {pool} {member} && ") }
+        if old.size.is_some() { String::new() } else { format!("{DISTRILOCK} pool rm {pool} {member} && ") }
     };
     for PoolMember { name, labels, .. } in members {
         let is_first = old.members.is_empty() && labels.is_empty();
@@ -109,14 +110,14 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
         let is_like = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);
         if is_first && members.len() == 1 && is_size {
             warn(&format!(
-                "{name} is taken as the name of one member; for a size: {}distrilock pool set --size {name} {pool}",
+                "{name} is taken as the name of one member; for a size: {}{DISTRILOCK} pool set --size {name} {pool}",
                 undo(name)
             ));
         } else if is_first && !hosts.contains(name) && hosts.iter().any(is_like) {
             let names = members.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(",");
             let list = shell::word(&format!("{},{names}", hosts.join(","))).into_owned();
             return warn(&format!(
-                "{name} is taken as a member; for a host: {}distrilock pool set --hosts {list} {pool}",
+                "{name} is taken as a member; for a host: {}{DISTRILOCK} pool set --hosts {list} {pool}",
                 undo(&names)
             ));
         }

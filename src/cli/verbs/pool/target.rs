@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::advice::{argument, warn};
 use super::change::SettingsError;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::PausedOptions;
 use distrilock_client::{Change, NameSettings, Pause, shell};
@@ -51,9 +52,9 @@ impl<'a> Target<'a> {
         let reason = reason.map(|reason| format!(" --reason={}", shell::word(reason))).unwrap_or_default();
         let name = argument(self.name);
         match self.member {
-            Some(member) if member.starts_with('-') => format!("distrilock {verb}{reason} -- {name} {member}"),
-            Some(member) => format!("distrilock {verb} {name} {member}{reason}"),
-            None => format!("distrilock {verb} {name}{reason}"),
+            Some(member) if member.starts_with('-') => format!("{DISTRILOCK} {verb}{reason} -- {name} {member}"),
+            Some(member) => format!("{DISTRILOCK} {verb} {name} {member}{reason}"),
+            None => format!("{DISTRILOCK} {verb} {name}{reason}"),
         }
     }
 }

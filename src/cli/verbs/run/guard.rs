@@ -34,6 +34,7 @@ use crate::cli::lock::suspension::{JobState, Suspension};
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::waiting::Audience;
 use crate::cli::lock::{nesting, stop_time};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::{CommandLine, RunOptions, ServerOptions, Verb};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
 use crate::cli::process::given_signals::GivenSignals;
@@ -56,6 +57,7 @@ pub(super) fn main(arguments: &[OsString]) -> u8 {
         return status::USAGE;
     };
     output::be_quiet(arguments.line.quiet);
+    DISTRILOCK.set_options(arguments.line.servers.typed());
     let Pipes { report_writer, signal_reader } = arguments.pipes;
     let ended = open_descriptors().map_err(CommandError::system("guard the command")).and_then(|mut inherited| {
         inherited.retain(|descriptor| ![report_writer, signal_reader, arguments.copy_sender].contains(descriptor));
