@@ -47,6 +47,11 @@ pub(crate) fn is_held_by_own_job(options: &AcquireOptions) -> bool {
     job::is_enclosed() && OuterRun::all().iter().any(|run| options.names.0.iter().any(|name| run.holds(name.as_str())))
 }
 
+/// Whether one of these holders of a name is a run around this process.
+pub(crate) fn includes_outer_run(holders: &[SessionInfo], name: &str) -> bool {
+    OuterRun::all().iter().any(|run| holders.iter().any(|holder| is_of(run, holder, name)))
+}
+
 /// Whether a holder is this outer run.
 pub(super) fn is_of(run: &OuterRun, holder: &SessionInfo, name: &str) -> bool {
     let pid = holder.introduction.pid.and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);

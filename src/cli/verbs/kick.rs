@@ -13,6 +13,7 @@ use crate::cli::lock::account::{Account, Membership};
 use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask, servers_of};
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, Whom, as_argument, shown};
 use crate::cli::options::{KickOptions, ServerOptions};
 use crate::cli::status;
@@ -203,7 +204,7 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
             let node = holder.node.as_ref().unwrap_or(&client.welcome().node);
             let place = holder.node.as_ref().map(|node| format!(", ask its daemon at {node}")).unwrap_or_default();
             let (whom, reason) = (format!("{}@{node}", holder.session), shell::word(reason));
-            parts.push(format!("to end that job{place}: distrilock kick {} --reason {reason}", shell::word(&whom)));
+            parts.push(format!("to end that job{place}: {DISTRILOCK} kick {} --reason {reason}", shell::word(&whom)));
         }
     }
     KickError::Nobody(parts.join("; "))

@@ -12,6 +12,7 @@ use crate::cli::lock::account::{Account, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::options::{LastRunOptions, ServerOptions};
 use crate::cli::status;
@@ -84,13 +85,13 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<(Stri
         Err(error) if error.is_paused() => return Ok((escaped(&format!("nothing is forgotten: {error}")), true)),
         Err(AcquireError::Busy { .. }) => {
             let name = escaped(&shell::word(&as_argument(name.as_str())));
-            return Ok((format!("the lock is held, perhaps by a run; to see by whom: distrilock who {name}"), true));
+            return Ok((format!("the lock is held, perhaps by a run; to see by whom: {DISTRILOCK} who {name}"), true));
         }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error }),
     };
     if matches!(held.last_run().await, Ok(None)) {
         message(&escaped(&format!(
-            "no run is recorded under {}; to see the jobs: distrilock ls",
+            "no run is recorded under {}; to see the jobs: {DISTRILOCK} ls",
             shown(name.as_str())
         )));
     }

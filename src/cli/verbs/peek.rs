@@ -6,6 +6,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, Membership, skipped_runs};
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::{PeekOptions, ServerOptions};
 use crate::cli::status;
@@ -75,7 +76,7 @@ async fn report_on(
         return Ok((json_line(&sessions::lock_to_json(lock)), status));
     }
     let memberships = Membership::all(client, &lock.lock, &lock.settings.member_of).await?;
-    let membership = |it: &Membership| format!("{}; see: distrilock who {}", it.describe(), it.pool_argument());
+    let membership = |it: &Membership| format!("{}; see: {DISTRILOCK} who {}", it.describe(), it.pool_argument());
     let mut lines: Vec<String> = memberships.iter().map(membership).collect();
     lines.extend(if in_full { everything(&account) } else { briefly(lock) });
     if in_full {

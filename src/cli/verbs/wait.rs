@@ -8,8 +8,10 @@ use tokio::time::sleep;
 use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect, introduction, only_asking};
+use crate::cli::lock::nesting::includes_outer_run;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::waiting::{self, Audience};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{as_argument, shown};
 use crate::cli::options::{ServerOptions, WaitOptions};
 use crate::cli::status;
@@ -27,12 +29,22 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
         let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
         let free = async {
             for name in &names {
+                let mut is_first = true;
                 loop {
                     let peeked =
                         client.peek_with_delay(name.as_str(), false).await.map_err(CommandError::request(&client))?;
                     if !peeked.locked {
                         warn_if_member(&peeked.into());
                         break;
+                    }
+                    if std::mem::take(&mut is_first)
+                        && options.wait.is_none()
+                        && includes_outer_run(&peeked.holders, name.as_str())
+                    {
+                        message(&escaped(&format!(
+                            "warning: the distrilock run around this command holds {}, so this wait may never end",
+                            shown(name.as_str())
+                        )));
                     }
                     let left = options.wait.map_or(POLL_INTERVAL, |time| time.saturating_sub(limit.elapsed()));
                     if left.is_zero() {
@@ -61,7 +73,7 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
 fn warn_if_member(lock: &LockView) {
     for pool in &lock.settings.member_of {
         message(&escaped(&format!(
-            "{} is a member of the pool {}, and may still be in use; to wait for the whole pool: distrilock wait {}",
+            "{} is a member of the pool {}, and may still be in use; to wait for the whole pool: {DISTRILOCK} wait {}",
             lock.lock,
             shown(pool),
             shell::word(&as_argument(pool))
