@@ -33,6 +33,7 @@ impl Diagnosis {
             Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
             Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
             Problem::EarlierDaemons => checkup.survey.earlier_daemons.clone().filter(|_| !settings.is_empty()),
+            Problem::SettingsLost => when(shared.settings_store.has_lost_pools()),
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
             Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),

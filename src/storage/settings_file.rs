@@ -126,6 +126,23 @@ impl<'a> SettingsFiles<'a> {
         daemon_dir::open(self.directory).is_ok()
     }
 
+    /// Whether settings were written, and both copies are gone.
+    #[must_use]
+    pub fn have_vanished(&self) -> bool {
+        // In this order, since the first change writes the note last.
+        self.is_noted() && matches!(self.version(), Ok(None))
+    }
+
+    /// What a daemon says that finds the settings gone, and has never read them.
+    #[must_use]
+    pub fn loss(&self) -> String {
+        format!(
+            "the settings have vanished, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
+             delete {} to do without them",
+            daemon_dir::path(self.directory).join(SETTINGS_NOTE).display()
+        )
+    }
+
     fn is_noted(&self) -> bool {
         let note = version_of(&daemon_dir::path(self.directory).join(SETTINGS_NOTE));
         note.is_ok_and(|note| note.is_some_and(|note| note.bytes > 0))

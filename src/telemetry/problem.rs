@@ -76,6 +76,9 @@ problems! {
     EarlierDaemons "earlier_daemons" Degraded
         "daemons of an earlier release ignore the pauses, pools and hosts of this lock directory"
         "upgrade or stop them",
+    SettingsLost "settings_lost" Degraded
+        "the pools and lists of hosts have vanished from the lock directory"
+        "restore them with distrilock pool apply FILE, or restart the daemon to do without them",
     SettingsCopy "settings_copy" Degraded
         "one of the two copies of the settings is damaged or missing"
         "write both again: distrilock pool export | distrilock pool apply -",

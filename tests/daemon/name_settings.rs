@@ -442,6 +442,35 @@ fn damage() {
     assert_eq!(try_lock(&daemon, "a")["ok"], true);
 }
 
+/// Settings that vanish while no daemon runs may have had a pause. Both remedies work. A daemon
+/// that sees its pools vanish reports that until they are back.
+#[test]
+fn vanished_settings_are_reported() {
+    let site = Site::new(ALL);
+    let delete = |names: &[&str]| names.iter().for_each(|name| fs::remove_file(site.file(name)).expect("it is ours"));
+    for applies in [true, false] {
+        change(&site.daemon(), pause("a"));
+        delete(&["settings", "settings.copy"]);
+        let daemon = site.daemon();
+        assert_refused(&try_lock(&daemon, "a"), "storage", "have vanished");
+        assert_refused(&try_change(&daemon, &[resume("b")]), "storage", "have vanished");
+        if applies {
+            change(&daemon, json!({"do": "clear"}));
+        } else {
+            delete(&["settings-note"]);
+        }
+        eventually("it grants again", || try_lock(&daemon, "a")["ok"] == true);
+    }
+    let (daemon, pool) = (site.daemon(), json!({"do": "set", "name": "seats", "size": 2}));
+    let is_reported =
+        || V1::connect(&daemon.tcp()).request(json!({"op": "health"})).to_string().contains("settings_lost");
+    change(&daemon, pool.clone());
+    delete(&["settings.copy", "settings"]);
+    eventually("the loss is reported", is_reported);
+    change(&daemon, pool);
+    eventually("the problem is gone", || !is_reported());
+}
+
 /// An empty first copy without a second is damage, unless no change was ever made. Deleting it is
 /// a remedy.
 #[test]

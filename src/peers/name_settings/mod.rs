@@ -37,6 +37,7 @@ pub(crate) struct SettingsStore {
     reader: Mutex<Reader>,
     /// What the reader last found. Its mutex may be held for as long as a file server is silent.
     has_bad_copy: AtomicBool,
+    has_lost_pools: AtomicBool,
     thread: OnceLock<Thread>,
     /// Changes of this daemon take turns here, and not by polling the lock of the files.
     writing: Mutex<()>,
@@ -59,6 +60,7 @@ impl SettingsStore {
             locks,
             reader: Mutex::default(),
             has_bad_copy: AtomicBool::new(false),
+            has_lost_pools: AtomicBool::new(false),
             thread: OnceLock::new(),
             writing: Mutex::default(),
             staged: Mutex::default(),
@@ -93,7 +95,13 @@ impl SettingsStore {
         let mut reader = locked(&self.reader);
         let pause = reader.round(&self.locks);
         self.has_bad_copy.store(reader.has_bad_copy, Ordering::Relaxed);
+        self.has_lost_pools.store(reader.has_lost_pools, Ordering::Relaxed);
         pause
+    }
+
+    /// Whether pools or lists of hosts have vanished with the files, and none has been set since.
+    pub(crate) fn has_lost_pools(&self) -> bool {
+        self.has_lost_pools.load(Ordering::Relaxed)
     }
 
     /// Whether exactly one of the two copies of the settings is whole.

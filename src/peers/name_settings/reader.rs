@@ -28,6 +28,8 @@ pub(super) struct Reader {
     next_end_unix_ms: Option<u64>,
     /// Exactly one of the two copies is whole.
     pub(super) has_bad_copy: bool,
+    /// Pools or lists of hosts have vanished with the files, and none has been set since.
+    pub(super) has_lost_pools: bool,
 }
 
 impl Reader {
@@ -87,6 +89,11 @@ impl Reader {
         self.is_settled = is_same || version.is_none();
         let known = locks.name_settings.current();
         match copies.content.as_ref().map(|content| (content.revision, content)) {
+            // Deleting damaged copies is a remedy. After any other loss, the pauses are unknown.
+            Some((0, _)) if known.revision == 0 && known.fault() != Some(&files.damage()) && files.have_vanished() => {
+                self.is_settled = false;
+                self.fail(locks, files.loss());
+            }
             Some((0, _)) => self.without_files(locks, version.is_none() && files.clear_note()),
             Some((revision, _)) if revision == known.revision && known.fault().is_none() => {
                 // A request may have been checked before the change, and granted after the search.
@@ -123,6 +130,7 @@ impl Reader {
     fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
         let (files, known) = (locks.storage.files.settings(), locks.name_settings.current());
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
+        self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
         let has_pauses = !kept.is_empty();
         if known.revision > 0 || was_noted {
             tracing::error!(
@@ -147,6 +155,7 @@ impl Reader {
     }
 
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
+        self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
         locks.set_name_settings(table);
     }

@@ -23,6 +23,9 @@ pub(super) fn change(locks: &Locks, changes: Vec<Change>, by: &str) -> Result<(u
         let path = files.path(0);
         (ErrorWord::Storage, format!("cannot change the settings in {}: {error}", path.display()))
     };
+    if changes.first() != Some(&Change::clear()) && locks.name_settings.current().fault() == Some(&files.loss()) {
+        return Err((ErrorWord::Storage, files.loss()));
+    }
     let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
     let stored = writer.copies.content.as_ref().and_then(|content| Some((content.revision, parse(content)?)));
     let mut is_whole = stored.is_some() && writer.copies.bad.is_none();
