@@ -9,6 +9,9 @@ use distrilock_protocol::want::Mode;
 /// The reason if nothing that is shown is in the way.
 pub(super) const UNSHOWN: &str = "held through another daemon that does not show it yet, or by another program";
 
+/// The reason if a waiter's place is not known exactly, and nothing else is in its way.
+const TIED: &str = "a request at another daemon goes first";
+
 /// What a request wants of one lock.
 #[derive(Clone, Debug)]
 pub(crate) struct LockRequest {
@@ -89,7 +92,8 @@ impl LockView {
             // A waiter is past the other refusals, which are about one client or one daemon.
             let storage = self.refusal.as_deref().filter(|refusal| refusal.cause == CauseWord::Storage);
             let obstacle = storage.cloned().or_else(|| queue.obstacle_of_lock(&request));
-            obstacles.push((index, obstacle.or_else(|| queue.delay()).unwrap_or_else(unshown)));
+            let tie = self.waiters[index].place_max.map(|_| Obstacle::new(CauseWord::Queue, TIED));
+            obstacles.push((index, obstacle.or_else(|| queue.delay()).or(tie).unwrap_or_else(unshown)));
             queue.push(&request);
         }
         for (index, obstacle) in obstacles {
@@ -256,7 +260,11 @@ impl<'a> Queue<'a> {
 
     fn lack_of_members(&self, request: &LockRequest) -> Option<Obstacle> {
         let free: Vec<_> = self.matching(request).filter(|it| !it.is_in_use && it.pause.is_none()).collect();
-        let (found, take, with) = (count(free.len()), request.take, request.with_labels());
+        let (take, with) = (request.take, request.with_labels());
+        let found = count(free.len().saturating_sub(self.lock.unnamed_in_use()));
+        if found < take && take <= count(free.len()) && !request.labels.is_empty() {
+            return Some(Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free"));
+        }
         let are_free =
             if found == 1 { format!("1 member{with} is free") } else { format!("{found} members{with} are free") };
         if found < take {
@@ -269,7 +277,7 @@ impl<'a> Queue<'a> {
             return Some(Obstacle::new(CauseWord::Full, lack + &paused));
         }
         let awaited = || free.iter().filter_map(|state| state.awaited_by);
-        let why = match self.ahead[awaited().min().filter(|_| found - count(awaited().count()) < take)?] {
+        let why = match self.ahead[awaited().min().filter(|_| found.saturating_sub(count(awaited().count())) < take)?] {
             Some(1) => format!("{are_free}, but an earlier request goes first"),
             Some(need) => format!("{are_free}, but an earlier request needs {need}"),
             None => format!("{are_free}, but an earlier request needs the whole pool"),

@@ -132,6 +132,11 @@ impl LockView {
         self.holders.iter().find(|holder| holder.share.as_deref().map_or(holder.mode != ModeWord::POOL, has))
     }
 
+    /// How many of a pool's members are in use beyond those that a reply has room to name.
+    pub(crate) fn unnamed_in_use(&self) -> usize {
+        self.pool.as_ref().map_or(0, |pool| (pool.in_use as usize).saturating_sub(pool.members_in_use.len()))
+    }
+
     /// Whether it has pauses or a list of hosts.
     pub(crate) fn is_restricted(&self) -> bool {
         !(self.settings.pauses.is_empty() && self.settings.hosts.is_empty())

@@ -36,7 +36,7 @@ impl From<WithDelay<Listed>> for LockView {
         }
         let is_refusal =
             |cause: &CauseWord| matches!(cause, CauseWord::Closing | CauseWord::Storage | CauseWord::WrongHost);
-        Self {
+        let mut lock = Self {
             lock: listed.lock,
             mode: listed.mode,
             holders: listed.holders.into_iter().map(&mut claimant).collect(),
@@ -55,7 +55,12 @@ impl From<WithDelay<Listed>> for LockView {
             sequence: None,
             refusal: wire.obstacle.clone().filter(|obstacle| is_refusal(&obstacle.cause)),
             obstacle: wire.obstacle,
+        };
+        // A reply leaves it out if it is evident, and earlier releases always do.
+        if lock.obstacle.is_none() && !lock.settings.pool {
+            lock.obstacle = lock.obstacle_for(&lock.usual_request(), None).map(Box::new);
         }
+        lock
     }
 }
 
@@ -120,6 +125,9 @@ impl LockView {
             items.retain(|item| room.checked_sub(bytes(item)).map(|left| room = left).is_some());
         }
         let mut wire = self.into_wire();
+        // Most locks are simply held, which their other fields say.
+        wire.obstacle
+            .take_if(|it| wire.settings.is_none() && matches!(it.cause, CauseWord::Held | CauseWord::Elsewhere));
         keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX, Detail::bytes);
         if let Some(pool) = &mut wire.pool {
             keep_within(&mut pool.members_in_use, LIST_MEMBERS_BYTES_MAX, |name| name.len() + 3);

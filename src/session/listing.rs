@@ -49,7 +49,7 @@ impl PartialListing {
         Self { only: Some(name), all: true, runs, ..Self::default() }
     }
 
-    /// One name, even if nobody uses it.
+    /// One name in full, even if nobody uses it. That may be too long for a message.
     pub(crate) fn even_idle(name: LockName, all: bool) -> Self {
         Self { only: Some(name), all, has_idle: true, ..Self::default() }
     }
@@ -105,7 +105,7 @@ impl PartialListing {
                 && let Some(mut lock) = self.lock(shared, &elsewhere, name, runs)
             {
                 hide_unseen(&mut lock, &sees);
-                let lock = lock.into_reply();
+                let lock = if self.has_idle { lock.into_wire() } else { lock.into_reply() };
                 self.bytes += lock.bytes();
                 self.locks.push(lock);
             }

@@ -25,6 +25,18 @@ impl Session {
         if want.mode() != Mode::POOL || self.held.contains(lock) {
             return None;
         }
-        self.shared.locks.shards.misfit(lock, &Share::wanted(want.extent.slots(), labels.clone()))
+        let why = self.shared.locks.shards.misfit(lock, &Share::wanted(want.extent.slots(), labels.clone()))?;
+        Some(self.with_pool_of_member(lock, why))
+    }
+
+    /// Replaces the advice to make a pool of a name if that is a member of one.
+    pub(super) fn with_pool_of_member(&self, lock: &LockName, why: String) -> String {
+        let table = self.shared.locks.name_settings.current();
+        let is_pool = table.get(lock.as_str()).is_some_and(|own| own.size.is_some() || !own.members.is_empty());
+        let mut pools = table.pools_of_member(lock.as_str()).iter().flat_map(|pool| LockName::parse(pool.as_bytes()));
+        match pools.find(|pool| !is_pool && self.sees(pool)) {
+            Some(pool) => format!("{lock} is not a pool, but a member of the pool {pool}; ask for that pool"),
+            None => why,
+        }
     }
 }

@@ -261,7 +261,7 @@ impl Session {
                 ErrorWord::Mismatch,
                 "this session holds the lock in another mode, or other slots of it; release it first".into(),
             ),
-            Answer::Misfit(why) => (ErrorWord::Mismatch, why.to_string()),
+            Answer::Misfit(why) => (ErrorWord::Mismatch, self.with_pool_of_member(name, why.to_string())),
             Answer::Disagrees { held, asked } => (ErrorWord::Mismatch, disagreement(*held, *asked)),
             Answer::Deadlock(cycle) => (ErrorWord::Deadlock, cycle.to_string()),
             Answer::Cancelled => (ErrorWord::Cancelled, "the wait was cancelled".into()),

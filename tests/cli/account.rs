@@ -159,6 +159,12 @@ fn cause(lock: &Value) -> &str {
     lock["obstacle"]["cause"].as_str().unwrap_or("none")
 }
 
+/// The protocol leaves the cause out if a lock without settings is simply held.
+fn cause_on_wire(lock: &Value) -> &str {
+    let is_simply_held = lock["obstacle"].is_null() && lock["settings"].is_null() && !lock["holders"][0].is_null();
+    if is_simply_held { "held" } else { cause(lock) }
+}
+
 /// Whether a reply to a try is what this cause predicts.
 fn predicts(cause: &str, reply: &Value) -> bool {
     let (error, message) = (reply["error"].as_str().unwrap_or("none"), reply["message"].as_str().unwrap_or_default());
@@ -181,16 +187,16 @@ fn views_agree(daemon: &Daemon, names: &[Name]) {
     let (ls, watch, mut session) = (printed(&server, "ls"), watched(&server), V1::connect(&server));
     for Name { name, .. } in names {
         let peek = session.request(json!({"op": "peek", "lock": name, "all": true}));
-        assert_eq!(cause(&peek), cause(&who[name]), "{peek}\n{}", who[name]);
+        assert_eq!(cause_on_wire(&peek), cause(&who[name]), "{peek}\n{}", who[name]);
         let request = format!("GET /api/v1/locks?lock={name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         let api: Value = serde_json::from_str(http(&daemon.ws(), &request).split_once("\r\n\r\n").unwrap().1).unwrap();
         // Listings are the same for every host.
-        let expected = Some(cause(&peek)).filter(|cause| *cause != "wrong_host").unwrap_or("none");
+        let expected = Some(cause_on_wire(&peek)).filter(|cause| *cause != "wrong_host").unwrap_or("none");
         let is_in_use = peek["locked"] == true;
         let views =
             [Some(&api["locks"][0]), Some(ls.get(name).unwrap_or(&Value::Null)), is_in_use.then(|| &watch[name])];
         for view in views.into_iter().flatten() {
-            assert_eq!(cause(view), expected, "{view}\n{peek}");
+            assert_eq!(cause_on_wire(view), expected, "{view}\n{peek}");
             assert_eq!(view["settings"]["hosts"], peek["settings"]["hosts"], "{view}");
         }
     }

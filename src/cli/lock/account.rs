@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{holders, lists};
 use crate::account::{LockRequest, LockView};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
@@ -29,14 +30,15 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Completes a lock that was peeked at with the settings that a peek has no room for.
+    /// Completes a lock that was peeked at with the settings that a peek has no room for, or that
+    /// release 0.4 leaves out.
     pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
-        let needs_own = lock.settings.pool || lock.settings.more;
-        let own = if needs_own { client.settings_of(&lock.lock).await.ok().flatten() } else { None };
+        let own = client.settings_of(&lock.lock).await.ok().flatten();
         if let Some(own) = &own {
             let pauses = &mut lock.settings.pauses;
             let others: Vec<_> = own.pauses.iter().filter(|pause| !pauses.contains(pause)).cloned().collect();
             pauses.extend(others);
+            lock.set_pool_size(own);
             lock.settings.hosts.clone_from(&own.hosts);
         }
         Self { lock, own }
@@ -121,6 +123,16 @@ pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<Str
     (!skips.is_empty()).then(|| format!("skipped on {}{more}", skips.join(", ")))
 }
 
+/// Warns if a name that has no records of its own is that of a pool's member.
+pub(crate) async fn point_to_pools(client: &Client, name: &LockName) {
+    let peeked = client.peek_with_delay(name.as_str(), false).await.ok();
+    for pool in peeked.and_then(|peeked| peeked.settings).unwrap_or_default().member_of {
+        let (shown, typed) = (shown(&pool), as_argument(&pool));
+        let advice = format!("{DISTRILOCK} history {}", shell::word(&typed));
+        message(&escaped(&format!("warning: {name} is a member of the pool {shown}; for its use, see: {advice}")));
+    }
+}
+
 /// A pool that has a member with the name of a lock.
 pub(crate) struct Membership {
     pub(crate) member: String,
@@ -152,7 +164,8 @@ impl Membership {
             None if pool.pool.as_ref().is_some_and(|used| used.members_in_use.contains(member)) => {
                 Some("in use".into())
             }
-            None => (pool.is_locked() && pool.holders.is_empty()).then(|| "possibly in use".into()),
+            None => (pool.unnamed_in_use() > 0 || pool.is_locked() && pool.holders.is_empty())
+                .then(|| "possibly in use".into()),
         };
         let states: Vec<String> = held.into_iter().chain(pauses.map(pause::describe)).collect();
         let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };

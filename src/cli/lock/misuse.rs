@@ -20,7 +20,9 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
     }
     for name in options.names.0.iter().chain(options.resources()).filter(|name| !options.pool.is(name)) {
         let settings = client.lock_settings(name).await;
-        warning(name, &settings, options).into_iter().for_each(|warning| message(&escaped(&warning)));
+        warning(name, &settings, options)
+            .into_iter()
+            .for_each(|warning| message(&format!("warning: {}", escaped(&warning))));
     }
 }
 
@@ -38,6 +40,11 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
     // A job may lock the name of the member that it was given.
     let is_given = env::var("DISTRILOCK_MEMBER").is_ok_and(|given| given.split(',').any(|it| it == name.as_str()));
     let pool = settings.member_of.first().filter(|_| !is_given)?;
+    if options.pool.name.as_ref().is_some_and(|taken| taken.as_str() == pool) {
+        return Some(format!(
+            "{name} only names this job, which may get any member; --where chooses one by its labels"
+        ));
+    }
     let unless = if options.shared { "" } else { " (add -x if they are unrelated)" };
     Some(format!(
         "{name} is a member of the pool {}, and the lock {name} does not keep that pool's jobs out{unless}; to take a \

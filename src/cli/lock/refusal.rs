@@ -20,15 +20,26 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
 /// The command's error for a refusal of the daemon.
-pub(crate) async fn explained(client: &Client, options: &AcquireOptions, error: AcquireError) -> CommandError {
-    let closed = match &error {
-        AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } if !error.is_paused() => {
-            let names = lock.as_ref().map_or(&options.names.0[..], std::slice::from_ref);
-            let found = timeout(EXPLAINED_WITHIN, first_closed(client, options, names)).await.ok().flatten();
-            found.or_else(|| Some((names.first()?.clone(), delay_in(message)?)))
+pub(crate) async fn explained(client: &Client, options: &AcquireOptions, mut error: AcquireError) -> CommandError {
+    let mut closed = None;
+    if !error.is_paused()
+        && let AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } = &mut error
+    {
+        let mut names = lock.clone().map_or_else(|| options.names.0.clone(), |lock| vec![lock]);
+        // A busy NAME must not hide a paused member, except from a run that it skips anyway.
+        names.extend(options.pool.name.clone().filter(|pool| options.tried.is_empty() && !names.contains(pool)));
+        let found = timeout(EXPLAINED_WITHIN, obstacles(client, options, &names)).await.unwrap_or_default();
+        let (of_closed, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, obstacle)| {
+            matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
+        });
+        closed = of_closed.into_iter().next_back().or_else(|| Some((names.first()?.clone(), delay_in(message)?)));
+        // The daemon names a holder, which says little about a pool.
+        for (_, Obstacle { cause, why, .. }) in others.iter().filter(|(name, _)| Some(name) == lock.as_ref()) {
+            if matches!(cause, CauseWord::Full | CauseWord::Queue) {
+                *message = format!("{message} ({why})");
+            }
         }
-        _ => None,
-    };
+    }
     let refusal = CommandError::Acquire { server: client.server().clone(), error };
     match closed {
         Some((lock, obstacle)) => CommandError::Closed { lock, obstacle, refusal: refusal.into() },
@@ -36,26 +47,30 @@ pub(crate) async fn explained(client: &Client, options: &AcquireOptions, error: 
     }
 }
 
-async fn first_closed(client: &Client, options: &AcquireOptions, names: &[LockName]) -> Option<(LockName, Obstacle)> {
+/// What is in the way of each name, except for delays whose holder still works.
+async fn obstacles(client: &Client, options: &AcquireOptions, names: &[LockName]) -> Vec<(LockName, Obstacle)> {
+    let mut found = Vec::new();
     for name in names {
-        let mut lock = LockView::from(client.peek_with_delay(name.as_str(), false).await.ok()?);
-        // Only then is it worth a reading of the other daemons' boards.
-        if lock.contender {
-            lock = client.peek_with_delay(name.as_str(), true).await.ok()?.into();
-        }
-        let account = Account::of(client, lock).await;
-        let request = if options.pool.is(name) { options.pool.request() } else { LockRequest::new(Mode::Exclusive) };
-        let Some(mut obstacle) = account.obstacle(&request) else { continue };
-        match (&obstacle.cause, &account.lock.delay) {
-            (CauseWord::Delay, Some(delay)) if AFTER_LOSS.contains(&delay.cause) => {
-                obstacle.why = format!("in a {}", delay::describe(delay));
-            }
-            (CauseWord::Paused | CauseWord::MemberPaused, _) => {}
-            _ => continue,
-        }
-        return Some((name.clone(), obstacle));
+        found.extend(obstacle(client, options, name).await.map(|obstacle| (name.clone(), obstacle)));
     }
-    None
+    found
+}
+
+async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) -> Option<Obstacle> {
+    let mut lock = LockView::from(client.peek_with_delay(name.as_str(), false).await.ok()?);
+    // Only then is it worth a reading of the other daemons' boards.
+    if lock.contender {
+        lock = client.peek_with_delay(name.as_str(), true).await.ok()?.into();
+    }
+    let delay = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
+    let mut obstacle = match options.pool.is(name) {
+        true => Account::of(client, lock).await.obstacle(&options.pool.request())?,
+        false => lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?,
+    };
+    if obstacle.cause == CauseWord::Delay {
+        obstacle.why = format!("in a {}", delay::describe(&delay?));
+    }
+    Some(obstacle)
 }
 
 /// The delay that a refusal names. It may have ended before the daemon could be asked about it.

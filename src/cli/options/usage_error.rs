@@ -19,7 +19,7 @@ pub(crate) enum UsageError {
     SharedSlots,
     #[error("{0} does not fit a pool as the NAME of a run; {1}")]
     NotForPool(&'static str, &'static str),
-    #[error("the NAME of a job comes before --pool, as in: distrilock run {} --pool POOL -- CMD; if that is CMD, put -- before it", .0.escape_debug())]
+    #[error("the NAME of a job comes before --pool, as in: distrilock run {} --pool POOL -- CMD; if that is CMD, put -- before it; a member is chosen by its labels, with --where", .0.escape_debug())]
     NameAfterPool(String),
     #[error("--reenter does not fit --pool: a run within another takes its own part of the pool")]
     ReentersPool,

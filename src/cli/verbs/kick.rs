@@ -202,9 +202,17 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
         parts.push(membership.describe());
         if let Some(holder) = membership.pool.holder_of(&membership.member) {
             let node = holder.node.as_ref().unwrap_or(&client.welcome().node);
-            let place = holder.node.as_ref().map(|node| format!(", ask its daemon at {node}")).unwrap_or_default();
-            let (whom, reason) = (format!("{}@{node}", holder.session), shell::word(reason));
-            parts.push(format!("to end that job{place}: {DISTRILOCK} kick {} --reason {reason}", shell::word(&whom)));
+            let whom = format!("{}@{node}", holder.session);
+            parts.push(match holder.node {
+                Some(_) => {
+                    KickError::elsewhere("that job is connected".into(), &whom, reason, [&holder.info]).to_string()
+                }
+                None => format!(
+                    "to end that job: {DISTRILOCK} kick {} --reason {}",
+                    shell::word(&whom),
+                    shell::word(reason)
+                ),
+            });
         }
     }
     KickError::Nobody(parts.join("; "))
@@ -286,7 +294,7 @@ enum KickError {
 /// How to ask the daemons of the sessions from this host, as far as their addresses are known.
 fn from_here(servers: &str) -> String {
     match servers {
-        "" => String::new(),
+        "" => "; if that host has several daemons, choose it with --server".to_owned(),
         servers => format!("; or ask that daemon, if its access rules let you: --server {}", shell::word(servers)),
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::account::LockView;
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::{Account, skipped_runs};
+use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
@@ -58,6 +58,9 @@ async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option
     let listed = look(client, name).await.map_err(CommandError::record(client))?.unwrap_or_default();
     let lock = LockView { run: listed.run, attempt: listed.attempt, ..lock };
     let said = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
+    if said.is_none() {
+        point_to_pools(client, name).await;
+    }
     let mut reasons = restrictions::each(&lock);
     reasons.extend(lock.delay.as_ref().map(|it| format!("is in a {}", delay::describe(it))));
     reasons.extend(skipped_runs(client, &lock).await.map(|skipped| format!("was {skipped}")));

@@ -144,12 +144,12 @@ fn everything(Account { lock, own }: &Account) -> Vec<String> {
 /// What keeps the lock from others, with a further line about each holder; `unknown` is who may
 /// hold it if nobody says so.
 fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<String>) -> Vec<String> {
-    let (name, mut lines) = (shown(&lock.lock), Vec::new());
+    let which = if lock.settings.member_of.is_empty() { "" } else { "the separate lock " };
+    let (name, mut lines) = (format!("{which}{}", shown(&lock.lock)), Vec::new());
     let cause = lock.obstacle.as_ref().map(|obstacle| &obstacle.cause);
     let is_closed = lock.pause().is_some() || matches!(cause, Some(CauseWord::MemberPaused | CauseWord::Storage));
     if !lock.is_locked() && !is_closed {
-        let which = if lock.settings.member_of.is_empty() { "" } else { "the separate lock " };
-        lines.push(format!("{which}{name} is free"));
+        lines.push(format!("{name} is free"));
     }
     lines.extend(restrictions::each(lock).iter().map(|restriction| format!("{name} {restriction}")));
     for holder in &lock.holders {
@@ -180,7 +180,7 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
 /// The members that are neither held nor paused, if that is known.
 fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let used = lock.pool.as_ref()?;
-    let is_known = used.members_in_use.len() == used.in_use as usize && (used.in_use > 0 || !lock.is_locked());
+    let is_known = lock.unnamed_in_use() == 0 && (used.in_use > 0 || !lock.is_locked());
     let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && own.member_pause(name).is_none();
     let free: Vec<&str> = own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
     let (named, others) = free.split_at(free.len().min(MEMBERS_NAMED_MAX));

@@ -86,7 +86,7 @@ pub(super) struct LockText {
 
 impl CachedLock for LockText {
     fn cached(lock: LockView, _: &[Self]) -> Self {
-        let mut lock = lock.into_wire();
+        let mut lock = LockView { obstacle: None, ..lock }.into_wire();
         let text = |lock: &_| Box::from(&json_of(lock)[..]);
         if lock.waiters.len() <= BOARD_SESSIONS_MAX {
             return Self { whole: text(&lock), cut: None, has_waiters: !lock.waiters.is_empty() };

@@ -35,8 +35,19 @@ fn a_member_is_called_by_its_name() {
             .says("takes all of it")
             .runs_job()
             .then(typed("distrilock run --slots 4 rig job").says("ignores its size and members").runs_job())
+            .then(typed("distrilock run --pool rig1 job").status(65).says("a member of the pool rig").never("pool set"))
+            .then(typed("distrilock run rig2 --pool rig job").says("may get any member").runs_job())
+            .then(typed("distrilock last-run rig2").says("history rig"))
+            .then(typed("distrilock history rig2").says("history rig"))
             .then(typed("distrilock run -x rig job && distrilock run -x rig2 job").runs_job())
             .then(typed("distrilock run --pool rig -c 'distrilock run $DISTRILOCK_MEMBER job'").runs_job()),
+        typed("distrilock pause 'rig?' --reason broken")
+            .given(RIGS)
+            .says("pauses no member")
+            .then(advice("distrilock pause").prints("rig1 of rig is paused"))
+            .then(typed("distrilock pause rig.rig2 --reason broken").says("pauses no member"))
+            .then(typed("distrilock pause 'rig*' --reason all"))
+            .then(typed("distrilock pool set phone p1 model=Pixel 7").says("7 is taken as a member")),
     ]);
 }
 
@@ -50,6 +61,7 @@ fn a_paused_member_shows_everywhere() {
         .then(advice("distrilock who").prints("rig has its member rig1 paused by "))
         .then(run("-n --ok-if-busy"))
         .then(run("-w 0.1 --run-anyway").status(1))
+        .then(run("-n --run-anyway held").given("holding held").status(1))
         .then(run("--skip-if-busy -w 0.1 nightly").status(1))
         .then(typed("distrilock try --pool rig --take 2").status(1).says("no USB"))
         .then(typed("distrilock peek --where board=a rig").status(1).prints("would not be granted now"))
@@ -112,4 +124,19 @@ fn who_has_the_sequence_number_and_the_last_run() {
             .says("may be paused")
             .then(typed("distrilock peek other").status(1).prints("may be paused").never("is free")),
     ]);
+}
+
+/// A reply has no room for the names of all members that are in use.
+#[test]
+fn members_that_are_not_listed_do_not_count_as_free() {
+    check([typed("distrilock peek --take 2 big")
+        .given("distrilock pool set big $(seq -f 'phone-%050g' 300); holding --pool big --take 299")
+        .status(1)
+        .then(typed("distrilock peek --take 1 big"))
+        .then(typed("distrilock run -nv --pool big --take 2 job").status(1).says("1 member is free, but it needs 2"))
+        .then(typed("distrilock who $(seq -f 'phone-%050g' 299 299)").prints("possibly in use"))
+        .then(
+            typed("m=$(seq -f 'phone-%050g' 299 299); distrilock pool rm big $m; distrilock pool set new $m")
+                .says("cannot tell"),
+        )]);
 }

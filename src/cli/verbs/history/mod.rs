@@ -19,6 +19,7 @@ use jiff::tz::TimeZone;
 use serde_json::json;
 
 use crate::cli::error::{CommandError, VerbError};
+use crate::cli::lock::account::point_to_pools;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::former_names::usual_present;
 use crate::cli::lock::other_log::OtherLog;
@@ -81,7 +82,11 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
         let period = period(options)?;
         let client = connect_to_ask(servers).await?;
         other_log = OtherLog::of_client(&client);
-        fetch(&client, options, period).await
+        let fetched = fetch(&client, options, period).await?;
+        for name in exact_names(&options.names).iter().flatten().filter(|_| fetched.all.events.is_empty()).take(1) {
+            point_to_pools(&client, name).await;
+        }
+        Ok(fetched)
     });
     match fetched {
         Ok(fetched) => of_both(options, fetched, other_log),

@@ -63,11 +63,13 @@ impl<'a> Additions<'a> {
             let (from, to) = (shown(&from), shown(&to.name));
             warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
         }
+        // It may have left its old pool by an earlier change.
+        if let Some((why, member)) = unknown.zip(self.added.keys().next()) {
+            let others = if self.added.len() > 1 { " or another new member" } else { "" };
+            warn(&format!("cannot tell whether {member}{others} is still in use in another pool: {why}"));
+        }
         for (from, member, to) in self.namesakes(&self.before) {
             let (old, new) = (shown(&from.name), shown(&to.name));
-            if let Some(why) = unknown.as_ref().filter(|_| !is_listed(&self.after, &from.name, member)) {
-                warn(&format!("cannot tell whether {member} is still in use in {old}: {why}"));
-            }
             if let Some(pause) = from.member_pause(member) {
                 let command = Target::new(&to.name, Some(member)).command("pause", Some(&pause.reason));
                 warn(&format!("the pause of {member} in {old} does not apply in {new}; to pause it there: {command}"));
@@ -112,9 +114,12 @@ impl<'a> Additions<'a> {
             return (Vec::new(), None);
         }
         let listed = lists::known(client.list_with_delays(true).await);
-        let (locks, unknown) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
+        let (locks, mut unknown) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
         let mut moves = Vec::new();
         for lock in &locks {
+            if lock.unnamed_in_use() > 0 && self.before.get(&*lock.lock).is_some_and(|it| !it.members.is_empty()) {
+                unknown = Some(format!("too many members of {} are in use to list them", shown(&lock.lock)));
+            }
             let in_use = lock.pool.iter().flat_map(|pool| &pool.members_in_use);
             for member in in_use.filter(|member| !is_listed(&self.after, &lock.lock, member)) {
                 let gaining = self.added.get(member.as_str()).into_iter().flatten();

@@ -5,6 +5,7 @@ use std::path::Path;
 use super::advice::{pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
+use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
@@ -45,6 +46,7 @@ pub(in crate::cli::verbs) fn main(options: &PauseOptions, servers: &ServerOption
         let said = lines.iter().map(|line| escaped(line) + "\n").collect();
         let status = report(&done.map_err(failure(&client))?, options.what.reply, said)?;
         warn_of_name(&options.what.configured.typed, &all);
+        warn_of_members(targets[0], reason, &all);
         Ok(status)
     })
 }
@@ -95,5 +97,17 @@ fn warn_of_name(typed: &str, all: &[NameSettings]) {
         warn(&format!("only * and ? are special in {typed}; all other characters match themselves"));
     } else if typed.starts_with(['/', '.']) && !folder.is_empty() && !Path::new(folder).is_dir() {
         warn(&format!("this host has no folder {folder}; the pause applies on hosts that have one"));
+    }
+}
+
+/// Warns if a pattern, or a name like `rig.rig2`, seems to mean members, which it does not pause.
+fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &[NameSettings]) {
+    for pool in all.iter().filter(|pool| member.is_none() && !matches(name, &pool.name)) {
+        let after_pool = name.strip_prefix(pool.name.as_str()).and_then(|rest| rest.strip_prefix('.'));
+        let Some(pattern) = after_pool.or(is_pattern(name).then_some(name)) else { continue };
+        if let Some(member) = pool.members.iter().find(|member| matches(pattern, &member.name)) {
+            let command = Target::new(&pool.name, Some(&member.name)).command("pause", Some(reason));
+            return warn(&format!("{name} pauses no member of a pool; pause each by itself, as in: {command}"));
+        }
     }
 }

@@ -18,6 +18,10 @@ pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsEr
     let (mut members, mut first) = (Vec::<PoolMember>::new(), 0);
     for word in words {
         let Some((key, value)) = word.split_once('=') else {
+            let is_number = |name: &str| name.parse::<u32>().is_ok();
+            if is_number(word) && members.last().is_some_and(|last| !last.labels.is_empty() && !is_number(&last.name)) {
+                warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
+            }
             first = members.len();
             members.extend(word.split(',').map(PoolMember::new));
             continue;

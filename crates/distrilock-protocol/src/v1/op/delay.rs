@@ -76,6 +76,7 @@ pub struct WithDelay<T> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Box<LockSettings>>,
     /// Why it would not be granted now: as one slot or member if it is a pool, or else exclusively.
+    /// A lock without settings that is simply held has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Box<Obstacle>>,
 }
