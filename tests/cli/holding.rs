@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill, killpg};
 
 /// A script with the command in `$D`.
 fn script(server: &str, text: &str) -> Command {
@@ -63,6 +63,38 @@ fn until_a_process_ends() {
     let gone = ended(command(&server, &["lock", "--pid", &pid, "x"]));
     assert_eq!(gone.code(), 64, "{}", gone.err);
     assert!(gone.err.contains(&pid), "{}", gone.err);
+}
+
+/// A script's whole job gets signals, as from a terminal and from a service manager. The lock lasts
+/// until the script ends, or kills the process that holds it.
+#[test]
+fn signals_to_the_job_leave_the_lock_to_its_cleanup() {
+    let daemon = Daemon::start();
+    let mut looks = V1::connect(&daemon.tcp());
+    for (option, end) in [("--until-closed", "exit"), ("--pid $$", "exit"), ("--until-closed", "kill $!")] {
+        let text = format!(
+            "exec 9< <(exec $D lock {option} x); read -r held <&9; trap : INT TERM HUP; trap '{end}' USR1
+             trap 'kill 0; echo signalled' USR2; echo ready; while :; do sleep 0.05; done"
+        );
+        let mut shell = Command::new("setsid");
+        shell.args(["bash", "-c", &text]).env("D", DISTRILOCK).env("DISTRILOCK_SERVER", daemon.tcp());
+        let script = Running::start(shell);
+        script.says("ready");
+        let lock = script.tree.waits_for(DISTRILOCK);
+        script.signal(Signal::SIGUSR2);
+        script.says("signalled");
+        // A process that is releasing its lock would not read the next signal.
+        for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
+            killpg(script.pid(), signal).unwrap();
+            kill(lock, signal).unwrap();
+            let status = || std::fs::read_to_string(format!("/proc/{lock}/status")).expect("it lives");
+            eventually("it has read the signal", || status().contains("ShdPnd:\t0000000000000000"));
+        }
+        assert!(!looks.gets("x"), "{option}");
+        script.signal(Signal::SIGUSR1);
+        eventually("the lock is free", || looks.gets("x"));
+        looks.release("x");
+    }
 }
 
 /// `verify` on the input finds that the lock is lost: that is reported like any other loss, in one

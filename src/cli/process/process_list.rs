@@ -10,6 +10,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::process::{self, PidfdFlags};
 
+/// What the process table calls the guard. Somebody who ends all processes called distrilock should
+/// not hit it.
+pub(crate) const GUARD_NAME: &str = "lock-guard";
+
 /// No process has more ancestors than that.
 const GENERATIONS_MAX: usize = 4096;
 
@@ -90,6 +94,11 @@ pub(crate) fn is_ancestor(process: Pid) -> Option<bool> {
 pub(crate) fn is_descendant(process: Pid) -> Option<bool> {
     let numbering = Numbering::read().filter(|numbering| numbering.depth == 0)?;
     descends(process.as_raw(), numbering.us)
+}
+
+/// Whether the process with this number in /proc has this name.
+pub(crate) fn is_called(listed: Pid, name: &str) -> bool {
+    fs::read_to_string(format!("/proc/{listed}/comm")).is_ok_and(|called| called.trim_end() == name)
 }
 
 /// Whether there is a way up from a process to another one.
@@ -182,7 +191,7 @@ impl Descendant {
 
     /// Whether the process table calls it so.
     pub(crate) fn is_called(&self, name: &str) -> bool {
-        fs::read_to_string(format!("/proc/{}/comm", self.listed)).is_ok_and(|called| called.trim_end() == name)
+        is_called(Pid::from_raw(self.listed), name)
     }
 
     /// What this process would do on a signal, or `None` if it has ended.

@@ -1,6 +1,7 @@
 //! `distrilock lock` and `try`: a lock without a command, for scripts that use our input and
 //! output.
 
+mod end_signals;
 mod hold_end;
 mod json;
 
@@ -8,10 +9,8 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
-use nix::unistd::{getpgrp, tcgetpgrp};
+use nix::unistd::{getpgid, getpgrp, tcgetpgrp};
 use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -25,10 +24,10 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
-use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
 use distrilock_client::{Client, DisconnectedError, LostError, RequestError};
+use end_signals::EndSignals;
 use hold_end::{GivenProcess, HoldEnd, is_file_or_null, why_input_ends_at_once};
 
 /// How much of an input line is kept: more than the longest command has.
@@ -111,6 +110,10 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     }
     // Whoever reads the line may close the input in response, so look first.
     let early_end = reads_input.then(why_input_ends_at_once).flatten();
+    let (is_typed, outlasts_job) = (is_typed(), is_for_own_job(options));
+    if outlasts_job {
+        signals.outlast_job();
+    }
     print(&json::held(&lock, &options.acquire))?;
     if let Some(why) = early_end {
         output::message(&format!("{why}, so the lock is released at once; to hold it, use --until-signal or --pid $$"));
@@ -118,8 +121,8 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         output::message(
             "warning: --until-closed needs a pipe as its output, so the lock is held until a signal arrives",
         );
-    } else if is_typed() {
-        output::message(&escaped(&how_to_release(&lock, options)));
+    } else if is_typed {
+        output::message(&escaped(&how_to_release(&lock, options, outlasts_job)));
     }
     let mut lines = match reads_input {
         true => Some(input_lines().map_err(CommandError::system("start a thread that reads stdin"))?),
@@ -165,15 +168,23 @@ async fn release(AcquiredLock { client, held }: AcquiredLock) -> Result<u8, Comm
     Ok(status::DONE)
 }
 
+/// Whether the lock is held for work that gets the same signals as this process.
+fn is_for_own_job(options: &LockOptions) -> bool {
+    let has_reader = options.until_closed && !io::stdout().is_terminal() && !is_file_or_null(io::stdout());
+    let shares_group = options.pid.is_some_and(|pid| getpgid(Some(pid)) == Ok(getpgrp()));
+    !options.until_signal && (has_reader || shares_group)
+}
+
 /// Whether a person has typed this command, and looks at what it prints.
 fn is_typed() -> bool {
     io::stdout().is_terminal() && tcgetpgrp(io::stderr()) == Ok(getpgrp())
 }
 
 /// What a person has to know who sees nothing happen.
-fn how_to_release(lock: &AcquiredLock, options: &LockOptions) -> String {
+fn how_to_release(lock: &AcquiredLock, options: &LockOptions, outlasts_job: bool) -> String {
     let names: Vec<String> = lock.held.locks().iter().map(|lock| shown(lock.name.as_str())).collect();
     let until = match options.pid {
+        Some(pid) if outlasts_job => format!("process {pid} ends"),
         Some(pid) => format!("process {pid} ends, or you press Ctrl-C"),
         None if options.until_signal || options.until_closed => "you press Ctrl-C".to_owned(),
         None if io::stdin().is_terminal() => "you press Ctrl-C or Ctrl-D".to_owned(),
@@ -255,45 +266,4 @@ fn next_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
         input.skip_until(b'\n')?;
     }
     Ok(Some(String::from_utf8_lossy(&line).trim().to_owned()))
-}
-
-/// The signals that end a hold. A signal that was ignored when we started stays ignored, as
-/// nohup(1) needs it.
-struct EndSignals {
-    interrupt: SignalStream,
-    terminate: SignalStream,
-    hangup: SignalStream,
-}
-
-type SignalStream = Option<tokio::signal::unix::Signal>;
-
-impl EndSignals {
-    fn new() -> io::Result<Self> {
-        let given = GivenSignals::of_this_process();
-        let stream = |number: Signal| match given.is_ignored(number) {
-            true => Ok(None),
-            false => signal(SignalKind::from_raw(number as i32)).map(Some),
-        };
-        Ok(Self {
-            interrupt: stream(Signal::SIGINT)?,
-            terminate: stream(Signal::SIGTERM)?,
-            hangup: stream(Signal::SIGHUP)?,
-        })
-    }
-
-    /// Waits for one of them, and returns its number.
-    async fn next(&mut self) -> u8 {
-        tokio::select! {
-            () = received(&mut self.interrupt) => 2,
-            () = received(&mut self.terminate) => 15,
-            () = received(&mut self.hangup) => 1,
-        }
-    }
-}
-
-async fn received(stream: &mut SignalStream) {
-    match stream {
-        Some(stream) => drop(stream.recv().await),
-        None => std::future::pending().await,
-    }
 }

@@ -22,7 +22,7 @@ use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
 use super::connection_copy::ConnectionCopy;
-use super::process_tree::{GUARD_NAME, KillAll, KillAttempt, report_survivors};
+use super::process_tree::{KillAll, KillAttempt, report_survivors};
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
 use super::terminal::Terminal;
@@ -30,7 +30,7 @@ use super::{connection_copy, guard};
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::process::exec::{OWN_PROGRAM, check_descriptors, make_inheritable};
 use crate::cli::process::given_signals::GivenSignals;
-use crate::cli::process::process_list::{self, Descendant, descendants};
+use crate::cli::process::process_list::{self, Descendant, GUARD_NAME, descendants};
 use crate::cli::process::signals::{ReceivedSignal, SignalReader, raise_unblocked};
 use crate::cli::status;
 use crate::cli::text::output;

@@ -9,12 +9,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 
 use super::children;
-use crate::cli::process::process_list::{Descendant, Disposition, descendants, descendants_without, has_ended};
+use crate::cli::process::process_list::{
+    Descendant, Disposition, GUARD_NAME, descendants, descendants_without, has_ended,
+};
 use crate::cli::text::output;
-
-/// What the process table calls the guard. Somebody who ends all processes called distrilock should
-/// not hit it.
-pub(super) const GUARD_NAME: &str = "lock-guard";
 
 /// Sends a signal to every descendant that is not in this process group. One that we may not signal
 /// is reported when it is to be killed.

@@ -1,0 +1,67 @@
+//! The signals that end a hold of `distrilock lock`. A signal for a whole job must not release the
+//! lock while the job cleans up, but `kill PID` must.
+
+use std::io;
+
+use nix::sys::signal::{SigSet, Signal};
+use nix::unistd::{Pid, getsid, setpgid};
+use tokio::io::unix::AsyncFd;
+
+use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::process_list::{GUARD_NAME, is_ancestor, is_called};
+use crate::cli::process::signals::SignalReader;
+use distrilock_client::readiness::watched;
+
+/// INT, TERM and HUP. A signal that was ignored when we started stays ignored, as nohup(1) needs
+/// it.
+pub(super) struct EndSignals {
+    signals: AsyncFd<SignalReader>,
+    outlasts_job: bool,
+}
+
+impl EndSignals {
+    /// Call this before a thread is started, which would take the signals otherwise.
+    pub(super) fn new() -> io::Result<Self> {
+        let given = GivenSignals::of_this_process();
+        let signals = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
+        let signals = signals.into_iter().filter(|signal| !given.is_ignored(*signal)).collect();
+        Ok(Self { signals: watched(SignalReader::block_only(&signals)?)?, outlasts_job: false })
+    }
+
+    /// From now on, only signals that are meant for this process count. It leaves the job's process
+    /// group, since nothing else tells a signal to the group from one to the process.
+    pub(super) fn outlast_job(&mut self) {
+        // With `stty tostop`, SIGTTOU would stop us when we print from the background (termios(3)).
+        let _ = SigSet::from(Signal::SIGTTOU).thread_block();
+        // This fails for the leader of a session, which is a service or a job by itself.
+        self.outlasts_job = setpgid(Pid::this(), Pid::this()).is_ok();
+    }
+
+    /// Waits for a signal, and returns its number.
+    ///
+    /// # Cancel safety
+    /// No signal that counts is taken unless it is returned.
+    pub(super) async fn next(&self) -> u8 {
+        while let Ok(mut ready) = self.signals.readable().await {
+            match self.signals.get_ref().next() {
+                Ok(Some(received)) if self.outlasts_job && signals_whole_jobs(received.sender) => {}
+                Ok(Some(received)) => return received.signal as u8,
+                Ok(None) | Err(_) => ready.clear_ready(),
+            }
+        }
+        // The runtime is shutting down.
+        std::future::pending().await
+    }
+}
+
+/// Whether this sender signals every process of a job: the terminal, a container runtime, a service
+/// manager, or an enclosing `distrilock run`.
+fn signals_whole_jobs(sender: Pid) -> bool {
+    let is_in_other_session = getsid(Some(sender)) != getsid(None);
+    match sender.as_raw() {
+        0 => true,
+        // /proc may hide it.
+        1 => is_in_other_session,
+        _ => is_ancestor(sender) == Some(true) && (is_in_other_session || is_called(sender, GUARD_NAME)),
+    }
+}
