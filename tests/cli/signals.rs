@@ -1,6 +1,7 @@
 //! Signals and the terminal: a command under `distrilock run` behaves at the keyboard as it does
 //! without. The test runs a real shell with job control on a pseudo-terminal.
 
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, eventually};
@@ -233,4 +234,28 @@ fn the_terminal_ends() {
     let sleep = keyboard.waits_for("sleep 1001");
     kill(sleep, Signal::SIGKILL).unwrap();
     keyboard.shell.tree.goes();
+}
+
+/// Somebody stops CMD itself, and then continues or kills it: `run` continues, too, and passes
+/// signals on again.
+#[test]
+fn run_continues_with_its_command() {
+    let daemon = Daemon::start();
+    for (stop, next, code) in [
+        (Signal::SIGSTOP, Signal::SIGCONT, 143),
+        (Signal::SIGTSTP, Signal::SIGCONT, 143),
+        (Signal::SIGSTOP, Signal::SIGKILL, 137),
+    ] {
+        let mut run = command(&daemon.tcp(), &["run", "x", "sleep", "1000"]);
+        run.process_group(0);
+        let mut run = Running::start(run);
+        let job = run.tree.waits_for("sleep 1000");
+        kill(job, stop).unwrap();
+        eventually("run stops", || state_of(run.pid()) == "T");
+        kill(job, next).unwrap();
+        if next == Signal::SIGCONT {
+            run.signal(Signal::SIGTERM);
+        }
+        assert_eq!(run.end().code(), code, "{stop}, {next}");
+    }
 }

@@ -19,6 +19,7 @@ const PID_MAX: i32 = 1 << 22;
 pub(super) enum ChildEvent {
     Ended(Pid, Ending),
     Stopped(Pid, Signal),
+    Continued(Pid),
     /// There are children, but nothing has happened to them.
     Nothing,
     /// There are no children.
@@ -58,13 +59,16 @@ impl Ending {
 
 /// Asks for the next thing that happened to a child, and reaps the child if it has ended.
 pub(super) fn next_event() -> Result<ChildEvent, Errno> {
-    let (pid, status) = match process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+    let (pid, status) = match process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
         Ok(Some(event)) => event,
         Ok(None) => return Ok(ChildEvent::Nothing),
         Err(rustix::io::Errno::CHILD) => return Ok(ChildEvent::NoChildren),
         Err(errno) => return Err(Errno::from_raw(errno.raw_os_error())),
     };
     let pid = Pid::from_raw(pid.as_raw_nonzero().get());
+    if status.continued() {
+        return Ok(ChildEvent::Continued(pid));
+    }
     if let Some(ending) = Ending::of(status) {
         return Ok(ChildEvent::Ended(pid, ending));
     }
@@ -79,7 +83,7 @@ pub(super) fn reap() -> Result<bool, Errno> {
         match next_event()? {
             ChildEvent::NoChildren => return Ok(true),
             ChildEvent::Nothing => return Ok(false),
-            ChildEvent::Ended(..) | ChildEvent::Stopped(..) => {}
+            ChildEvent::Ended(..) | ChildEvent::Stopped(..) | ChildEvent::Continued(_) => {}
         }
     }
 }

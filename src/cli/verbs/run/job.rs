@@ -50,6 +50,13 @@ pub(super) enum Reached {
     All,
 }
 
+/// What has stopped only because CMD has, and so has to continue with it.
+#[derive(Clone, Copy, Debug)]
+enum StoppedAlong {
+    Launcher,
+    UserGroup,
+}
+
 /// CMD. It leads its own process group.
 pub(super) struct Job {
     pid: Pid,
@@ -57,6 +64,7 @@ pub(super) struct Job {
     terminal: Option<Terminal>,
     /// Where CMD is, or was when it stopped.
     placement: Placement,
+    stopped_along: Option<StoppedAlong>,
     /// Whether CMD itself has been reaped. Until then, no other process has its number.
     reaped: bool,
     /// CMD starts when this is closed.
@@ -98,6 +106,7 @@ impl Job {
             user_job,
             terminal: Terminal::open(),
             placement: Placement::Background,
+            stopped_along: None,
             reaped: false,
             gate: Some(gate),
             witness: None,
@@ -203,7 +212,11 @@ impl Job {
             self.placement = Placement::Foreground;
             return self.resume();
         }
+        self.stopped_along = Some(StoppedAlong::Launcher);
         if self.terminal_of(self.pid).is_some() {
+            if signal == Signal::SIGSTOP {
+                self.stopped_along = Some(StoppedAlong::UserGroup);
+            }
             self.placement = Placement::Foreground;
             // Ctrl-Z reached CMD's group alone. Without us, it would have reached the group of the
             // user's job.
@@ -215,9 +228,21 @@ impl Job {
         }
     }
 
+    /// CMD runs again or has ended. Continues what has stopped along with it, and returns whether
+    /// there was anything.
+    pub(super) fn continue_user_job(&mut self) -> bool {
+        let _ = match self.stopped_along.take() {
+            Some(StoppedAlong::Launcher) => kill(self.user_job.launcher, Signal::SIGCONT),
+            Some(StoppedAlong::UserGroup) => killpg(self.user_job.group, Signal::SIGCONT),
+            None => return false,
+        };
+        true
+    }
+
     /// The user's job continues, and so does CMD. CMD gets the terminal if it had it before and the
     /// user's job has it now.
     pub(super) fn resume(&mut self) {
+        self.stopped_along = None;
         if self.placement == Placement::Foreground {
             self.give_terminal();
         }

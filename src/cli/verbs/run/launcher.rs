@@ -258,7 +258,7 @@ impl Launcher {
         loop {
             match children::next_event()? {
                 ChildEvent::Ended(pid, ending) if pid == self.guard => self.guard_reaped = Some(ending),
-                ChildEvent::Ended(..) | ChildEvent::Stopped(..) => {}
+                ChildEvent::Ended(..) | ChildEvent::Stopped(..) | ChildEvent::Continued(_) => {}
                 ChildEvent::Nothing | ChildEvent::NoChildren => return Ok(()),
             }
         }

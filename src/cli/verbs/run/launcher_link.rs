@@ -152,6 +152,14 @@ impl LauncherLink {
         let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
     }
 
+    /// Continues the launcher, and asks it for an answer that shows that it runs.
+    pub(super) fn wake_launcher(&self) {
+        if !self.launcher_died() {
+            let _ = kill(self.user_job.launcher, Signal::SIGCONT);
+        }
+        self.catch_up();
+    }
+
     /// Tells the launcher how to end. That ends the launcher, so everything else must be done
     /// before. Only the first report counts.
     pub(super) fn report(&mut self, ending: Ending, guard: GuardAfterwards) -> io::Result<()> {

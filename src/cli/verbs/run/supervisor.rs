@@ -45,6 +45,10 @@ use distrilock_client::{BootTime, DisconnectedError, LostError, Standing};
 /// How long the daemon has to confirm the lock after CMD's end before a signal can end the wait.
 const CONFIRM_TIME_MIN: Duration = Duration::from_secs(2);
 
+/// How often the launcher gets SIGCONT until it answers. It misses one that arrives just before it
+/// stops itself.
+const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// See the module.
 pub(super) struct Supervisor<'a> {
     options: &'a RunOptions,
@@ -67,6 +71,8 @@ pub(super) struct Supervisor<'a> {
     stop_time: Option<StopTime>,
     /// When CMD is killed, after `--signal-once` has held a signal back.
     kill_at: Option<Instant>,
+    /// When the launcher gets its next SIGCONT, after somebody else has continued CMD.
+    wake_at: Option<Instant>,
     passing_on: SignalForwarding,
     /// The signals that were meant for CMD.
     meant_for_cmd: Vec<Signal>,
@@ -137,6 +143,7 @@ impl<'a> Supervisor<'a> {
             loss_watch: LossWatch::On,
             stop_time: None,
             kill_at: None,
+            wake_at: None,
             passing_on: SignalForwarding::default(),
             meant_for_cmd: Vec::new(),
         }
@@ -191,6 +198,11 @@ impl<'a> Supervisor<'a> {
                 }
                 () = self.since_grant(self.options.max_hold) => return Ok(self.held_too_long()),
                 () = until(self.passing_on.next_due()) => self.pass_on_due(),
+                () = until(self.wake_at) => {
+                    self.link.wake_launcher();
+                    self.wake_at = Some(Instant::now() + WAKE_INTERVAL);
+                    JobEvent::Nothing
+                }
                 () = until(self.kill_at) => {
                     output::message("the command has not ended within --kill-after; killing it");
                     self.kill_at = None;
@@ -199,7 +211,12 @@ impl<'a> Supervisor<'a> {
                 }
             };
             match event {
-                JobEvent::CmdEnded(how) => return Ok(RunningEnded::CmdEnded(how)),
+                JobEvent::CmdEnded(how) => {
+                    if self.job.continue_user_job() || self.wake_at.is_some() {
+                        self.link.wake_launcher();
+                    }
+                    return Ok(RunningEnded::CmdEnded(how));
+                }
                 JobEvent::LauncherDied => return Ok(RunningEnded::LauncherDied),
                 JobEvent::Signal(arrived) => self.receive(arrived),
                 JobEvent::NoChildren | JobEvent::Nothing => {}
@@ -299,13 +316,22 @@ impl<'a> Supervisor<'a> {
 
     /// Turns a signal into what it means. Children other than CMD are reaped here.
     fn interpret(&mut self, received: ArrivedSignal) -> io::Result<JobEvent> {
+        if received.is_caught_up() {
+            self.wake_at = None;
+        }
         match received.signal {
             Signal::SIGCHLD => loop {
                 match children::next_event()? {
                     ChildEvent::Ended(pid, how) if self.job.is(pid) => return Ok(JobEvent::CmdEnded(how)),
-                    ChildEvent::Stopped(pid, by) if self.job.is(pid) => self.job.stopped(by),
+                    ChildEvent::Stopped(pid, by) if self.job.is(pid) => {
+                        self.wake_at = None;
+                        self.job.stopped(by);
+                    }
+                    ChildEvent::Continued(pid) if self.job.is(pid) => {
+                        self.wake_at = self.job.continue_user_job().then(|| Instant::now() + WAKE_INTERVAL);
+                    }
                     ChildEvent::Ended(pid, how) => self.job.other_ended(pid, how),
-                    ChildEvent::Stopped(..) => {}
+                    ChildEvent::Stopped(..) | ChildEvent::Continued(_) => {}
                     ChildEvent::Nothing => return Ok(JobEvent::Nothing),
                     ChildEvent::NoChildren => return Ok(JobEvent::NoChildren),
                 }
