@@ -93,6 +93,11 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub lock_delay: Option<Duration>,
 
+    /// Delay a holder's locks whenever its TCP connection closes without a release. Use this behind
+    /// a proxy that connects from its clients' addresses, which the daemon cannot detect
+    #[arg(long)]
+    pub transparent_proxy: bool,
+
     /// How long a call on a network file system may take before the requests that wait for it are
     /// refused
     #[arg(long, value_name = "TIME", default_value = "15", value_parser = storage_timeout)]

@@ -54,6 +54,14 @@ def timing_is_sent(stage: Stage) -> None:
     stage.client.lost(silence / 1000 + LATE)
 
 
+def timing_names_both_ends(stage: Stage) -> None:
+    """If the daemon understands it, the client also says which address it has connected to."""
+    stage.hold(lock_delay_ms=DELAY_MS, both_ends=True)
+    stream = stage.peer.stream
+    ends = " ".join(f"{host}:{port}" for host, port in (stream.getpeername(), stream.getsockname()))
+    assert _timing(stage).get("address") == ends, f"the ends are {ends}, and the client sends {_timing(stage)}"
+
+
 def timing_names_the_socket_file(stage: Stage) -> None:
     """On a Unix socket, the address describes the file, even if the path is that of a link."""
     with tempfile.TemporaryDirectory() as folder:
@@ -186,6 +194,7 @@ SCENARIOS = [
     no_close_beyond_the_stop_time,
     bye_after_the_deadline,
     timing_is_sent,
+    timing_names_both_ends,
     timing_names_the_socket_file,
     timing_is_not_waited_for,
     no_lock_delay_is_announced,

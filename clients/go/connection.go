@@ -45,9 +45,6 @@ func newConnection(socket net.Conn, stream io.Writer, lines *bufio.Scanner, daem
 		stream: stream, unread: newResult(), session: newSession(daemon.Server, t), clock: newClock(),
 	}
 	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) {}) })
-	if t.lockDelay {
-		c.with(func(s *session) { s.announce(ownAddress(socket, daemon.Server)) })
-	}
 	go c.read(lines)
 	go c.write()
 	return c

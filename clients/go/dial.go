@@ -133,6 +133,10 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 		return nil, err
 	}
 	c := newConnection(socket, stream, lines, daemon, t)
+	if t.lockDelay {
+		address := ownAddress(socket, daemon.Server, member[bool](welcome, "both_ends"))
+		c.with(func(s *session) { s.announce(address) })
+	}
 	if member[bool](welcome, "host_names") {
 		if names := hostNames(); len(names) > 1 {
 			c.with(func(s *session) { s.send(object{"op": "host_names", "names": names}, func(*message, instant) {}) })
@@ -148,9 +152,13 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 
 // ownAddress shows the daemon that no proxy is in between (docs/reference/protocol.md, the request
 // timing).
-func ownAddress(socket net.Conn, server string) string {
+func ownAddress(socket net.Conn, server string, bothEnds bool) string {
 	if own, isTCP := socket.LocalAddr().(*net.TCPAddr); isTCP {
-		return (&net.TCPAddr{IP: own.IP, Port: own.Port}).String()
+		address := (&net.TCPAddr{IP: own.IP, Port: own.Port}).String()
+		if peer, isTCP := socket.RemoteAddr().(*net.TCPAddr); isTCP && bothEnds {
+			address += " " + (&net.TCPAddr{IP: peer.IP, Port: peer.Port}).String()
+		}
+		return address
 	}
 	return socketFileAddress(strings.TrimPrefix(server, "unix:"))
 }

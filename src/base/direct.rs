@@ -12,17 +12,32 @@ use nix::sys::socket::{SockaddrStorage, UnixAddr, getpeername, getsockname};
 pub fn is_direct(socket: RawFd, address: &str) -> bool {
     match address.strip_prefix("unix:") {
         Some(file) => socket_file(socket).is_some_and(|own| own == file),
-        None => {
-            let plain = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-            peer(socket).zip(address.parse().ok()).is_some_and(|(peer, named)| plain(peer) == plain(named))
-        }
+        None => is_direct_tcp(socket, address) == Some(true),
     }
 }
 
-fn peer(socket: RawFd) -> Option<SocketAddr> {
-    let peer = getpeername::<SockaddrStorage>(socket).ok()?;
-    let v4 = peer.as_sockaddr_in().map(|v4| SocketAddr::from(*v4));
-    v4.or_else(|| peer.as_sockaddr_in6().map(|v6| SocketAddr::from(*v6)))
+fn is_direct_tcp(socket: RawFd, address: &str) -> Option<bool> {
+    let parse = |text: &str| text.parse().ok().map(canonical);
+    let (peer, own) = (ip_address(&getpeername(socket).ok()?)?, ip_address(&getsockname(socket).ok()?)?);
+    let (client, dialed) = match address.split_once(' ') {
+        Some((client, dialed)) => (parse(client)?, parse(dialed)?),
+        None => (parse(address)?, own),
+    };
+    // Only a proxy on the client's host has the client's address without forging it. An address
+    // elsewhere is translated packet by packet, like that of a Kubernetes service, so a FIN is
+    // still the client's own.
+    let is_on_client_host = dialed.ip().is_loopback() || dialed.ip() == client.ip();
+    Some(client == peer && (dialed == own || !is_on_client_host))
+}
+
+fn ip_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::from(*v4));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| SocketAddr::from(*v6))).map(canonical)
+}
+
+/// Drops the zone, and turns an IPv4-mapped address into IPv4.
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 /// Unlike its path, the inode and the time of a socket's file are the same in a container that has

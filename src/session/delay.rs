@@ -57,7 +57,9 @@ pub enum Disconnect {
 impl Session {
     /// The client says for how long its work may go on, and asks for a lock delay.
     pub(super) fn timing(&mut self, id: Option<&Id>, timing: &Timing, out: &mut Vec<u8>) {
-        let direct = self.mailbox.facts.declare(timing, self.shared.settings.lock_delay_ms());
+        let mut timing = timing.clone();
+        timing.address.take_if(|address| self.shared.settings.transparent_proxy && !address.starts_with("unix:"));
+        let direct = self.mailbox.facts.declare(&timing, self.shared.settings.lock_delay_ms());
         self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
         self.codec.send_v1(&Reply::yes(id, TimingReply::new(direct)), out);
     }

@@ -171,7 +171,7 @@ async function attempt(
       throw new Error("it does not speak version 1 of distrilock's protocol; check the address");
     }
     const session = new Session(server.text, new Timing(welcome, silenceMaxMs, stopWithinMs));
-    const connection = new Connection(link, session, address);
+    const connection = new Connection(link, session, welcome.both_ends === true ? address : address?.split(" ")[0]);
     connection.hasJobs = welcome.jobs === true;
     const tell = (request: Message) => connection.step(() => session.ask(request, { resolve() {}, reject() {} }));
     const names = (welcome.host_names === true && route.hostNames?.()) || [];

@@ -8,7 +8,7 @@ export type LinkEvent =
       kind: "opened";
       /** Whether nobody on the way can read it. */
       isPrivate: boolean;
-      /** Its own end, for the request `timing`. Only a link that never closes by itself has one. */
+      /** Its ends, for the request `timing`. Only a link that never closes by itself names them. */
       address?: string | undefined;
     }
   | { kind: "line"; line: string; at: number }

@@ -254,16 +254,18 @@ class Opened(NamedTuple):
         return type(delay) is int and delay > 0
 
     def address(self) -> Optional[str]:
-        """This end's address, by which the daemon detects a proxy (docs/reference/protocol.md,
+        """The address by which the daemon detects a proxy (docs/reference/protocol.md,
         `timing`)."""
         try:
             if self.server.transport == "unix":
                 file = os.stat(self.server.host)
                 return f"unix:{file.st_ino}:{file.st_mtime_ns // 10**9}"
-            host, port = self.stream.getsockname()[:2]
+            ends = [self.stream.getsockname()[:2]]
+            if self.welcome.get("both_ends") is True:
+                ends.append(self.stream.getpeername()[:2])
         except (OSError, ValueError):  # An abstract socket has no file.
             return None
-        return f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"
+        return " ".join(f"[{ip.partition('%')[0]}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in ends)
 
 
 class Attempt:

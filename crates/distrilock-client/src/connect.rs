@@ -491,7 +491,7 @@ impl Builder {
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, settings, .. } =
+        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, settings, .. } =
             serde_json::from_slice(&text)
                 .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
         if welcome.version != VERSION {
@@ -508,7 +508,7 @@ impl Builder {
         shared.with(|session, _| session.set_timing(timing));
         let lock_delay = lock_delay_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
         if lock_delay.is_some() && self.asks_for_lock_delay {
-            let request = timing.request(own_address(server, &shared.connection));
+            let request = timing.request(own_address(server, &shared.connection, both_ends));
             shared.with(|session, _| session.ask_for_lock_delay(request));
         }
         if host_names && let Some(names) = to_announce(self.introduction.host.as_deref()) {
@@ -537,18 +537,21 @@ impl Builder {
     }
 }
 
-/// What the daemon sees of this connection if no proxy is between them: the client's own end, or
-/// the socket file that it has connected to.
-fn own_address(server: &Server, connection: &OwnedFd) -> Option<String> {
+/// What the daemon sees of this connection if no proxy is between them: the client's own end or
+/// both ends, or the socket file that it has connected to.
+fn own_address(server: &Server, connection: &OwnedFd, both_ends: bool) -> Option<String> {
     if let Server::Unix(path) = server {
         return std::fs::metadata(path).ok().map(|file| format!("unix:{}:{}", file.ino(), file.mtime()));
     }
-    let own = getsockname::<SockaddrStorage>(connection.as_raw_fd()).ok()?;
-    let address = match (own.as_sockaddr_in(), own.as_sockaddr_in6()) {
-        (Some(own), _) => SocketAddr::from((own.ip(), own.port())),
-        (None, own) => SocketAddr::from((own?.ip(), own?.port())),
+    let address = |end: SockaddrStorage| match (end.as_sockaddr_in(), end.as_sockaddr_in6()) {
+        (Some(end), _) => Some(SocketAddr::from((end.ip(), end.port()))),
+        (None, end) => end.map(|end| SocketAddr::from((end.ip(), end.port()))),
     };
-    Some(address.to_string())
+    let own = address(getsockname(connection.as_raw_fd()).ok()?)?;
+    if !both_ends {
+        return Some(own.to_string());
+    }
+    Some(format!("{own} {}", address(getpeername(connection.as_raw_fd()).ok()?)?))
 }
 
 /// Whether what is sent stays on this host.

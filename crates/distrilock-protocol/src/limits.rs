@@ -72,7 +72,7 @@ pub const PRIORITY_STEP_MS: i64 = 10 * 60 * 1000;
 /// How many sessions can enclose one: far more runs than scripts nest.
 pub const ENCLOSING_MAX: usize = 32;
 
-/// The longest `address` of a `timing`: an IPv6 address with a zone and a port, and to spare.
+/// The longest `address` of a `timing`: two IPv6 addresses with their ports, and to spare.
 pub const TIMING_ADDRESS_BYTES_MAX: usize = 128;
 
 /// The highest sequence number: JSON's readers keep whole numbers exact up to here.

@@ -105,3 +105,26 @@ fn a_restart_ends_no_delay() {
     is_granted_after(&mut waiters[0], before.last_request, TIMES.0 + TIMES.1);
     is_granted_after(&mut waiters[1], after.last_request, TIMES.0 + TIMES.1);
 }
+
+/// The daemon sees the client's address and port. The connection is still not direct if the client
+/// has connected to something else on its host, or if the daemon is told of a transparent proxy.
+#[test]
+fn a_proxy_with_the_port_of_its_client_is_not_direct() {
+    let is_direct = |server: &str, dialed: Option<&str>| {
+        let mut session = V1::connect(server);
+        let (own, peer) = (session.stream().local_addr().unwrap(), session.stream().peer_addr().unwrap());
+        let address = format!("{own} {}", dialed.unwrap_or(&peer.to_string()));
+        session.request(json!({"op": "timing", "silence_ms": 1, "stop_ms": 1, "address": address}))["direct"] == true
+    };
+    let daemon = patient().start();
+    assert!(is_direct(&daemon.tcp(), None));
+    assert!(is_direct(&daemon.tcp(), Some("192.0.2.1:40800")), "only the destination is translated");
+    for dialed in ["127.0.0.1:1", "[::ffff:127.0.0.2]:1", "nonsense", ""] {
+        assert!(!is_direct(&daemon.tcp(), Some(dialed)), "{dialed}");
+    }
+    let folder = TempDir::new().unwrap();
+    let unix = format!("unix:{}", folder.path().join("socket").display());
+    let daemon = patient().tcp("127.0.0.1:0").tcp(&unix).flag("--transparent-proxy", "--threads=1").start();
+    assert!(!is_direct(&daemon.tcp(), None));
+    Holder::new(&unix, "job", Route::Direct, SHORT);
+}

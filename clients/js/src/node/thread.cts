@@ -56,11 +56,16 @@ function dial({ address, tls }: Dial): Socket {
   return secure.connect({ ...options, ...tls, servername, rejectUnauthorized: true, minVersion: "TLSv1.2" });
 }
 
+function endpoint(ip: string | undefined, port: number | undefined): string | undefined {
+  const host = ip?.split("%")[0];
+  return host ? `${isIP(host) === 6 ? `[${host}]` : host}:${port}` : undefined;
+}
+
 /** Shows the daemon that no proxy is in between (docs/reference/protocol.md, the request `timing`). */
-function ownAddress({ localAddress = "", localPort }: Socket, { address }: Dial): string | undefined {
+function ownAddress(socket: Socket, { address }: Dial): string | undefined {
   if ("host" in address) {
-    const [host = ""] = localAddress.split("%");
-    return host ? `${isIP(host) === 6 ? `[${host}]` : host}:${localPort}` : undefined;
+    const ends = [endpoint(socket.localAddress, socket.localPort), endpoint(socket.remoteAddress, socket.remotePort)];
+    return ends.every(Boolean) ? ends.join(" ") : undefined;
   }
   try {
     const { ino, mtimeMs } = statSync(address.path, { bigint: true });

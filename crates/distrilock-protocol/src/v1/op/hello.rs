@@ -86,6 +86,9 @@ pub struct HelloReply {
     /// Whether the daemon knows `host_names`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_names: bool,
+    /// Whether the `address` of a `timing` may name both ends of a TCP connection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub both_ends: bool,
     /// Whether any name has settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settings: bool,
@@ -95,7 +98,15 @@ impl HelloReply {
     /// The reply of a daemon of this release.
     #[must_use]
     pub fn new(welcome: Welcome, lock_delay_ms: u64, tokens: bool) -> Self {
-        Self { welcome, lock_delay_ms: Some(lock_delay_ms), jobs: true, host_names: true, settings: false, tokens }
+        Self {
+            welcome,
+            lock_delay_ms: Some(lock_delay_ms),
+            jobs: true,
+            host_names: true,
+            both_ends: true,
+            settings: false,
+            tokens,
+        }
     }
 }
 

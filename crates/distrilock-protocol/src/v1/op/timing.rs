@@ -18,7 +18,7 @@ pub struct Timing {
     pub stop_ms: u32,
     /// Its own end of a TCP connection, `IP:PORT`, or the Unix socket that it connected to,
     /// `unix:INODE:MTIME`. A client that says this closes its socket only when its work has
-    /// stopped.
+    /// stopped. If the daemon has `both_ends`, a space and the other end may follow `IP:PORT`.
     pub address: Option<String>,
 }
 
