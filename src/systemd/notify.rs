@@ -170,6 +170,15 @@ impl Notifier {
         self.manager.as_ref().map_or(Ok(()), |manager| manager.send_and_wait(&message, descriptors))
     }
 
+    /// Asks the manager to close the descriptors that it keeps under this name, if there are any.
+    ///
+    /// # Errors
+    /// If the message cannot be sent.
+    pub fn drop_kept(&self, name: &str) -> io::Result<()> {
+        let message = joined(&[NotifyState::FdStoreRemove, NotifyState::FdName(name)]);
+        self.manager.as_ref().map_or(Ok(()), |manager| manager.send_and_wait(&message, &[]))
+    }
+
     /// Asks the manager to drop descriptors that the daemon does not know: `FDSTOREREMOVE=1`.
     pub fn forget(&self, names: &[String]) {
         for name in names {

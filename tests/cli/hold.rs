@@ -2,11 +2,15 @@
 //! bound services are stopped, and when the next holder begins. labs/systemd has the real one.
 
 use std::fs;
+use std::io::IoSliceMut;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{Daemon, PATIENCE, Running, V1, command, ended, eventually, write_program};
 use nix::sys::signal::Signal;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tempfile::TempDir;
 
 /// A service is bound to the lock's unit. It runs until `stopped` exists, and ignores a stop
@@ -74,6 +78,21 @@ impl Unit {
         said
     }
 
+    /// Waits for a descriptor to store, which has to come before the services start.
+    fn stores(&self) -> Vec<OwnedFd> {
+        loop {
+            let (mut bytes, mut room) = ([0; 4096], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+            let mut control = RecvAncillaryBuffer::new(&mut room);
+            recvmsg(&self.socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::CMSG_CLOEXEC)
+                .expect("a message comes");
+            assert!(!bytes.starts_with(b"READY=1"));
+            if let Some(RecvAncillaryMessage::ScmRights(descriptors)) = control.drain().next() {
+                assert!(bytes.starts_with(b"FDSTORE=1\nFDNAME=connection\nFDPOLL=0"));
+                return descriptors.collect();
+            }
+        }
+    }
+
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
     }
@@ -112,6 +131,25 @@ fn an_improper_end() {
     assert!(!second.tells("did not release").contains("READY"));
     second.tells("READY=1");
     assert!(killed.elapsed() >= Duration::from_secs(2), "{:?}", killed.elapsed());
+}
+
+/// The process is killed. The manager's copy of the connection keeps every waiter out, and is
+/// dropped when the service has ended.
+#[test]
+fn the_lock_outlasts_a_killed_process() {
+    let daemon = Daemon::start();
+    let mut unit = Unit::start(&daemon.tcp(), &[]);
+    let stored = unit.stores();
+    unit.tells("READY=1");
+    unit.hold.signal(Signal::SIGKILL);
+    unit.hold.end();
+    let stop_post = Unit::start(&daemon.tcp(), &["--after-kill", "--kill-after", "0.1"]);
+    stop_post.tells("FDSTOREREMOVE=1\nFDNAME=connection");
+    assert!(stop_post.folder.path().join("stopped").exists());
+    let mut other = V1::connect(&daemon.tcp());
+    assert!(!other.gets("web-leader"));
+    drop(stored);
+    eventually("the lock is free", || other.gets("web-leader"));
 }
 
 /// The daemon dies: the service is stopped, and killed when it does not end in time.

@@ -10,10 +10,12 @@
 //!
 //! - `succession` keeps the time in which services of the last holder may still run.
 //! - `ending` stops the bound services, and keeps the connection until nothing of them is left.
+//! - `stored_connection` keeps the lock that long even if this process is killed.
 //!
 //! docs/internals/decisions/0028 has the reasons.
 
 mod ending;
+mod stored_connection;
 mod succession;
 
 use std::fs;
@@ -53,6 +55,7 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
     if options.after_kill {
         return block_on(async {
             ending::after_kill(options).await?;
+            stored_connection::remove(&Notifier::from_env().map_err(CommandError::system("notify systemd"))?);
             Ok(status::DONE)
         });
     }
@@ -61,7 +64,11 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
             UsageError::NoService { names: options.acquire.names.typed(), locks: options.acquire.typed() }.into()
         );
     }
+    let has_leftover = stored_connection::close_leftover();
     let notifier = Arc::new(Notifier::from_env().map_err(CommandError::system("notify systemd"))?);
+    if has_leftover {
+        stored_connection::remove(&notifier);
+    }
     let names: Vec<String> = options.acquire.names.0.iter().map(|name| shown(name.as_str())).collect();
     let hold = Hold { options, servers, notifier, names: names.join(",") };
     block_on(hold.run())
@@ -93,6 +100,7 @@ impl Hold<'_> {
             succeeded = succession::begin(&lock, self.options, |text| self.status(text)) => succeeded?,
         }
         write_environment(&lock).map_err(CommandError::system("write to $RUNTIME_DIRECTORY"))?;
+        stored_connection::store(&self.notifier, &lock.client);
         self.notifier.ready();
         let lost = self.guard(&lock, &mut stop).await;
         self.notifier.stopping();
@@ -100,6 +108,7 @@ impl Hold<'_> {
             self.status(&format!("{} is lost: {lost}; stopping the services that are bound to it", self.names));
         }
         let stopped = ending::stop_bound(&lock, &clock, self.options).await;
+        stored_connection::remove(&self.notifier);
         let server = lock.client.server().clone();
         if let Err(error) = stopped {
             // The mark stays, so that the next holder waits.
