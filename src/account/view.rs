@@ -161,6 +161,7 @@ impl LockView {
     pub(crate) fn map_times(&mut self, map: impl Fn(u64) -> u64) {
         for session in self.holders.iter_mut().chain(&mut self.waiters) {
             session.since_ms = map(session.since_ms);
+            session.seen_ms = session.seen_ms.map(&map);
         }
         for session in &mut self.last_known {
             session.seen_ms = session.seen_ms.map(&map);

@@ -1,7 +1,8 @@
 //! While a lock delay keeps a lock closed, everything that shows locks says why and for how much
 //! longer: at the holder's daemon and at another one. The history has the hold afterwards.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
 
 use distrilock_testing::{Daemon, Running, V1, command, ended, eventually, http, lock_file, reset};
 use nix::libc::F_WRLCK;
@@ -193,4 +194,24 @@ fn the_job_cannot_use_the_session() {
     let metrics = || http(&daemon.ws(), "GET /metrics HTTP/1.0\r\n\r\n");
     let is_denial = |line: &str| line.contains("\"denied\"") && line.ends_with(" 1");
     eventually("the request is refused", || metrics().lines().any(is_denial));
+}
+
+/// A daemon is frozen, and its board grows old: `who` at another daemon says so.
+#[test]
+fn a_frozen_daemon_is_shown_as_silent() {
+    let (one, other) = two();
+    let _holder = holder(&one, 1000);
+    is_shown(&other);
+    assert!(!says(&other, &["who", "nightly"]).contains("silent"));
+    one.signal(Signal::SIGSTOP);
+    eventually("who says that it is silent", || {
+        let files = fs::read_dir(one.directory().join(".distrilock")).unwrap().flatten();
+        for board in files.filter(|file| file.file_name().to_string_lossy().starts_with("board-")) {
+            File::open(board.path()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(310)).unwrap();
+        }
+        says(&other, &["who", "nightly"]).contains("through a daemon that has been silent for 5 min")
+    });
+    let lock = &Schema::of_the_manual().describes("who", &says(&other, &["who", "--json", "nightly"]))[0];
+    assert!(lock["holders"][0]["seen_ms"].as_u64() >= Some(300_000), "{lock}");
+    one.signal(Signal::SIGCONT);
 }

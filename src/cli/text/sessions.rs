@@ -74,9 +74,13 @@ pub(crate) fn and_waiters(count: usize) -> String {
 
 /// `held by` a session, or `reserved by` it and why. Not escaped.
 pub(crate) fn held_by(holder: &Claimant) -> String {
-    match &holder.reserved {
+    let held = match &holder.reserved {
         Some(reservation) => format!("reserved by {}, which {}", describe(holder), waits_for(reservation)),
         None => format!("held by {}", describe(holder)),
+    };
+    match holder.seen_ms {
+        Some(seen_ms) => format!("{held}, through a daemon that has been silent for {}", output::duration(seen_ms)),
+        None => held,
     }
 }
 

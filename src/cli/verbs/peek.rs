@@ -125,6 +125,9 @@ fn everything(Account { lock, own }: &Account) -> Vec<String> {
     let unknown =
         "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)";
     let mut lines = state(lock, unknown, |holder| Some(format!("  {}", details(holder))));
+    if lock.holders.iter().any(|holder| holder.seen_ms.is_some()) {
+        lines.push("a silent daemon may be frozen, and then keeps the locks of ended jobs; check its process".into());
+    }
     lines.extend(own.as_ref().and_then(|own| free_members(lock, own)));
     let total = lock.waiter_count();
     lines.extend(count_of_waiters(total, &sessions::on_other_hosts(lock.waiters_on_other_hosts)));

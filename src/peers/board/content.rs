@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file::BoardContent;
 use crate::account::{Claimant, LockView, PoolShare};
-use crate::limits::{BOARD_BYTES_MAX, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
+use crate::limits::{BOARD_BYTES_MAX, BOARD_LATE_MS, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
 use crate::views::listing::shortened;
 use crate::views::shard_cache::CachedLock;
 use crate::views::waits::Waits;
@@ -104,6 +104,11 @@ fn json_of(value: &impl Serialize) -> Vec<u8> {
 }
 
 impl Board {
+    /// Whether a working daemon would have renewed a board of this age.
+    pub(super) fn is_overdue(&self, age_ms: u64) -> bool {
+        self.renew_ms.is_some_and(|renew_ms| age_ms > renew_ms.saturating_add(BOARD_LATE_MS))
+    }
+
     /// As it is written, with as much as there is room for. Long queues are cut before locks are
     /// left out.
     pub(super) fn json<'a>(mut self, locks: impl IntoIterator<Item = &'a LockText>) -> Vec<u8> {

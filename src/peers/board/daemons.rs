@@ -7,7 +7,6 @@ use serde::Serialize;
 
 use super::content::Board;
 use super::file::FoundBoard;
-use crate::limits::BOARD_LATE_MS;
 use crate::storage::live_daemons::LiveDaemon;
 
 /// How a daemon is (docs/reference/http.md).
@@ -57,11 +56,10 @@ pub(crate) struct DaemonList {
 impl ListedDaemon {
     fn of_board(found: &FoundBoard<Board>) -> Self {
         let board = &*found.board;
-        let is_late = board.renew_ms.is_some_and(|renew_ms| found.age_ms > renew_ms.saturating_add(BOARD_LATE_MS));
         let state = match found.runs {
             false => DaemonHealth::Dead,
             true if board.handed_over => DaemonHealth::Restarting,
-            true if is_late => DaemonHealth::Silent,
+            true if board.is_overdue(found.age_ms) => DaemonHealth::Silent,
             true if board.draining => DaemonHealth::Draining,
             true => DaemonHealth::Running,
         };
@@ -127,6 +125,7 @@ mod tests {
     use super::super::file::BoardContent;
     use super::DaemonHealth::{Dead, Draining, Restarting, Running, Silent};
     use super::*;
+    use crate::limits::BOARD_LATE_MS;
 
     fn found(pid: u32, mut board: Value, runs: bool, age_ms: u64) -> FoundBoard<Board> {
         (board["node"], board["pid"], board["now_ms"]) = ("db1".into(), pid.into(), 0.into());

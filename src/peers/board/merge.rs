@@ -105,7 +105,10 @@ impl ReadContext<'_> {
         (seen.node, seen.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
         seen.node_server.clone_from(&found.board.server);
         seen.since_ms = session.since_ms.saturating_add(lived_ms);
-        seen.seen_ms = (!found.runs).then_some(age_ms.saturating_sub(lived_ms));
+        seen.seen_ms = match found.runs {
+            true => found.board.is_overdue(found.age_ms).then_some(age_ms),
+            false => Some(age_ms.saturating_sub(lived_ms)),
+        };
         seen
     }
 

@@ -227,7 +227,7 @@ pub struct SessionInfo {
     /// The address at which other hosts can reach its daemon, in the same case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_server: Option<String>,
-    /// How long ago that daemon showed it, in milliseconds, if it does not run any more.
+    /// How long ago that daemon showed it, in milliseconds, if it is silent or no longer runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_ms: Option<u64>,
 }
