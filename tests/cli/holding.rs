@@ -213,3 +213,39 @@ fn any_of_several() {
         looks.acquire(name);
     }
 }
+
+/// Runs its arguments under a filter that answers pidfd_open, call 434, with ENOSYS (seccomp(2)).
+const WITHOUT_PIDFD: &str = "
+import ctypes, os, struct, sys
+LOAD, IF_EQUAL, RETURN, ENOSYS, ALLOW, NO_NEW_PRIVS, SECCOMP = 0x20, 0x15, 6, 0x50026, 0x7fff0000, 38, 22
+code = struct.pack('HBBI' * 4, LOAD, 0, 0, 0, IF_EQUAL, 0, 1, 434, RETURN, 0, 0, ENOSYS, RETURN, 0, 0, ALLOW)
+code, prctl = ctypes.create_string_buffer(code), ctypes.CDLL(None).prctl
+assert prctl(NO_NEW_PRIVS, 1, None, None, None) == prctl(SECCOMP, 2, struct.pack('HP', 4, ctypes.addressof(code))) == 0
+os.execv(sys.argv[1], sys.argv[1:])
+";
+
+/// The kernel has no descriptors for processes: `--pid` still holds until the process ends.
+#[test]
+fn a_process_is_watched_without_pidfd() {
+    let daemon = Daemon::start();
+    let work = Running::start(script("", "exec sleep 1000"));
+    let mut lock = Command::new("python3");
+    lock.args([
+        "-c",
+        WITHOUT_PIDFD,
+        DISTRILOCK,
+        "--server",
+        &daemon.tcp(),
+        "lock",
+        "--pid",
+        &work.pid().to_string(),
+        "x",
+    ]);
+    let mut lock = Running::start(lock);
+    lock.says("held");
+    let mut other = V1::connect(&daemon.tcp());
+    assert_eq!(other.request(serde_json::json!({"op": "acquire", "lock": "x", "wait_ms": 300}))["ok"], false);
+    work.signal(Signal::SIGKILL);
+    assert_eq!(lock.end().code(), 0);
+    assert!(other.gets("x"));
+}

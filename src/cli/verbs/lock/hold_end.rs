@@ -8,40 +8,56 @@ use std::os::unix::fs::MetadataExt;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid};
 use rustix::process::{self, PidfdFlags};
 use tokio::sync::oneshot;
 
 use crate::cli::error::CommandError;
 use crate::cli::options::usage_error::UsageError;
+use crate::cli::process::process_list;
 
-/// A process that a lock is held for. Its number may be another one's later, this never is
-/// (pidfd_open(2)).
-pub(super) struct GivenProcess(OwnedFd);
+/// How often a process without a descriptor is checked, in milliseconds.
+const CHECK_INTERVAL_MS: u16 = 100;
+
+/// A process that a lock is held for.
+pub(super) struct GivenProcess {
+    pid: Pid,
+    /// Unlike the number, this is never another process's (pidfd_open(2)). Linux before 5.3 and
+    /// some sandboxes have none.
+    descriptor: Option<OwnedFd>,
+}
 
 impl GivenProcess {
     pub(super) fn open(pid: Pid) -> Result<Self, CommandError> {
+        use rustix::io::Errno as Raw;
         let number = process::Pid::from_raw(pid.as_raw()).ok_or(UsageError::NoProcess(pid))?;
         match process::pidfd_open(number, PidfdFlags::empty()) {
-            Ok(descriptor) => Ok(Self(descriptor)),
-            Err(rustix::io::Errno::SRCH) => Err(UsageError::NoProcess(pid).into()),
+            Ok(descriptor) => Ok(Self { pid, descriptor: Some(descriptor) }),
+            Err(Raw::NOSYS | Raw::PERM) if kill(pid, None) != Err(Errno::ESRCH) => Ok(Self { pid, descriptor: None }),
+            Err(Raw::SRCH | Raw::NOSYS | Raw::PERM) => Err(UsageError::NoProcess(pid).into()),
             Err(error) => Err(CommandError::System { what: "watch the process of --pid", error: error.into() }),
         }
     }
 
-    pub(super) fn descriptor(&self) -> io::Result<OwnedFd> {
-        self.0.try_clone()
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { pid: self.pid, descriptor: self.descriptor.as_ref().map(OwnedFd::try_clone).transpose()? })
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+        let Some(descriptor) = &self.descriptor else {
+            return kill(self.pid, None) == Err(Errno::ESRCH) || process_list::has_ended(self.pid);
+        };
+        poll(&mut [PollFd::new(descriptor.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
     }
 
     /// Sends it a signal, unless it has ended.
     pub(super) fn signal(&self, signal: Signal) {
-        if let Some(signal) = process::Signal::from_named_raw(signal as i32) {
-            let _ = process::pidfd_send_signal(&self.0, signal);
+        if let Some((descriptor, signal)) = self.descriptor.as_ref().zip(process::Signal::from_named_raw(signal as i32))
+        {
+            let _ = process::pidfd_send_signal(descriptor, signal);
+        } else {
+            let _ = kill(self.pid, signal);
         }
     }
 }
@@ -52,17 +68,21 @@ pub(super) struct HoldEnd(Option<oneshot::Receiver<()>>);
 impl HoldEnd {
     /// Watches for the end of a process, and for the end of all readers of an output. A thread
     /// does, since the runtime takes no descriptor of every kind.
-    pub(super) fn of(process: Option<OwnedFd>, output: Option<OwnedFd>) -> io::Result<Self> {
+    pub(super) fn of(process: Option<GivenProcess>, output: Option<OwnedFd>) -> io::Result<Self> {
         if process.is_none() && output.is_none() {
             return Ok(Self(None));
         }
         let (sender, event) = oneshot::channel();
         let wait = move || {
+            let descriptor = process.as_ref().and_then(|process| process.descriptor.as_ref());
+            let timeout = PollTimeout::from((process.is_some() && descriptor.is_none()).then_some(CHECK_INTERVAL_MS));
             // That a pipe has no readers is reported unasked (poll(2), POLLERR).
-            let asked = [(&process, PollFlags::POLLIN), (&output, PollFlags::empty())];
-            let watched = asked.iter().filter_map(|(fd, flags)| Some(PollFd::new(fd.as_ref()?.as_fd(), *flags)));
+            let asked = [(descriptor, PollFlags::POLLIN), (output.as_ref(), PollFlags::empty())];
+            let watched = asked.into_iter().filter_map(|(fd, flags)| Some(PollFd::new(fd?.as_fd(), flags)));
             let mut watched: Vec<PollFd<'_>> = watched.collect();
-            while poll(&mut watched, PollTimeout::NONE) == Err(Errno::EINTR) {}
+            while matches!(poll(&mut watched, timeout), Ok(0) | Err(Errno::EINTR))
+                && !process.as_ref().is_some_and(GivenProcess::has_ended)
+            {}
             // The process may be ending.
             let _ = sender.send(());
         };

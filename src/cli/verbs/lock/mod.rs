@@ -211,7 +211,7 @@ fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostError) -> Dura
 /// Watches for what ends the hold besides signals and the input.
 fn watch(options: &LockOptions, process: Option<&GivenProcess>) -> io::Result<HoldEnd> {
     let output = options.until_closed.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
-    HoldEnd::of(process.map(GivenProcess::descriptor).transpose()?, output)
+    HoldEnd::of(process.map(GivenProcess::try_clone).transpose()?, output)
 }
 
 /// What the daemon says of the lock; `None` if it is lost.
