@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use distrilock::limits::HANDSHAKE_SECONDS_MAX;
 use distrilock_testing::certificates::{Authority, Secure, Valid, client, client_with};
-use distrilock_testing::{Manager, V1, eventually};
+use distrilock_testing::{Daemon, Manager, V1, comes_true, eventually};
 use rustls::SupportedCipherSuite;
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use serde_json::{Value, json};
@@ -24,6 +24,15 @@ pub(crate) fn sessions(_: &Server, report: &Report) {
     let authority = Authority::new();
     let host = authority.issue("host", &["localhost"], Valid::Now);
     let arguments = ["--tls-cert", &host.certificate.to_string_lossy(), "--tls-key", &host.key.to_string_lossy()];
+    let daemon = Daemon::setup()
+        .program("/lab/distrilockd".as_ref())
+        .tls("127.0.0.1:0")
+        .flag(arguments[0], arguments[1])
+        .flag(arguments[2], arguments[3])
+        .start();
+    let has_passed = comes_true(|| daemon.said().contains("each cipher has passed a trial"));
+    report.check("the kernel passes the trial at start", has_passed, format!("{:?}", daemon.log()));
+    drop(daemon);
     let mut manager = Manager::start_with(&["tcp", "tls"], arguments.map(str::to_owned).to_vec());
     every_cipher(&mut manager, &authority, report);
     no_data(&manager, &authority, report);

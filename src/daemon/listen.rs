@@ -18,7 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::StartError;
 use crate::limits::SOCKET_FOLDER_WAIT_MS_MAX;
-use crate::server::{Endpoint, Handshakes, Listening, Transport, kernel_has_tls};
+use crate::server::{Endpoint, Handshakes, KernelTlsEvidence, Listening, Transport, try_kernel_tls};
 use crate::settings::{Address, Settings};
 use crate::storage::FileId;
 use crate::systemd::ids;
@@ -196,13 +196,16 @@ impl Listeners {
         let Some(Listener::Tcp(listener)) = self.tls.iter().chain(&self.wss).next() else { return Ok(None) };
         let tls = Tls::load(settings)?;
         tls.log_validity(false);
-        if kernel_has_tls(listener) {
-            tracing::info!("the kernel encrypts sessions over TLS, and they survive a restart as all others do");
-        } else {
-            tracing::warn!(
-                "the kernel has no TLS, so that sessions over TLS end when the daemon is restarted: run modprobe tls, and \
-                 then restart the daemon"
-            );
+        let encrypts = "the kernel encrypts sessions over TLS, and they survive a restart as all others do";
+        match try_kernel_tls(listener) {
+            Ok(KernelTlsEvidence::Records) => tracing::info!("{encrypts}; each cipher has passed a trial"),
+            Ok(KernelTlsEvidence::Module(error)) => {
+                tracing::info!("{encrypts}");
+                tracing::debug!("there is no loopback connection to try the kernel's ciphers on: {error}");
+            }
+            Err(why) => tracing::warn!(
+                "the kernel has no TLS, so that sessions over TLS end when the daemon is restarted: {why}"
+            ),
         }
         Ok(Some(Arc::new(tls)))
     }

@@ -17,4 +17,4 @@ pub use hand_over::{Frozen, HandedConnection};
 pub use handshake::Handshakes;
 pub use stream::{Listening, Stream};
 pub use threads::SessionThreads;
-pub use tls::kernel_has_tls;
+pub use tls::{KernelTlsError, KernelTlsEvidence, try_kernel_tls};

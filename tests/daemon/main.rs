@@ -15,6 +15,7 @@ mod history;
 mod http;
 mod jobs;
 mod journal;
+mod kernels;
 mod lifecycle;
 mod lists;
 mod name_settings;

@@ -7,7 +7,6 @@
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd};
 
-use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::sockopt::{TcpTlsRx, TcpTlsTx, TcpUlp, TlsCryptoInfo};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, TlsGetRecordType, recvmsg, setsockopt};
@@ -20,12 +19,6 @@ use tokio::net::TcpStream;
 const ALERT: u8 = 21;
 const WARNING: u8 = 1;
 const CLOSE_NOTIFY: u8 = 0;
-
-/// Whether the kernel has TLS, asked with a listening socket, which stays as it is: the kernel puts
-/// TLS on connections only, but looks for the module first.
-pub(super) fn is_there(listener: &impl AsFd) -> bool {
-    attach(listener) != Err(Errno::ENOENT)
-}
 
 /// Puts the kernel's TLS on a connection. Until it has keys, it passes everything on as it is.
 pub(super) fn attach(socket: &impl AsFd) -> nix::Result<()> {

@@ -3,6 +3,7 @@
 
 mod kernel;
 mod process;
+mod trial;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -16,6 +17,7 @@ use crate::access::Identity;
 use crate::base::shortage::is_shortage;
 use process::InProcess;
 pub(super) use process::Socket;
+pub use trial::{KernelTlsError, KernelTlsEvidence};
 
 /// Whether the kernel takes keys. It is asked once: looking for the module can take long.
 static KERNEL_SERVES: AtomicBool = AtomicBool::new(false);
@@ -24,11 +26,14 @@ static KERNEL_SERVES: AtomicBool = AtomicBool::new(false);
 static KERNEL_ASKED: AtomicBool = AtomicBool::new(false);
 
 /// Finds out whether the kernel has TLS, by means of any listening TCP socket.
-pub fn kernel_has_tls(listener: &impl AsFd) -> bool {
-    let has_tls = kernel::is_there(listener);
-    KERNEL_SERVES.store(has_tls, Ordering::Relaxed);
+///
+/// # Errors
+/// Why this process will encrypt connections itself.
+pub fn try_kernel_tls(listener: &impl AsFd) -> Result<KernelTlsEvidence, KernelTlsError> {
+    let tried = trial::run(listener);
+    KERNEL_SERVES.store(tried.is_ok(), Ordering::Relaxed);
     KERNEL_ASKED.store(true, Ordering::Relaxed);
-    has_tls
+    tried
 }
 
 /// Whether the kernel encrypts new connections; `None` if the daemon does not serve TLS.
