@@ -2,7 +2,6 @@
 //! waiter is woken, and whether another host's daemon is excluded as well.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -53,8 +52,7 @@ pub(super) fn run_as_helper() -> Option<ExitCode> {
 
 pub(super) fn examine(directory: &Directory, peer: Option<&str>, findings: &mut Vec<Finding>) {
     const WHY: &str = "without it, locks mean nothing here";
-    let unique = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap_or_default();
-    let name = format!("distrilock-doctor-{}", unique.trim());
+    let name = daemon_dir::unique_name("distrilock-doctor-");
     let path = directory.path.join(&name).with_extension("tmp");
     let both = exclusion(&path).and_then(|excluded| Ok((excluded, wake(&path)?)));
     // Nobody else knows the name.
@@ -204,7 +202,7 @@ fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Op
 /// # Errors
 /// If the directory or the daemon cannot be used.
 pub(super) fn is_used_by(directory: &Directory, peer: &str) -> io::Result<bool> {
-    let name = format!("distrilock-doctor-{}", fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim());
+    let name = daemon_dir::unique_name("distrilock-doctor-");
     Ok(try_with_peer(directory, peer, &name)?.is_none())
 }
 

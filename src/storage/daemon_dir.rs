@@ -214,10 +214,10 @@ pub(crate) fn file_mode(directory_mode: u32) -> u32 {
     0o600 | (directory_mode & 0o066)
 }
 
-/// A name that nobody else uses.
-pub(crate) fn unique_name(prefix: &str) -> io::Result<String> {
-    let unique = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
-    Ok(format!("{prefix}{}", unique.trim()))
+/// A name that nobody else uses: the prefix, and 128 random bits in the form of a UUID.
+pub(crate) fn unique_name(prefix: &str) -> String {
+    let hex = format!("{:032x}", rand::random::<u128>());
+    format!("{prefix}{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
 /// The time in seconds since 1970 on the clock that stamps files. A file server's clock may differ
@@ -229,7 +229,7 @@ pub(super) fn server_time(directory: &Path) -> io::Result<i64> {
 /// The same in milliseconds.
 pub(crate) fn server_time_ms(directory: &Path) -> io::Result<i64> {
     create(directory)?;
-    let (folder, name) = (open(directory)?, unique_name(CLOCK_PREFIX)?);
+    let (folder, name) = (open(directory)?, unique_name(CLOCK_PREFIX));
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let stamped = File::from(openat(&folder, &name, flags, Mode::from_raw_mode(0o666))?).metadata();
     // Nobody else knows the name, so it does not matter when the deletion takes effect.

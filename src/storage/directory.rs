@@ -17,6 +17,7 @@ use super::network::delegations;
 use super::network::earlier_releases;
 use super::network::restarts::Restarts;
 use super::network::timing::{Timing, TimingError};
+use super::system_calls;
 use crate::settings::Settings;
 use crate::systemd::ids;
 use distrilock_client::shell;
@@ -60,6 +61,8 @@ pub enum DirectoryError {
     Gate { path: PathBuf, error: io::Error },
     #[error("the lock directory {}: {error}", path.display())]
     Timing { path: PathBuf, error: TimingError },
+    #[error("this kernel or sandbox lacks {0}; the daemon needs Linux 4.11 or later")]
+    Kernel(&'static str),
 }
 
 /// The lock directory, and what is known about it.
@@ -86,6 +89,9 @@ impl Directory {
     /// # Errors
     /// If it does not exist, cannot be written, or locks in it cannot be trusted.
     pub fn find(settings: &Settings) -> Result<Self, DirectoryError> {
+        if let Some(call) = system_calls::missing() {
+            return Err(DirectoryError::Kernel(call));
+        }
         let path = usable(settings)?;
         let (mount, doubt) = Mount::with_doubt(&path)
             .map_err(|error| DirectoryError::Mount { path: path.clone(), error: error.into() })?;

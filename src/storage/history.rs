@@ -88,7 +88,7 @@ impl Files {
         let (directory, epoch) = (self.directory(), self.epoch());
         daemon_dir::create_like(directory, daemon_dir::create(directory)?.join(HISTORY))?;
         let folder = daemon_dir::open_folder(directory, HISTORY)?;
-        let name = daemon_dir::unique_name(&format!("{started_ms}-"))?;
+        let name = daemon_dir::unique_name(&format!("{started_ms}-"));
         let mode = daemon_dir::file_mode(fs::metadata(directory)?.mode());
         let file = daemon_dir::open_file_in(&folder, &name, self.folder_flags() | OFlags::CREATE | OFlags::EXCL, mode)?;
         if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL)? {

@@ -66,7 +66,7 @@ impl Files {
     /// Creates an empty file of this daemon in `.distrilock/` and locks it. Returns it with its
     /// name and its path.
     pub(crate) fn create_locked(&self, prefix: &str) -> io::Result<(File, String, PathBuf)> {
-        let name = daemon_dir::unique_name(prefix)?;
+        let name = daemon_dir::unique_name(prefix);
         let path = daemon_dir::create(&self.directory)?.join(&name);
         let mode = daemon_dir::file_mode(fs::metadata(&self.directory)?.mode());
         let flags = self.folder_flags() | OFlags::CREATE | OFlags::EXCL;

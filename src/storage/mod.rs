@@ -33,6 +33,7 @@ pub(crate) mod ranges;
 mod runs;
 pub mod settings_file;
 mod slots;
+mod system_calls;
 pub mod trial_lock;
 mod withheld;
 

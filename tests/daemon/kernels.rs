@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use distrilock_testing::certificates::{Authority, Secure, Valid, client};
-use distrilock_testing::{Daemon, Setup, eventually};
+use distrilock_testing::{Daemon, Setup, V1, eventually};
 use rustls::version::TLS13;
 use tempfile::TempDir;
 
@@ -47,4 +47,27 @@ fn a_kernel_that_pretends_to_encrypt_gets_no_keys() {
         assert!(Secure::connect(&address, &client(&authority.file(), None, &[&TLS13])).unwrap().gets("job"));
         eventually(said, || daemon.said().contains(said));
     }
+}
+
+/// The daemon does not start without a call that it needs, and names the call.
+#[test]
+fn a_missing_call_is_named() {
+    for (rule, call) in [
+        ("CALL=SYS_statx ERROR=ENOSYS", "statx(2)"),
+        ("CALL=SYS_statx ERROR=EPERM", "statx(2)"),
+        ("CALL=SYS_fcntl ARGUMENT=1 VALUE=F_OFD_GETLK ERROR=EINVAL", "F_OFD_SETLK"),
+    ] {
+        let said = daemon_with(&TempDir::new().unwrap(), &[rule]).start_refused();
+        assert!(said.contains(call) && said.contains("Linux 4.11"), "{said}");
+    }
+}
+
+/// Without the other recent calls, the daemon grants locks.
+#[test]
+fn other_calls_are_optional() {
+    let calls = ["clone3", "close_range", "faccessat2", "getrandom", "inotify_init1", "memfd_create", "pidfd_open"];
+    let rules = calls.map(|call| format!("CALL=SYS_{call} ERROR=ENOSYS"));
+    let scratch = TempDir::new().unwrap();
+    let daemon = daemon_with(&scratch, &rules.each_ref().map(String::as_str)).start();
+    assert!(V1::connect(&daemon.tcp()).gets("job"));
 }

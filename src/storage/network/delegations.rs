@@ -46,7 +46,7 @@ pub fn remedy(nfs: &Nfs4) -> &'static str {
 /// If files cannot be created or locked.
 pub fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     let folder = daemon_dir::create(directory)?;
-    let name = daemon_dir::unique_name(daemon_dir::DELEGATION_PREFIX)?;
+    let name = daemon_dir::unique_name(daemon_dir::DELEGATION_PREFIX);
     let mut number = 0;
     saves_calls(PAUSE, |locks| {
         number += 1;

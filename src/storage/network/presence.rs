@@ -150,7 +150,7 @@ impl Presence {
     }
 
     fn create(folder: &Path, network: &Network, info: &DaemonInfo) -> io::Result<Self> {
-        let path = folder.join(daemon_dir::unique_name(daemon_dir::PRESENCE_PREFIX)?);
+        let path = folder.join(daemon_dir::unique_name(daemon_dir::PRESENCE_PREFIX));
         let mut text = serde_json::to_vec(info).expect("it is plain text and numbers");
         text.push(b'\n');
         let flags = network.open_flags().bits();
