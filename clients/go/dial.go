@@ -85,6 +85,9 @@ func (d *dialer) open(ctx context.Context, to server) (c *connection, err error)
 
 // openSocket waits while the backlog of a Unix socket is full, as TCP does by itself (connect(2)).
 func openSocket(ctx context.Context, network, address string) (net.Conn, error) {
+	if network == "tcp" {
+		return openTCP(ctx, net.Dialer{}, address)
+	}
 	for {
 		socket, err := new(net.Dialer).DialContext(ctx, network, address)
 		if !errors.Is(err, syscall.EAGAIN) {
@@ -92,6 +95,25 @@ func openSocket(ctx context.Context, network, address string) (net.Conn, error) 
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+}
+
+// openTCP counts a connection to itself as refused: if nothing listens on a port of this host, the
+// kernel may choose that port as the source. Such a socket has to be reset, or its TIME_WAIT keeps
+// the daemon from the port for a minute. Package net closes some of them unseen, so every socket
+// is set to reset until it has a real peer.
+func openTCP(ctx context.Context, with net.Dialer, address string) (net.Conn, error) {
+	with.Control = func(_, _ string, raw syscall.RawConn) error { return raw.Control(resetOnClose) }
+	socket, err := with.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	if fmt.Sprint(socket.LocalAddr()) == fmt.Sprint(socket.RemoteAddr()) {
+		socket.Close()
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: socket.RemoteAddr(), Err: syscall.ECONNREFUSED}
+	}
+	// This fails only if the connection has ended, which the handshake reports.
+	_ = socket.(*net.TCPConn).SetLinger(-1)
+	return socket, nil
 }
 
 func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*connection, error) {

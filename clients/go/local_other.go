@@ -5,3 +5,5 @@ package distrilock
 func localSocket() string { return "" }
 
 func socketFileAddress(string) string { return "" }
+
+func resetOnClose(uintptr) {}

@@ -69,3 +69,8 @@ func listens(path string) bool {
 	}
 	return true
 }
+
+// resetOnClose makes closing a TCP socket reset its connection (socket(7), SO_LINGER).
+func resetOnClose(socket uintptr) {
+	_ = syscall.SetsockoptLinger(int(socket), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
+}

@@ -11,6 +11,7 @@ import re
 import socket
 import ssl
 import stat
+import struct
 import sys
 import time
 import weakref
@@ -376,10 +377,22 @@ def _connected(stream: socket.socket, address: Any, within: float) -> socket.soc
     try:
         stream.settimeout(within)
         stream.connect(address)
+        if isinstance(address, tuple) and _is_self_connected(stream):
+            # Nothing listens, and the kernel chose that port as the source. A reset leaves no
+            # TIME_WAIT, which would keep the daemon from its port for a minute.
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
     except BaseException:
         stream.close()
         raise
     return stream
+
+
+def _is_self_connected(stream: socket.socket) -> bool:
+    try:
+        return bool(stream.getsockname() == stream.getpeername())
+    except OSError:
+        return False  # The peer has closed already, and may have said why.
 
 
 def _handshake(

@@ -245,6 +245,15 @@ class ConnectTest(unittest.TestCase):
         with mock.patch.object(socket, "getaddrinfo", return_value=found):
             Client("db1", connect_timeout=4).close()
 
+    @unittest.skipUnless(sys.platform == "linux", "other kernels may refuse it themselves")
+    def test_a_connection_to_itself_is_refused(self) -> None:
+        """A socket that is connected to itself counts as refused, and leaves the port free."""
+        with socket.socket() as stream:
+            stream.bind(("127.0.0.47", 0))
+            address = stream.getsockname()
+            self.assertRaises(ConnectionRefusedError, _connect._connected, stream, address, 30)
+        socket.create_server(address).close()
+
     def test_an_error_keeps_no_connection(self) -> None:
         """The program keeps the error of a refused lock(): the connection is closed all the
         same."""

@@ -75,6 +75,11 @@ function ownAddress(socket: Socket, { address }: Dial): string | undefined {
   }
 }
 
+/** If nothing listens on a port of this host, the kernel may choose that port as the source. */
+function isSelfConnected(socket: Socket): boolean {
+  return !!socket.localPort && socket.localPort === socket.remotePort && socket.localAddress === socket.remoteAddress;
+}
+
 function failure(error: NodeJS.ErrnoException & { reason?: string }): ThreadEvent {
   return { kind: "closed", why: error.reason || error.message || String(error.code), code: error.code };
 }
@@ -94,9 +99,17 @@ function serve(socket: Socket, dialed: Dial): void {
     socket.write(`${JSON.stringify({ id, op: "ping" })}\n`);
   };
   socket.setNoDelay(true);
-  socket.on(tls ? "secureConnect" : "connect", () =>
-    tell({ kind: "opened", peer: socket.remoteAddress ?? "", address: ownAddress(socket, dialed) }),
-  );
+  const opened = () => tell({ kind: "opened", peer: socket.remoteAddress ?? "", address: ownAddress(socket, dialed) });
+  socket.on("secureConnect", opened);
+  socket.on("connect", () => {
+    if (isSelfConnected(socket)) {
+      const why = `connect ECONNREFUSED ${ownAddress(socket, dialed)}`;
+      // Closing with unread bytes is a reset. It leaves no TIME_WAIT, which would keep the daemon
+      // from its port for a minute. TLS has sent its hello already, and has no resetAndDestroy().
+      if (!tls) socket.write("\n");
+      socket.destroy(Object.assign(new Error(why), { code: "ECONNREFUSED" }));
+    } else if (!tls) opened();
+  });
   socket.on("error", (error) => tell(failure(error)));
   socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection", code: "EOF" }));
   socket.on("data", (bytes) => {

@@ -16,6 +16,9 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::libc::linger;
+use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
@@ -153,13 +156,24 @@ async fn connect_to_any(addresses: &[SocketAddr], began: Instant, within: Durati
     for (tried, address) in (0_u32..).zip(addresses) {
         let left = u32::try_from(addresses.len()).unwrap_or(u32::MAX) - tried;
         let share = within.saturating_sub(began.elapsed()) / left;
-        failure = match timeout(share, TcpStream::connect(*address)).await {
+        failure = match timeout(share, async { unless_self_connected(TcpStream::connect(*address).await?) }).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => ServerError::Io(error),
             Err(_) => ServerError::TimedOut { after: within },
         };
     }
     Err(failure)
+}
+
+/// If nothing listens on a port of this host, the kernel may choose that port as the source, and
+/// connect the socket to itself (RFC 9293, section 3.5). That counts as a refusal.
+fn unless_self_connected(stream: TcpStream) -> io::Result<TcpStream> {
+    if !matches!((stream.local_addr(), stream.peer_addr()), (Ok(own), Ok(peer)) if own == peer) {
+        return Ok(stream);
+    }
+    // A reset leaves no TIME_WAIT, which would keep the daemon from its port for a minute.
+    let _ = setsockopt(&stream, sockopt::Linger, &linger { l_onoff: 1, l_linger: 0 });
+    Err(Errno::ECONNREFUSED.into())
 }
 
 /// The addresses of a host and port. Names are looked up in a thread of their own, since
@@ -183,6 +197,21 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+
+    /// A socket that is connected to itself counts as refused, and leaves the port free.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_connection_to_itself_is_refused() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.47:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let error = unless_self_connected(socket.connect(address).await.unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        let began = Instant::now();
+        // A child of another test has the socket until it executes its program.
+        distrilock_testing::eventually("the port is free", || std::net::TcpListener::bind(address).is_ok());
+        assert!(began.elapsed() < Duration::from_secs(50), "it was in TIME_WAIT");
+    }
 
     /// A host has two addresses, and nothing answers at the first: there is time left for the
     /// second.
