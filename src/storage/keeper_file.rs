@@ -310,10 +310,9 @@ impl Files {
                 Ok(OtherKeeperFile { file, content, .. }) => {
                     let mut content = content.unwrap_or_else(|| KeeperRecord::of_this_host(CRASH_DELAY_UNKNOWN_MS));
                     let is_of_this_host = self.network().is_none() || content.host == own.host;
-                    let has_booted = is_of_this_host && !content.boot.is_empty() && content.boot != own.boot;
-                    // The clock counts from the boot. The daemon has died before this moment.
+                    // The daemon has died before this moment. Another boot ID does not date its
+                    // death: a container gets a new one while the host's clock goes on.
                     let died_ms = match &content.found {
-                        _ if has_booted => 0,
                         Some((boot, found_ms)) if *boot == own.boot && !boot.is_empty() => *found_ms,
                         _ => {
                             content.found = Some((own.boot.clone(), now_ms()));

@@ -177,14 +177,14 @@ fn a_successor_waits_if_the_keeper_was_killed_too() {
     }
 }
 
-/// A keeper file that makes no sense counts as a delay. One from before this host's boot, or one
+/// A keeper file that makes no sense counts as a delay, and so does one with another boot ID. One
 /// that an earlier daemon has found, counts only for what is left of its delay.
 #[test]
 fn a_successor_reads_what_it_can() {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let found = json!({"delay_ms": 500, "boot": boot.trim(), "found": [boot.trim(), 1]}).to_string();
-    let of_another_boot = r#"{"delay_ms":1,"boot":"another"}"#;
-    for (content, is_withheld) in [("torn", true), ("\0", true), (of_another_boot, false), (&found, false), ("", false)]
+    let of_another_boot = r#"{"delay_ms":60000,"boot":"another","found":["another",1]}"#;
+    for (content, is_withheld) in [("torn", true), ("\0", true), (of_another_boot, true), (&found, false), ("", false)]
     {
         let directory = TempDir::new().unwrap();
         fs::create_dir(directory.path().join(".distrilock")).unwrap();
