@@ -22,6 +22,7 @@ mod loss;
 mod machine;
 mod mounts;
 mod name_settings;
+mod nocto;
 mod pools;
 mod readme;
 mod reclaim;
@@ -89,6 +90,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "order", together: false, machines: &[NEW_V41], run: order::of_all_hosts },
     Scenario { name: "work", together: false, machines: &[V40, NEW_V41], run: work },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools::follow },
+    Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
     Scenario { name: "command", together: false, machines: BOTH_WITH_SESSIONS, run: command::short_lease },
     Scenario { name: "unlink", together: true, machines: WITH_SESSIONS, run: unlink::in_flight },

@@ -102,7 +102,7 @@ impl Files {
         if daemon_dir::path(self.directory()).is_dir() {
             return Ok(User::Daemons);
         }
-        let mut entries = fs::read_dir(self.directory())?;
+        let mut entries = self.list(self.directory())?;
         // A new file system has such a directory.
         let is_used = entries.any(|entry| !matches!(entry, Ok(entry) if entry.file_name() == "lost+found"));
         Ok(if is_used { User::Others } else { User::Nobody })
@@ -126,7 +126,7 @@ impl Files {
     }
 
     fn each_file(&self, mut see: impl FnMut(&LockName, &fs::Metadata)) -> Result<(), Fault> {
-        for entry in fs::read_dir(self.directory()).map_err(|error| self.failed(Operation::Read, &error))? {
+        for entry in self.list(self.directory()).map_err(|error| self.failed(Operation::Read, &error))? {
             let entry = entry.map_err(|error| self.failed(Operation::Read, &error))?;
             let file = entry.file_name();
             let Some(name) = Self::name_of(file.as_bytes()) else { continue };

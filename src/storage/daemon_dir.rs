@@ -38,12 +38,12 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use rustix::fs::{CWD, Mode, OFlags, openat};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, openat, statx};
 use rustix::io::Errno;
 
 /// Its name, which no lock file can have.
@@ -172,7 +172,25 @@ pub(super) fn open(directory: &Path) -> io::Result<OwnedFd> {
 /// Those of open(2); ENOTDIR if it is not a directory.
 pub(super) fn open_folder(directory: &Path, name: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(openat(open(directory)?, name, flags, Mode::empty())?)
+    open_in(&open(directory)?, name, flags, Mode::empty())
+}
+
+/// Makes an NFS client drop what it has cached of a directory's names, if they have changed.
+/// `path` is relative to `base`, and may be empty.
+pub(super) fn refresh(base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()> {
+    statx(base, path.as_ref(), AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS)?;
+    Ok(())
+}
+
+/// openat(2), whose ENOENT does not come from a cache. An NFS client remembers a missing name until
+/// it sees the directory change (nfs(5), "Directory entry caching"). Opening the directory does not
+/// make it look if that is done with `O_PATH`, or on a mount with `nocto`.
+fn open_in(folder: &OwnedFd, name: &str, flags: OFlags, mode: Mode) -> io::Result<OwnedFd> {
+    match openat(folder, name, flags, mode) {
+        Err(Errno::NOENT) => refresh(folder, "")?,
+        opened => return Ok(opened?),
+    }
+    Ok(openat(folder, name, flags, mode)?)
 }
 
 /// Flags of open(2) in the form of [`open_file`].
@@ -193,7 +211,7 @@ pub(crate) fn open_file(directory: &Path, name: &str, flags: OFlags, mode: u32) 
 /// The same in a directory that is open already.
 pub(super) fn open_file_in(folder: &OwnedFd, name: &str, flags: OFlags, mode: u32) -> io::Result<File> {
     let safe = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
-    let file = File::from(openat(folder, name, safe | flags, Mode::from_raw_mode(mode))?);
+    let file = File::from(open_in(folder, name, safe | flags, Mode::from_raw_mode(mode))?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.nlink() > 1 {
         return Err(Errno::INVAL.into());

@@ -76,7 +76,10 @@ impl Files {
     /// `None` if no daemon has written any history.
     pub(crate) fn history_folder(&self) -> io::Result<Option<HistoryFolder>> {
         match daemon_dir::open_folder(self.directory(), HISTORY) {
-            Ok(folder) => Ok(Some(HistoryFolder { folder, flags: self.folder_flags() })),
+            Ok(folder) => {
+                self.refresh_listing(&folder, "")?;
+                Ok(Some(HistoryFolder { folder, flags: self.folder_flags() }))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }

@@ -336,7 +336,7 @@ impl Files {
     /// Its replacement withholds every name, since others may have deleted its lock files by now.
     /// Other hosts may find its file weeks later, and withhold only names whose lock files exist.
     pub fn withhold(&self, crashed: &Crashed, delay_ms: u64) {
-        let names = fs::read_dir(self.directory()).and_then(|entries| {
+        let names = self.list(self.directory()).and_then(|entries| {
             let name_of = |entry: fs::DirEntry| Self::name_of(entry.file_name().as_encoded_bytes());
             entries.filter_map(|entry| entry.map(name_of).transpose()).collect()
         });

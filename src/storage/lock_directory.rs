@@ -3,11 +3,12 @@
 use std::ffi::{CString, OsString};
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::stat;
-use rustix::fs::OFlags;
+use rustix::fs::{CWD, OFlags};
 use sha2::{Digest, Sha256};
 
 use super::fence::mark::Mark;
@@ -82,9 +83,20 @@ impl Files {
         Err(error)
     }
 
+    /// Lists a directory, including what other hosts have just created.
+    pub(super) fn list(&self, path: &Path) -> io::Result<fs::ReadDir> {
+        self.refresh_listing(CWD, path)?;
+        fs::read_dir(path)
+    }
+
+    /// Refreshes a directory's cached listing, unless opening the directory does that.
+    pub(super) fn refresh_listing(&self, base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()> {
+        if self.network().is_some_and(|network| network.is_nocto) { daemon_dir::refresh(base, path) } else { Ok(()) }
+    }
+
     /// The names in `.distrilock/` that begin with one of these prefixes.
     pub(crate) fn names_in_folder(&self, prefixes: &[&str]) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(daemon_dir::path(&self.directory))?;
+        let entries = self.list(&daemon_dir::path(&self.directory))?;
         let names = entries.take(FOLDER_ENTRIES_MAX).filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         Ok(names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect())
     }

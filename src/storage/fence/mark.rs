@@ -33,7 +33,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{fstat, lstat};
-use rustix::fs::OFlags;
+use rustix::fs::{CWD, OFlags};
 
 use super::text::{Content, TEXT_BYTES, content, content_of, text};
 use crate::base::clock::now_ms;
@@ -314,8 +314,14 @@ impl Mark {
     /// What a mark without a number starts from, unless there is a witness that fences were
     /// granted.
     fn start(&self) -> Result<u64, MarkFailure> {
-        let note = daemon_dir::path(&self.directory).join(daemon_dir::FENCE_NOTE);
-        match lstat(&note) {
+        let folder = daemon_dir::path(&self.directory);
+        for directory in [&self.directory, &folder] {
+            match daemon_dir::refresh(CWD, directory) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                refreshed => refreshed.map_err(failed(Operation::Stat))?,
+            }
+        }
+        match lstat(&folder.join(daemon_dir::FENCE_NOTE)) {
             Err(Errno::ENOENT) => {}
             Ok(_) => return Err(Cause::MarkMissing.into()),
             Err(errno) => return Err(system(Operation::Stat)(errno).into()),

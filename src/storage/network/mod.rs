@@ -54,6 +54,8 @@ pub struct Network {
     backend: Backend,
     server: String,
     deletes: bool,
+    /// It is mounted with `nocto`: opening a directory does not refresh its listing (nfs(5)).
+    pub(super) is_nocto: bool,
     open_flags: OFlag,
     permissions: u32,
     gate: Mutex<UnlinkGuard>,
@@ -78,6 +80,7 @@ impl Network {
             backend,
             server: mount.server().to_owned(),
             deletes: backend != Backend::Nfs4(0) && timing.is_some(),
+            is_nocto: matches!(mount, Mount::Nfs4(nfs) if nfs.options.iter().any(|option| option == "nocto")),
             open_flags: mount.open_flags(),
             permissions,
             gate: Mutex::new(UnlinkGuard::new(backend, permissions, mount.open_flags())),

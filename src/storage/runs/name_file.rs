@@ -148,6 +148,7 @@ impl Files {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
             opened => opened?,
         };
+        self.refresh_listing(&folder, "")?;
         let (mut entries, mut unread) = (Dir::read_from(&folder)?, 0);
         // Daemons that add files at the same moment can exceed the limit a little.
         for entry in entries.by_ref().take(2 * STAMPS_MAX) {
