@@ -122,7 +122,11 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
         );
     }
     match files.create_keeper_file(shared.settings.default_delay_ms()) {
-        Ok(file) => shared.locks.keeper_file.set(Arc::new(file)).expect("the daemon starts only once"),
+        Ok(file) => {
+            let file = Arc::new(file);
+            file.sync_soon();
+            shared.locks.keeper_file.set(file).expect("the daemon starts only once");
+        }
         Err(error) => {
             tracing::warn!(
                 "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, the next one \

@@ -93,7 +93,7 @@ impl KeeperFile {
         let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
         if has_risen || self.is_retry_due() {
             let file = Arc::clone(self);
-            if std::thread::Builder::new().name("keeper-file".into()).spawn(move || file.write()).is_err() {
+            if std::thread::Builder::new().name("keeper-file".into()).spawn(move || file.write_and_sync()).is_err() {
                 self.write_later();
             }
         }
@@ -127,6 +127,29 @@ impl KeeperFile {
         }
     }
 
+    fn write_and_sync(&self) {
+        self.write();
+        self.sync();
+    }
+
+    /// Makes the new file survive a loss of power, which holders on other hosts outlive. A thread
+    /// of its own does that, so that a busy disk does not hold up sessions that are handed over.
+    pub(crate) fn sync_soon(self: &Arc<Self>) {
+        let file = Arc::clone(self);
+        if std::thread::Builder::new().name("keeper-file".into()).spawn(move || file.sync()).is_err() {
+            self.sync();
+        }
+    }
+
+    /// On ext4, XFS and Btrfs, this also saves the name of a new file.
+    fn sync(&self) {
+        let Some((file, path)) = &*locked(&self.file) else { return };
+        if let Err(error) = file.sync_all() {
+            tracing::warn!("cannot sync {}: {error}", path.display());
+            self.write_later();
+        }
+    }
+
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
         KeeperRecord { settings, ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed)) }
@@ -137,7 +160,7 @@ impl KeeperFile {
     pub(crate) fn check(&self) -> io::Result<()> {
         let Some((file, path)) = &*locked(&self.file) else { return Ok(()) };
         if self.retry_at_ms.swap(0, Ordering::Relaxed) > 0 {
-            self.record().write(file).inspect_err(|_| self.write_later())?;
+            self.record().write(file).and_then(|()| file.sync_all()).inspect_err(|_| self.write_later())?;
         }
         fs::symlink_metadata(path).map(drop)
     }
@@ -278,7 +301,7 @@ impl Files {
         };
         give_up(spare);
         // The delay may have risen meanwhile.
-        own.write();
+        own.write_and_sync();
         Ok(())
     }
 

@@ -71,3 +71,12 @@ fn other_calls_are_optional() {
     let daemon = daemon_with(&scratch, &rules.each_ref().map(String::as_str)).start();
     assert!(V1::connect(&daemon.tcp()).gets("job"));
 }
+
+/// The daemon syncs its keeper file, and says so if the disk refuses that.
+#[test]
+fn the_keeper_file_is_synced() {
+    let scratch = TempDir::new().unwrap();
+    let daemon = daemon_with(&scratch, &["CALL=SYS_fsync ERROR=EIO"]).start();
+    let is_warning = |line: &String| line.contains("cannot sync") && line.contains("/keeper-");
+    eventually("the daemon warns", || daemon.log().iter().any(is_warning));
+}
