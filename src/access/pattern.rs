@@ -66,7 +66,10 @@ impl Who {
         };
         let mut members = Vec::new();
         for name in &found.members {
-            members.extend(names::user(name).map_err(unknown)?.map(|user| user.uid));
+            match names::user(name).map_err(unknown)? {
+                Some(user) => members.push(user.uid),
+                None => tracing::warn!("the rules for the group {group:?} leave out {name:?}: no such user was found"),
+            }
         }
         Ok(Self::Group { gid: found.gid, members })
     }

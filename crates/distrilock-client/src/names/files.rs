@@ -117,7 +117,8 @@ fn in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
 fn getent(database: &str, key: &str) -> io::Result<Vec<u8>> {
     // glibc's getent would take such a key for an option, but Alpine's takes `--` for a key.
     let end_of_options = key.starts_with('-').then_some("--");
-    let output = Command::new("getent").arg(database).args(end_of_options).arg(key).stdin(Stdio::null()).output();
+    // The daemon's units may not open /dev/null (DevicePolicy=strict).
+    let output = Command::new("getent").arg(database).args(end_of_options).arg(key).stdin(Stdio::piped()).output();
     output.map(|output| output.stdout).or_else(nothing_if_absent)
 }
 
