@@ -40,7 +40,7 @@ impl World {
     }
 
     fn pick<T: Copy>(&mut self, items: &[T]) -> T {
-        items[usize::try_from(self.dice.below(items.len() as u64)).unwrap()]
+        items[usize::try_from(self.dice.below(items.len() as u64)).expect("it is an index")]
     }
 
     fn server(&mut self) -> String {
@@ -88,7 +88,10 @@ impl World {
         } else if self.one_in(12) {
             first.acquire(lock);
             let kick = json!({"op": "kick", "lock": lock, "reason": "test", "after_ms": 3_600_000});
-            assert_eq!(V1::connect(&first.stream().peer_addr().unwrap().to_string()).request(kick)["ok"], true);
+            assert_eq!(
+                V1::connect(&first.stream().peer_addr().expect("it is connected").to_string()).request(kick)["ok"],
+                true
+            );
         }
         self.keep(first, lock);
         for _ in 0..self.dice.below(5) {
@@ -133,13 +136,13 @@ impl World {
 }
 
 fn by_name(locks: impl IntoIterator<Item = Value>) -> BTreeMap<String, Value> {
-    locks.into_iter().map(|lock| (lock["lock"].as_str().unwrap().to_owned(), lock)).collect()
+    locks.into_iter().map(|lock| (lock["lock"].as_str().expect("it has a name").to_owned(), lock)).collect()
 }
 
 /// The locks that a verb prints with `--json`.
 fn printed(server: &str, line: &str) -> BTreeMap<String, Value> {
-    let output = command(server, &Vec::from_iter(line.split_whitespace())).arg("--json").output().unwrap();
-    by_name(Schema::of_the_manual().describes("ls", &String::from_utf8(output.stdout).unwrap()))
+    let output = command(server, &Vec::from_iter(line.split_whitespace())).arg("--json").output().expect("it runs");
+    by_name(Schema::of_the_manual().describes("ls", &String::from_utf8(output.stdout).expect("it is text")))
 }
 
 /// The first snapshot that a session which watches is sent.
@@ -148,7 +151,7 @@ fn watched(server: &str) -> BTreeMap<String, Value> {
     session.request(json!({"op": "watch", "all": true}));
     loop {
         let event = session.receive();
-        locks.extend(event["locks"].as_array().unwrap().iter().cloned());
+        locks.extend(event["locks"].as_array().expect("it is a snapshot").iter().cloned());
         if event["more"] != true {
             return by_name(locks);
         }
@@ -189,7 +192,9 @@ fn views_agree(daemon: &Daemon, names: &[Name]) {
         let peek = session.request(json!({"op": "peek", "lock": name, "all": true}));
         assert_eq!(cause_on_wire(&peek), cause(&who[name]), "{peek}\n{}", who[name]);
         let request = format!("GET /api/v1/locks?lock={name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let api: Value = serde_json::from_str(http(&daemon.ws(), &request).split_once("\r\n\r\n").unwrap().1).unwrap();
+        let api: Value =
+            serde_json::from_str(http(&daemon.ws(), &request).split_once("\r\n\r\n").expect("its body is JSON").1)
+                .expect("its body is JSON");
         // Listings are the same for every host.
         let expected = Some(cause_on_wire(&peek)).filter(|cause| *cause != "wrong_host").unwrap_or("none");
         let is_in_use = peek["locked"] == true;
@@ -204,10 +209,13 @@ fn views_agree(daemon: &Daemon, names: &[Name]) {
 
 /// Returns the causes that it has met.
 fn play(seed: u64) -> BTreeSet<String> {
-    let rules = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&rules, std::fs::read_to_string(RULES).unwrap().replace("\"configure\"", "\"configure\", \"kick\""))
-        .unwrap();
-    let setup = || Daemon::setup().flag("--access", rules.path().to_str().unwrap());
+    let rules = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(
+        &rules,
+        std::fs::read_to_string(RULES).expect("it is ours").replace("\"configure\"", "\"configure\", \"kick\""),
+    )
+    .expect("it is ours");
+    let setup = || Daemon::setup().flag("--access", rules.path().to_str().expect("it is text"));
     let first = setup().start();
     let second = setup().directory(first.directory()).start();
     let mut blocker = V1::connect(&first.tcp());
@@ -238,7 +246,8 @@ fn play(seed: u64) -> BTreeSet<String> {
             request["sequence"] = json!(world.pick(&[4, 5]));
             options += &format!(" --sequence {}", request["sequence"]);
         }
-        let account = printed(&server, &format!("peek {options} {}", name.name)).remove(&name.name).unwrap();
+        let account =
+            printed(&server, &format!("peek {options} {}", name.name)).remove(&name.name).expect("it is printed");
         predictions.push((server, request, account));
     }
     for (server, request, account) in &predictions {

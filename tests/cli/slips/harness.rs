@@ -33,7 +33,7 @@ pub(super) struct Row {
     stdout: Vec<String>,
     absent: Vec<String>,
     runs_job: bool,
-    next: Vec<Row>,
+    next: Vec<Self>,
 }
 
 /// A line as a user types it.
@@ -127,7 +127,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let directory = TempDir::new().unwrap();
+        let directory = TempDir::new().expect("a folder");
         write_program(&directory.path().join("job"), "#!/bin/sh\n: >\"$HOME/ran\"\n");
         let socket = format!("unix:{}/socket", directory.path().display());
         let daemon = Daemon::setup().tcp(&socket).tcp("127.0.0.1:0").ws("127.0.0.1:0").start();
@@ -157,11 +157,16 @@ impl Fixture {
     }
 
     fn shell(&mut self, lines: &str) -> Ended {
-        let (home, programs) = (self.directory.path(), Path::new(DISTRILOCK).parent().unwrap());
-        let tcp = self.daemon.addresses("tcp").into_iter().find(|address| address.starts_with("127.")).unwrap();
+        let (home, programs) = (self.directory.path(), Path::new(DISTRILOCK).parent().expect("it is in a folder"));
+        let tcp = self
+            .daemon
+            .addresses("tcp")
+            .into_iter()
+            .find(|address| address.starts_with("127."))
+            .expect("it listens there");
         let mut bash = Command::new("bash");
         bash.arg("-c").arg(format!("{FUNCTIONS}{lines}")).current_dir(home).stdin(Stdio::null()).env_clear();
-        bash.env("PATH", format!("{}:{}:{}", programs.display(), home.display(), env::var("PATH").unwrap()));
+        bash.env("PATH", format!("{}:{}:{}", programs.display(), home.display(), env::var("PATH").expect("it is set")));
         bash.envs([("HOME", home), ("XDG_RUNTIME_DIR", home), ("LOCKS", self.daemon.directory())]);
         bash.env("DISTRILOCK_SERVER", format!("unix:{}/socket", home.display()));
         bash.env("TCP", tcp).env("HTTP", self.daemon.ws());
@@ -174,7 +179,7 @@ impl Fixture {
 
 fn advised<'a>(output: &'a str, beginning: &str) -> Result<&'a str, String> {
     let start = output.rfind(beginning).ok_or_else(|| format!("=> it does not recommend `{beginning}`\n"))?;
-    Ok(output[start..].split([';', '\n']).next().unwrap())
+    Ok(output[start..].split([';', '\n']).next().expect("a split has a first part"))
 }
 
 /// Each kind of expectation can fail.
