@@ -26,9 +26,17 @@ pub struct ConnectionFacts {
     heard_ms: AtomicU64,
     silence_ms: AtomicU32,
     stop_ms: AtomicU32,
-    is_direct: AtomicBool,
+    route: AtomicU8,
     /// Whether one of its waits has a time limit.
     has_deadline: AtomicBool,
+}
+
+/// What the address in a client's `timing` shows about its connection.
+#[derive(Clone, Copy)]
+enum Route {
+    Unknown,
+    Direct,
+    Proxied,
 }
 
 /// How a session is connected.
@@ -73,7 +81,7 @@ impl Default for ConnectionFacts {
             heard_ms: AtomicU64::new(0),
             silence_ms: AtomicU32::new(0),
             stop_ms: AtomicU32::new(0),
-            is_direct: AtomicBool::new(false),
+            route: AtomicU8::new(Route::Unknown as u8),
             has_deadline: AtomicBool::new(false),
         }
     }
@@ -122,7 +130,8 @@ impl ConnectionFacts {
         let socket = self.socket.load(Ordering::Relaxed);
         let is_direct = timing.address.as_ref().is_some_and(|address| is_direct(socket, address));
         let (silence_ms, stop_ms) = (timing.silence_ms, timing.stop_ms);
-        self.set_timing(ClientTiming { silence_ms, stop_ms, is_direct, heard_ms: now_ms() }, delay_max_ms);
+        let is_proxied = timing.address.is_some() && !is_direct;
+        self.set_timing(ClientTiming { silence_ms, stop_ms, is_direct, is_proxied, heard_ms: now_ms() }, delay_max_ms);
         is_direct
     }
 
@@ -130,7 +139,12 @@ impl ConnectionFacts {
     pub(crate) fn set_timing(&self, timing: ClientTiming, delay_max_ms: u64) {
         self.silence_ms.store(timing.silence_ms, Ordering::Relaxed);
         self.stop_ms.store(timing.stop_ms, Ordering::Relaxed);
-        self.is_direct.store(timing.is_direct, Ordering::Relaxed);
+        let route = match (timing.is_direct, timing.is_proxied) {
+            (true, _) => Route::Direct,
+            (false, true) => Route::Proxied,
+            (false, false) => Route::Unknown,
+        };
+        self.route.store(route as u8, Ordering::Relaxed);
         self.heard_ms.store(timing.heard_ms.max(1), Ordering::Release);
         self.set_delay(timing.delay_ms(timing.stop_ms.into()).min(delay_max_ms));
     }
@@ -146,7 +160,8 @@ impl ConnectionFacts {
         (heard_ms > 0).then(|| ClientTiming {
             silence_ms: self.silence_ms.load(Ordering::Relaxed),
             stop_ms: self.stop_ms.load(Ordering::Relaxed),
-            is_direct: self.is_direct.load(Ordering::Relaxed),
+            is_direct: self.has_route(Route::Direct),
+            is_proxied: self.has_route(Route::Proxied),
             heard_ms,
         })
     }
@@ -165,7 +180,7 @@ impl ConnectionFacts {
 
     /// The end of the connection says nothing of the client any more.
     pub(crate) fn is_no_longer_direct(&self) {
-        self.is_direct.store(false, Ordering::Relaxed);
+        self.route.store(Route::Unknown as u8, Ordering::Relaxed);
         self.tell_keeper();
     }
 
@@ -175,8 +190,12 @@ impl ConnectionFacts {
         self.tell_keeper();
     }
 
+    fn has_route(&self, route: Route) -> bool {
+        self.route.load(Ordering::Relaxed) == route as u8
+    }
+
     fn tell_keeper(&self) {
-        let (delay_ms, is_direct) = (self.delay_ms.load(Ordering::Relaxed), self.is_direct.load(Ordering::Relaxed));
+        let (delay_ms, is_direct) = (self.delay_ms.load(Ordering::Relaxed), self.has_route(Route::Direct));
         keep(self.socket.load(Ordering::Relaxed), (self.locks() > 0).then_some(Kept::Holder { delay_ms, is_direct }));
     }
 

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 
 use super::connection_facts::ConnectionFacts;
+use super::stop_keys::StopKeys;
 use crate::access::Identity;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
@@ -261,6 +262,7 @@ impl Describe for Mailbox {
 pub struct Mailboxes {
     /// In the order of their sessions, for those who list them.
     pub(super) shards: [Mutex<BTreeMap<u64, Arc<Mailbox>>>; SHARDS],
+    pub(crate) stop_keys: StopKeys,
     next: AtomicU64,
     open: AtomicUsize,
     open_max: usize,
@@ -292,6 +294,7 @@ impl Mailboxes {
     pub(crate) fn new(open_max: usize) -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
+            stop_keys: StopKeys::new(),
             next: AtomicU64::new(1),
             open: AtomicUsize::new(0),
             open_max,

@@ -36,6 +36,7 @@ mod session_list;
 pub mod settings_table;
 mod shards;
 mod stalled;
+mod stop_keys;
 pub mod storage;
 mod storage_threads;
 

@@ -8,7 +8,8 @@
 //!    |                                       | disconnected             ^
 //!    |   disconnected, and may still work    v                          |
 //!    +---------------------------------> keeping ------------------------+
-//!                                            its time is over, or a direct client closes
+//!                                            its time is over, a direct client closes,
+//!                                            or the client sends `stopped`
 //! ```
 
 use std::collections::BTreeSet;
@@ -27,7 +28,7 @@ use crate::telemetry::description::{Cause, Revocation};
 use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, Reply, Timing, TimingReply};
+use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, KeyedTimingReply, Reply, Timing, Token};
 
 /// What clients are told when the daemon stops.
 const STOPS: &str = "the daemon stops";
@@ -61,7 +62,21 @@ impl Session {
         timing.address.take_if(|address| self.shared.settings.transparent_proxy && !address.starts_with("unix:"));
         let direct = self.mailbox.facts.declare(&timing, self.shared.settings.lock_delay_ms());
         self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
-        self.codec.send_v1(&Reply::yes(id, TimingReply::new(direct)), out);
+        let stop_key = self.shared.locks.mailboxes.stop_keys.key_of(self.id);
+        self.codec.send_v1(&Reply::yes(id, KeyedTimingReply::new(direct, stop_key)), out);
+    }
+
+    /// Ends an earlier session of this client, whose work has stopped. That session may still look
+    /// connected: a proxy can lose one side of a connection and keep the other.
+    pub(super) fn stopped(&mut self, id: Option<&Id>, key: &Token, out: &mut Vec<u8>) {
+        let mailboxes = &self.shared.locks.mailboxes;
+        let Some(session) = mailboxes.stop_keys.session_of(key).filter(|session| mailboxes.is_open(*session)) else {
+            return self.refuse(id, ErrorWord::NoSession, "no session of this daemon has this stop key", out);
+        };
+        let reason = "its connection broke, and its work has stopped";
+        let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), 0);
+        self.shared.locks.revoke(vec![session], revocation);
+        self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
     /// The client has received `revoke`, so its stop time has begun.
@@ -216,7 +231,9 @@ impl Session {
         }
         let delay_max_ms = self.shared.settings.lock_delay_ms();
         let left_ms = timing.stopped_at_ms(timing.stop_ms.into()).saturating_sub(now_ms()).min(delay_max_ms);
-        let revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", left_ms);
+        let mut revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", left_ms);
+        revocation.proxy =
+            self.mailbox.description().peer.as_deref().filter(|_| timing.is_proxied).and_then(without_port);
         if let Some(revocation) = self.shorten_to(revocation).filter(|_| left_ms > 0) {
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
         }
@@ -264,4 +281,10 @@ impl Session {
         let reason = revoked.why.to_string();
         self.codec.send_v1(&Event::Lost { lock: lock.as_str().into(), reason: Some(reason.into()) }, out);
     }
+}
+
+/// A peer's address without its source port, which would not help anybody find a proxy.
+fn without_port(peer: &str) -> Option<String> {
+    let (host, _) = peer.rsplit_once(':')?;
+    Some(if host == "unix" { peer } else { host }.to_owned())
 }

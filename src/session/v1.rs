@@ -91,6 +91,7 @@ impl Session {
             Op::Drain { end } => self.drain(id.as_ref(), end, out),
             Op::Timing(timing) => self.timing(id.as_ref(), &timing, out),
             Op::Stopping => self.stopping(id.as_ref(), out),
+            Op::Stopped(key) => self.stopped(id.as_ref(), &key, out),
             Op::Restrict => self.restrict(id.as_ref(), out),
             Op::Job(job) => self.job(id.as_ref(), *job, out),
             Op::Alias { lock, of } => self.alias(id.as_ref(), lock, of, out),

@@ -16,6 +16,9 @@ pub struct ClientTiming {
     pub stop_ms: u32,
     /// No proxy is in between, and the client closes only when its work has stopped.
     pub is_direct: bool,
+    /// The client has named an address, and the daemon sees a different one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_proxied: bool,
     /// When its last bytes arrived, on the clock that all processes share. It counts the silence
     /// from a request that it sent no later.
     pub heard_ms: u64,
@@ -77,6 +80,9 @@ pub struct Revocation {
     /// When it has stopped even if it never learns of this; 0 if nobody waits for that.
     #[serde(default)]
     stopped_ms: u64,
+    /// The proxy or NAT that the broken connection came through.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }
 
 impl Revocation {
@@ -84,7 +90,7 @@ impl Revocation {
     #[must_use]
     pub fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
         let (until_ms, replaced) = (now_ms().saturating_add(after_ms), cause == Cause::Replacement);
-        Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0 }
+        Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0, proxy: None }
     }
 
     /// One that nobody has ordered.
@@ -145,12 +151,14 @@ impl fmt::Display for Revocation {
 }
 
 /// Why a session keeps its locks although its work has to stop, and until when at the latest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delay {
     /// Why.
     pub cause: DelayCause,
     /// In milliseconds on the clock that all processes share.
     pub until_ms: u64,
+    /// The proxy or NAT that the broken connection came through.
+    pub proxy: Option<String>,
 }
 
 /// Why a session's locks are delayed.
@@ -165,7 +173,7 @@ pub enum DelayCause {
 impl From<&Revocation> for Delay {
     fn from(revocation: &Revocation) -> Self {
         let cause = if revocation.cause == Cause::Connection { DelayCause::Connection } else { DelayCause::Revoked };
-        Self { cause, until_ms: revocation.end_ms() }
+        Self { cause, until_ms: revocation.end_ms(), proxy: revocation.proxy.clone() }
     }
 }
 
@@ -182,7 +190,13 @@ mod tests {
     /// time, it has acknowledged, or the daemon's limit is shorter.
     #[test]
     fn an_unreachable_holder_has_until_its_own_deadline() {
-        let timing = ClientTiming { silence_ms: 200_000, stop_ms: 45_000, is_direct: false, heard_ms: now_ms() };
+        let timing = ClientTiming {
+            silence_ms: 200_000,
+            stop_ms: 45_000,
+            is_direct: false,
+            is_proxied: false,
+            heard_ms: now_ms(),
+        };
         let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing), max_ms);
         assert_eq!(seconds(&fitted(Cause::NamedTime, 900_000)), 10);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000)), 250);

@@ -151,12 +151,14 @@ pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool)
 
 /// Of the delays of a lock's holders, the one that ends last, with the moment at which it does.
 pub(super) fn last_delay(delays: impl Iterator<Item = Delay>) -> Option<LockDelay> {
-    let Delay { cause, until_ms } = delays.max_by_key(|delay| delay.until_ms)?;
+    let Delay { cause, until_ms, proxy } = delays.max_by_key(|delay| delay.until_ms)?;
     let cause = match cause {
         DelayCause::Connection => DelayWord::Connection,
         DelayCause::Revoked => DelayWord::Revoked,
     };
-    Some(LockDelay::new(cause, until_ms))
+    let mut delay = LockDelay::new(cause, until_ms);
+    delay.proxy = proxy;
+    Some(delay)
 }
 
 /// The lock delay of these holders at this daemon, with the time that is left of it.

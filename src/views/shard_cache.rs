@@ -129,7 +129,7 @@ fn shown_name<L>(
     shown.is_young |= !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved);
     claims().find(old_enough)?;
     let delay = last_delay(view.holders.iter().filter_map(|holder| {
-        *shown.delays.entry(holder.session).or_insert_with(|| locks.mailboxes.delay(holder.session))
+        shown.delays.entry(holder.session).or_insert_with(|| locks.mailboxes.delay(holder.session)).clone()
     }));
     let withheld = withheld(locks, name).filter(|_| view.holders.is_empty());
     let delay = delay.or(withheld.map(|delay| LockDelay::new(delay.cause, now_ms() + delay.left_ms)));

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, PATIENCE, Running, V1, command, ended, eventually, write_program};
+use distrilock_testing::{Daemon, PATIENCE, Proxy, Running, V1, command, ended, eventually, write_program};
 use nix::sys::signal::Signal;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tempfile::TempDir;
@@ -273,4 +273,19 @@ fn the_doctor_compares_times() {
 fn without_a_manager() {
     let shell = ended(command("", &["hold", "--unit", "x", "a"]));
     assert!(shell.code() == 64 && shell.err.contains("distrilock lock a"), "{}", shell.err);
+}
+
+/// A proxy restarts. The lock delay, which would outlast the test, ends with the bound service.
+#[test]
+fn the_delay_ends_with_the_service() {
+    let daemon = Daemon::setup().flag("--dead-after", "1000").start();
+    let proxy = Proxy::start(&daemon.tcp());
+    let unit = Unit::start(&proxy.address(), &["--kill-after", "600"]);
+    unit.tells("READY=1");
+    proxy.cut();
+    eventually("the service is being stopped", || unit.read("said").contains("stop "));
+    let mut other = V1::connect(&daemon.tcp());
+    assert!(!other.gets("web-leader"));
+    fs::write(unit.folder.path().join("stopped"), "").expect("it is ours");
+    eventually("the lock is free", || other.gets("web-leader"));
 }

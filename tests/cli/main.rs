@@ -18,6 +18,7 @@ mod names;
 mod nesting;
 mod outages;
 mod overlap;
+mod own_delay;
 mod pages;
 mod pairs;
 mod pools;

@@ -11,6 +11,7 @@ use crate::address::Server;
 use crate::error::{DisconnectedError, RequestError};
 use crate::job::OwnKey;
 use crate::kick::KickOutcome;
+use crate::redial::Redial;
 use crate::shared::{Handle, Shared};
 use crate::wanted::Wanted;
 use crate::watch::Watch;
@@ -36,7 +37,7 @@ use distrilock_protocol::v1::{Done, Drained, Introduction, Kicked, Op, Peeked, R
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
-    about: Arc<About>,
+    pub(crate) about: Arc<About>,
 }
 
 /// The server, and what it said first.
@@ -47,6 +48,7 @@ pub(crate) struct About {
     pub(crate) lock_delay: Option<Duration>,
     pub(crate) is_token_unused: bool,
     pub(crate) key: Option<OwnKey>,
+    pub(crate) redial: Redial,
 }
 
 impl Client {

@@ -25,6 +25,7 @@ use crate::host_names::to_announce;
 use crate::job::{HoldsUntil, OwnKey, enclosing_keys};
 use crate::link::Link;
 use crate::names;
+use crate::redial::Redial;
 use crate::shared::{Handle, Shared};
 use crate::timing::{DaemonTimes, HEARTBEAT_MIN, SILENCE_MIN, StopTime, Timing};
 #[cfg(feature = "tls")]
@@ -519,8 +520,32 @@ impl Builder {
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
         handle.has_settings = settings;
         let key = jobs.then(|| self.join_job(&mut handle)).flatten();
-        let about = About { server: server.clone(), welcome, lock_delay, is_token_unused, key };
+        let about =
+            About { server: server.clone(), welcome, lock_delay, is_token_unused, key, redial: self.redial(server) };
         Ok((Client::new(Arc::new(handle), about), driver))
+    }
+
+    fn redial(&self, server: &Server) -> Redial {
+        let redial = Redial {
+            server: server.clone(),
+            token: self.token.clone(),
+            token_in_clear: self.token_in_clear,
+            #[cfg(feature = "tls")]
+            tls: self.tls.clone(),
+        };
+        redial.with_absolute_paths()
+    }
+
+    /// Connects to a client's server again, for a session that holds nothing.
+    pub(crate) async fn connect_again(redial: &Redial) -> Result<Client, ConnectError> {
+        let builder = Self {
+            token: redial.token.clone(),
+            token_in_clear: redial.token_in_clear,
+            #[cfg(feature = "tls")]
+            tls: redial.tls.clone(),
+            ..Self::default()
+        };
+        builder.stop_within(Duration::ZERO).connect(std::slice::from_ref(&redial.server)).await
     }
 
     /// Says which runs enclose this session, and asks for its own key. Nothing waits for the reply,

@@ -69,6 +69,7 @@ pub mod names;
 mod outer_run;
 #[cfg(feature = "tls")]
 mod own_authority;
+mod own_delay;
 #[doc(hidden)]
 pub mod own_socket;
 #[cfg(feature = "tls")]
@@ -78,6 +79,7 @@ pub mod pem;
 mod pem_comments;
 #[doc(hidden)]
 pub mod readiness;
+mod redial;
 mod run_record;
 mod sequence;
 mod session;

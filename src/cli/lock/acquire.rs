@@ -50,7 +50,7 @@ impl AcquiredLock {
     }
 
     /// The same after a last word about the lock, which takes part of that time.
-    pub(crate) async fn release_after(self, last_word: impl AsyncFnOnce(&Self)) {
+    async fn release_after(self, last_word: impl AsyncFnOnce(&Self)) {
         let release = async move {
             last_word(&self).await;
             // The client stays until then, since its end is the connection's.
@@ -58,6 +58,14 @@ impl AcquiredLock {
             let _ = held.release().await;
         };
         let _ = timeout(RELEASE_TIME_MAX, release).await;
+    }
+
+    /// The same for a caller that knows that all work under this session has stopped. If the
+    /// connection has broken, this also ends the lock delay.
+    pub(crate) async fn release_stopped(self, last_word: impl AsyncFnOnce(&Self)) {
+        let client = self.client.clone();
+        self.release_after(last_word).await;
+        client.end_own_delay(RELEASE_TIME_MAX).await;
     }
 }
 

@@ -68,7 +68,9 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
         false => lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?,
     };
     if obstacle.cause == CauseWord::Delay {
-        obstacle.why = format!("in a {}", delay::describe(&delay?));
+        let delay = delay?;
+        let proxy = delay::proxy(&delay).map(|proxy| format!("; {proxy}")).unwrap_or_default();
+        obstacle.why = format!("in a {}{proxy}", delay::describe(&delay));
     }
     Some(obstacle)
 }

@@ -1,7 +1,9 @@
 //! A lock delay, in words.
 
 use super::output;
-use distrilock_client::LockDelay;
+use crate::account::LockView;
+use crate::cli::options::invocation::DISTRILOCK;
+use distrilock_client::{DelayWord, LockDelay, shell};
 
 /// That there is a lock delay, for how much longer, and why.
 pub(crate) fn describe(delay: &LockDelay) -> String {
@@ -15,4 +17,23 @@ pub(crate) fn length(delay: &LockDelay) -> String {
         // It is a bound, so it is rounded up.
         left_ms => format!("lock delay, up to {} more", output::duration(left_ms.div_ceil(1000).saturating_mul(1000))),
     }
+}
+
+/// The proxy that the broken connection came through, if there was one.
+pub(crate) fn proxy(delay: &LockDelay) -> Option<String> {
+    delay.proxy.as_ref().map(|proxy| format!("the connection came through a proxy or NAT at {proxy}"))
+}
+
+/// How to end the delay of a broken connection; `node` is that of the daemon that was asked. The
+/// command names the session, since the lock may have a new holder by the time it is typed.
+pub(crate) fn remedy(lock: &LockView, node: &str) -> Option<String> {
+    lock.delay.as_ref().filter(|delay| delay.cause == DelayWord::Connection)?;
+    let how = match &lock.holders[..] {
+        [holder] if holder.node.is_none() && !lock.contender => {
+            let session = format!("{}@{node}", holder.session);
+            format!("with: {DISTRILOCK} kick --after 0 --reason stopped {}", shell::word(&session))
+        }
+        _ => "by kicking that session at its daemon, with --after 0".to_owned(),
+    };
+    Some(format!("if the holder's work has stopped, an administrator can end the delay {how}"))
 }

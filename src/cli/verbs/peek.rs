@@ -79,6 +79,7 @@ async fn report_on(
     let membership = |it: &Membership| format!("{}; see: {DISTRILOCK} who {}", it.describe(), it.pool_argument());
     let mut lines: Vec<String> = memberships.iter().map(membership).collect();
     lines.extend(if in_full { everything(&account) } else { briefly(lock) });
+    lines.extend(delay::remedy(lock, &client.welcome().node));
     if in_full {
         lines.extend(skipped_runs(client, lock).await.map(|skipped| format!("{} was {skipped}", shown(&lock.lock))));
     }
@@ -165,6 +166,7 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
     lines.extend(SlotUse::of(lock).map(|used| format!("{used} are held")));
     lines.extend(lock.pool.as_ref().map(|pool| format!("{name} is a pool, {}", pools::in_use(pool))));
     lines.extend(lock.delay.as_ref().map(|delay| format!("{name} is in a {}", delay::describe(delay))));
+    lines.extend(lock.delay.as_ref().and_then(delay::proxy));
     if lock.has_unknown_holder() {
         lines.push(format!("{name} is held {unknown}"));
     }

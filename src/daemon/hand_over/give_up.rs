@@ -206,7 +206,13 @@ mod tests {
     /// others get their stop time after that end. `--lock-delay` bounds both.
     #[test]
     fn when_locks_are_free() {
-        let timed = Holder::Timed(ClientTiming { silence_ms: 20_000, stop_ms: 7000, is_direct: true, heard_ms: 1000 });
+        let timed = Holder::Timed(ClientTiming {
+            silence_ms: 20_000,
+            stop_ms: 7000,
+            is_direct: true,
+            is_proxied: false,
+            heard_ms: 1000,
+        });
         let times = |delay: &str, holders: &[Holder]| {
             let settings = Settings::parse_from(["distrilockd", "--lock-delay", delay]);
             let deadlines = Deadlines::new(&settings, 1000, holders.iter().copied());

@@ -166,6 +166,9 @@ impl BoardContent for Board {
         for lock in &mut board.locks {
             let delay = lock.delay.take().filter(|delay| !matches!(delay.cause, DelayWord::Other(_)));
             lock.delay = delay.map(|delay| shortened(delay, board.now_ms));
+            if let Some(proxy) = lock.delay.as_mut().and_then(|delay| delay.proxy.as_mut()) {
+                clean(proxy, SERVER_BYTES_MAX);
+            }
             lock.alias_of.take_if(|name| LockName::parse(name.as_bytes()).is_err());
             if let Some(pool) = &mut lock.pool {
                 pool.size = None;

@@ -7,6 +7,7 @@ mod connection;
 mod crash;
 mod kick;
 mod stop;
+mod stopped;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
@@ -16,6 +17,7 @@ pub struct Proxy {
 struct State {
     is_stalled: Mutex<bool>,
     resumed: Condvar,
+    to_refuse: AtomicUsize,
     streams: Mutex<Vec<TcpStream>>,
 }
 
@@ -29,6 +31,10 @@ impl Proxy {
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for near in listener.incoming().map_while(Result::ok) {
+                if shared.to_refuse.load(Ordering::SeqCst) > 0 {
+                    shared.to_refuse.fetch_sub(1, Ordering::SeqCst);
+                    continue;
+                }
                 let far = TcpStream::connect(&daemon).expect("the daemon listens");
                 let copy = |stream: &TcpStream| stream.try_clone().expect("a second descriptor");
                 shared.streams.lock().expect("no thread panics").extend([copy(&near), copy(&far)]);
@@ -51,6 +57,11 @@ impl Proxy {
     pub fn stall(&self, is_stalled: bool) {
         *self.state.is_stalled.lock().expect("no thread panics") = is_stalled;
         self.state.resumed.notify_all();
+    }
+
+    /// Closes this many new connections at once, as if it were not ready yet.
+    pub fn refuse_next(&self, count: usize) {
+        self.state.to_refuse.store(count, Ordering::SeqCst);
     }
 
     /// Ends all connections on both sides, as a proxy that restarts does.

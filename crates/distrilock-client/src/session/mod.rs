@@ -27,7 +27,7 @@ use crate::timing::Timing;
 use crate::wanted::Asked;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ChangesWithDelays, Id, Op, RequestObject};
+use distrilock_protocol::v1::{ChangesWithDelays, Id, KeyedTimingReply, Op, RequestObject};
 use held::HeldGrant;
 pub use held::Standing;
 use watched::Watched;
@@ -74,6 +74,8 @@ enum Kind {
     Ping,
     /// Its answer is not needed, even if it is a refusal.
     Notice,
+    /// The request for a lock delay. A refusal is ignored.
+    Timing,
     Acquire {
         asked: Asked,
         to: GrantSender,
@@ -166,6 +168,8 @@ pub(crate) struct ClientSession {
     /// Why everything that is granted counts as lost, if somebody ends the session.
     revoked: Option<Revocation>,
     lock_delay: LockDelay,
+    /// The reply to `timing`, if it had a stop key.
+    timing_reply: Option<KeyedTimingReply>,
     /// The latest moment that `check` was called with.
     now: BootTime,
     /// What has changed among the locks, for a program that watches them.
@@ -193,6 +197,7 @@ impl ClientSession {
             leaving: false,
             revoked: None,
             lock_delay: LockDelay::Off,
+            timing_reply: None,
             now,
             watched: Watched::default(),
             watchers: Arc::default(),
@@ -220,6 +225,19 @@ impl ClientSession {
     pub(crate) fn last_words(&self) -> Option<Vec<u8>> {
         let is_owed = matches!(self.lock_delay, LockDelay::Asked) && self.ended != Some(DisconnectedError::Bye);
         is_owed.then(|| RequestObject::from(&Op::Bye).line(self.last + 1))
+    }
+
+    /// The stop key, if the program has released everything and the daemon may not have learned so.
+    pub(crate) fn stop_key(&self) -> Option<KeyedTimingReply> {
+        // A revoking daemon may be shutting down, and socket activation would start it again.
+        let keyed = self.timing_reply.as_ref().filter(|_| self.held.is_empty() && self.revoked.is_none())?;
+        let may_be_delayed = match self.ended.as_ref()? {
+            DisconnectedError::Broken { .. } => true,
+            // Without a proxy, closing the old connection tells the daemon.
+            DisconnectedError::Closed | DisconnectedError::Silent { .. } => !keyed.reply.direct,
+            _ => false,
+        };
+        may_be_delayed.then(|| keyed.clone())
     }
 
     /// Whether no answer is under way, and no grant that nobody takes.
@@ -353,7 +371,7 @@ impl ClientSession {
         let revoked = revoked.map(|revoked| revoked.lost.clone());
         for (_, Pending { kind, .. }) in std::mem::take(&mut self.pending) {
             match kind {
-                Kind::Ping | Kind::Notice => {}
+                Kind::Ping | Kind::Notice | Kind::Timing => {}
                 Kind::Acquire { to, .. } => self.not_granted(to, why),
                 Kind::Confirm { key, to, .. } => {
                     self.held.remove(&key);
@@ -451,7 +469,7 @@ impl ClientSession {
         self.names.extend(names.iter().map(|name| (name.clone(), Use::Taken)));
         if let LockDelay::Unasked(timing) = &self.lock_delay {
             let timing = timing.clone();
-            self.send(now, &RequestObject::from(&timing), Kind::Notice);
+            self.send(now, &RequestObject::from(&timing), Kind::Timing);
             self.lock_delay = LockDelay::Asked;
         }
         let kind = Kind::Acquire { asked: asked.clone(), to };

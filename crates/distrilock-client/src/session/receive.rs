@@ -143,6 +143,7 @@ impl ClientSession {
                 self.prove(now, valid_until);
             }
             Kind::Notice => {}
+            Kind::Timing => self.timing_reply = verdict.ok().and_then(|text| serde_json::from_slice(text).ok()),
             Kind::Acquire { asked, to } => match verdict {
                 Ok(text) => self.granted(now, &asked, valid_until, to, text),
                 Err(refused) => {

@@ -53,7 +53,7 @@ pub use op::settings::{
     Configure, Configured, NameSettings, Pause, SettingsPage, SettingsQuery, Unconfirmed, is_paused,
 };
 pub use op::stamp::PeekedStamp;
-pub use op::timing::{Timing, TimingReply};
+pub use op::timing::{KeyedTimingReply, Timing, TimingReply};
 pub use op::{Cancelled, Op, OpKind, Pong, Request, RequestObject, Stamped};
 pub use reply::{Done, Event, Head, Refusal, Rejected, Reply};
 pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord};

@@ -118,7 +118,7 @@ impl Hold<'_> {
             return Err(CommandError::Lost { server, lost });
         }
         // A kicked session still holds the lock, and says goodbye for the sake of the next one.
-        lock.release_after(async |lock| succession::end(lock, self.options).await).await;
+        lock.release_stopped(async |lock| succession::end(lock, self.options).await).await;
         lost.map_or(Ok(status::DONE), |lost| Err(CommandError::Lost { server, lost }))
     }
 

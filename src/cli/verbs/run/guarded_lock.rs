@@ -112,13 +112,24 @@ impl GuardedLock {
 
     /// Stops answering and releases the lock.
     pub(super) async fn release(self) {
+        if let Some(lock) = self.stop_answering().await {
+            lock.release().await;
+        }
+    }
+
+    /// The same when no process of the job is left, which also ends a lock delay.
+    pub(super) async fn release_stopped(self) {
+        if let Some(lock) = self.stop_answering().await {
+            lock.release_stopped(async |_| {}).await;
+        }
+    }
+
+    async fn stop_answering(self) -> Option<AcquiredLock> {
         if let Some(socket) = self.verify_socket {
             socket.task.abort();
             let _ = socket.task.await;
         }
-        if let Some(lock) = Arc::into_inner(self.lock) {
-            lock.release().await;
-        }
+        Arc::into_inner(self.lock)
     }
 }
 

@@ -584,7 +584,12 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn release(&mut self) {
-        if let Some(lock) = self.lock.take() {
+        let Some(lock) = self.lock.take() else { return };
+        let is_min_hold_over = self.options.min_hold.is_none_or(|time| self.granted_at.elapsed() >= time);
+        // Processes can be left after `-o` or `--on-lost`, or if we may not kill them.
+        if is_min_hold_over && children::reap() == Ok(true) {
+            lock.release_stopped().await;
+        } else {
             lock.release().await;
         }
     }

@@ -25,13 +25,16 @@ pub struct LockDelay {
     /// stopped.
     #[serde(default)]
     pub left_ms: u64,
+    /// The address of the proxy or NAT that the broken connection came through, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }
 
 impl LockDelay {
     /// A delay that ends within this time.
     #[must_use]
     pub fn new(cause: DelayWord, left_ms: u64) -> Self {
-        Self { cause, left_ms }
+        Self { cause, left_ms, proxy: None }
     }
 
     /// The cause, for people.

@@ -173,6 +173,8 @@ pub enum Op {
     Timing(Box<Timing>),
     /// Say that `revoke` has arrived, and that the work is stopping.
     Stopping,
+    /// End the session that has this stop key: its connection broke, and all its work has stopped.
+    Stopped(Token),
     /// Give up, for good, every right but to keep and release what the session holds.
     Restrict,
     /// Say which sessions enclose this one, or ask for a key to enclose others.
@@ -258,6 +260,7 @@ ops! {
     "configure" Limited Configure,
     "check_host" Unlimited CheckHost,
     "health" Limited Health,
+    "stopped" Limited Stopped,
 }
 
 /// The body of the reply to `cancel`.
@@ -394,6 +397,8 @@ pub struct RequestObject<'a> {
     pub part: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_key: Option<Token>,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
@@ -494,6 +499,7 @@ impl<'a> RequestObject<'a> {
             "drain" => Op::Drain { end: self.end.take().unwrap_or_default() },
             "timing" => Op::Timing(Box::new(self.timing()?)),
             "stopping" => Op::Stopping,
+            "stopped" => Op::Stopped(self.stop_key.take().ok_or_else(|| missing("stop_key"))?),
             "restrict" => Op::Restrict,
             "job" => Op::Job(Box::new(self.job()?)),
             "alias" => Op::Alias { lock: self.lock()?, of: name(&self.name.take().ok_or_else(|| missing("name"))?.0)? },
@@ -612,6 +618,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Drain { end } => Self { end: end.then_some(true), ..Self::new("drain") },
             Op::Timing(timing) => Self::of_timing(timing),
             Op::Stopping => Self::new("stopping"),
+            Op::Stopped(key) => Self { stop_key: Some(key.clone()), ..Self::new("stopped") },
             Op::Restrict => Self::new("restrict"),
             Op::Job(job) => Self::of_nesting(job),
             Op::Alias { lock, of } => Self { name: Some(of.as_str().into()), ..Self::of_lock("alias", lock) },

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::hello::limited;
+use super::hello::{Token, limited};
 use super::{RequestObject, Wrong, missing};
 use crate::limits::{KICK_AFTER_MS_MAX, TIMING_ADDRESS_BYTES_MAX};
 use crate::v1::{ErrorWord, Text};
@@ -43,6 +43,25 @@ impl TimingReply {
     #[must_use]
     pub fn new(direct: bool) -> Self {
         Self { direct }
+    }
+}
+
+/// The reply to `timing`, with the session's stop key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeyedTimingReply {
+    /// The fields that every release sends.
+    #[serde(flatten)]
+    pub reply: TimingReply,
+    /// The secret with which `stopped` ends this session from another connection.
+    pub stop_key: Token,
+}
+
+impl KeyedTimingReply {
+    /// A reply with these fields.
+    #[must_use]
+    pub fn new(direct: bool, stop_key: Token) -> Self {
+        Self { reply: TimingReply::new(direct), stop_key }
     }
 }
 

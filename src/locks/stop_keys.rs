@@ -1,0 +1,39 @@
+//! Stop keys, with which a client proves on a new connection that an earlier session was its own.
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use distrilock_engine::SessionId;
+use distrilock_protocol::v1::Token;
+
+/// Derives each session's key from one random secret, so that sessions store nothing. The secret is
+/// not handed over: a restart invalidates all keys.
+pub(crate) struct StopKeys([u8; 32]);
+
+impl StopKeys {
+    pub(super) fn new() -> Self {
+        Self(rand::random())
+    }
+
+    /// The key of a session: its number and a MAC of it. The hashed input has a fixed length, which
+    /// rules out length extension.
+    pub(crate) fn key_of(&self, SessionId(number): SessionId) -> Token {
+        let hash = Sha256::new().chain_update(self.0).chain_update(number.to_be_bytes()).finalize();
+        let mac = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
+        Token::parse(&format!("{number}-{mac:032x}")).expect("it is short and printable")
+    }
+
+    /// The session that a key belongs to, if the key is valid.
+    pub(crate) fn session_of(&self, key: &Token) -> Option<SessionId> {
+        let session = SessionId(key.secret().split_once('-')?.0.parse().ok()?);
+        bool::from(self.key_of(session).secret().as_bytes().ct_eq(key.secret().as_bytes())).then_some(session)
+    }
+}
+
+impl fmt::Debug for StopKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StopKeys(secret)")
+    }
+}
