@@ -106,6 +106,15 @@ async fn optional<T>(what: &str, request: impl Future<Output = Result<T, Request
     None
 }
 
+/// Warns if a fault keeps the daemon from granting any lock, however free.
+pub(crate) async fn warn_if_failing(client: &Client) {
+    if let Some(report) = optional("whether the daemon is healthy", client.health()).await
+        && let Some(problem) = report.failure()
+    {
+        message(&escaped(&format!("warning: {}; see: {DISTRILOCK} status", problem.message)));
+    }
+}
+
 /// On which hosts runs were skipped because of the lock's list of hosts. Not escaped.
 pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<String> {
     let mut query = HistoryQuery::default();

@@ -43,11 +43,6 @@ const OLD_MS: u64 = 6000;
 /// Set by the usual CI systems for their jobs.
 const CI_VARIABLE: &str = "CI";
 
-/// Whether stderr is a terminal or the log of a CI job, and so is not mailed by cron.
-pub(crate) fn is_read_by_people() -> bool {
-    controls_from_stderr() || env::var_os(CI_VARIABLE).is_some_and(|value| !value.is_empty())
-}
-
 /// Who looks at a wait.
 #[derive(Clone, Copy)]
 pub(crate) enum Audience<'a> {
@@ -69,7 +64,7 @@ pub(crate) async fn show(
     verbose: bool,
 ) -> Infallible {
     let is_logged = matches!(audience, Audience::Job(_)) && !controls_from_stderr();
-    if is_logged && !verbose && !is_read_by_people() {
+    if is_logged && !verbose && env::var_os(CI_VARIABLE).is_none_or(|value| value.is_empty()) {
         return pending().await;
     }
     let (mut asked_ms, mut answer) = (0, None);

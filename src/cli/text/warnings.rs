@@ -62,7 +62,7 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
 }
 
 /// Whether stderr is a terminal or the log of a CI job.
-fn has_reader() -> bool {
+pub(crate) fn has_reader() -> bool {
     CI_VARIABLES.iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
         || io::stderr().is_terminal()
 }

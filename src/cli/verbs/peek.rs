@@ -3,7 +3,7 @@
 
 use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::{Account, Membership, skipped_runs};
+use crate::cli::lock::account::{Account, Membership, skipped_runs, warn_if_failing};
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -41,6 +41,9 @@ async fn report(options: &PeekOptions, servers: &ServerOptions, in_full: bool) -
             Ok(()) | Err(CommandError::ReaderGone) => {}
             Err(error) => return Err(error),
         }
+    }
+    if in_full {
+        warn_if_failing(&client).await;
     }
     Ok(status)
 }

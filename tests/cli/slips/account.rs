@@ -122,7 +122,9 @@ fn who_has_the_sequence_number_and_the_last_run() {
             .given("damaged() { ! distrilock run -n other true; }; eventually damaged")
             .status(71)
             .says("may be paused")
-            .then(typed("distrilock peek other").status(1).prints("may be paused").never("is free")),
+            .then(typed("distrilock peek other").status(1).prints("may be paused").never("is free"))
+            .then(typed("distrilock who other").status(1).says("warning: "))
+            .then(advice("distrilock status").status(71)),
     ]);
 }
 

@@ -5,16 +5,16 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use crate::cli::lock::waiting::is_read_by_people;
 use crate::cli::options::RunOptions;
 use crate::cli::text::output::{escaped, message};
+use crate::cli::text::warnings::has_reader;
 
 /// The socket of syslog(3), which journald serves as well (systemd-journald.service(8)).
 const SYSLOG: &str = "/dev/log";
 
 /// Says why nothing is done: on request, at a terminal, and in a CI job.
 pub(super) fn report(options: &RunOptions, why: &str) {
-    if options.acquire.verbose || is_read_by_people() {
+    if options.acquire.verbose || has_reader() {
         message(&escaped(&format!("doing nothing: {why}")));
     }
 }
