@@ -185,7 +185,7 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
     drop(untagged);
     boards.into_iter().for_each(board::file::note_death);
     let own_file = own_file.map(|file| KeptFile::announce(file, &lock_files, delay_ms));
-    if !holders.is_empty() {
+    if !holders.is_empty() && stderr_has_room() {
         // Its log has died with the daemon.
         let _ = writeln!(
             io::stderr(),
@@ -197,6 +197,12 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
     await_stop(holders);
     drop(lock_files);
     own_file.into_iter().for_each(KeptFile::remove);
+}
+
+/// Whether a line can be written without waiting for a reader, which would keep the locks closed
+/// until the alarm. O_NONBLOCK would also affect the other processes that write there.
+fn stderr_has_room() -> bool {
+    poll(&mut [PollFd::new(io::stderr().as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1)
 }
 
 /// Waits until each holder has closed its direct connection, or its time is over.

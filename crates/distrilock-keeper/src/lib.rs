@@ -6,6 +6,7 @@
 //! no system call. The keeper sleeps until the daemon is gone, and then gets the tagged
 //! descriptors. This crate does not know what a tag means, and has all unsafe code of the daemon.
 
+use std::fs;
 use std::num::NonZeroUsize;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::OnceLock;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sched::{CloneFlags, clone};
-use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous};
+use nix::sys::mman::{MapFlags, ProtFlags, mmap_anonymous, mprotect};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -25,6 +26,9 @@ const DESCRIPTORS_MAX: usize = 1 << 24;
 
 /// The keeper's stack. It neither recurses nor keeps large values there.
 const STACK_BYTES: usize = 512 << 10;
+
+/// The inaccessible memory below the stack: whole pages, on every processor.
+const GUARD_BYTES: usize = 256 << 10;
 
 /// The memory that both processes share.
 #[derive(Clone, Copy)]
@@ -81,12 +85,16 @@ impl Keeper {
     /// Starts the keeper, in a process group of its own and with all signals blocked. It calls
     /// `prepare` at once, and `keep` when this process has ended.
     ///
-    /// Call this while the process has one thread: as after fork(2), the keeper has a copy of
-    /// every mutex, and nobody would release one that another thread holds.
+    /// The process must have one thread: as after fork(2), the keeper has a copy of every mutex,
+    /// and of whatever another thread has half written.
     ///
     /// # Errors
-    /// If the system refuses the memory or the process, or there is a keeper already.
+    /// EDEADLK if the process has other threads, and EEXIST if there is a keeper already. Others if
+    /// /proc does not show the threads, or the system refuses the memory or the process.
     pub fn start(descriptors_max: u64, prepare: fn(), keep: fn(Inherited)) -> Result<Self, Errno> {
+        if numbered_entries("/proc/self/task")?.len() != 1 {
+            return Err(Errno::EDEADLK);
+        }
         let count = usize::try_from(descriptors_max).unwrap_or(usize::MAX).min(DESCRIPTORS_MAX);
         TABLE.set(Table::map(count)?).map_err(|_| Errno::EEXIST)?;
         let daemon = getpid();
@@ -98,11 +106,11 @@ impl Keeper {
             }
             0
         };
-        let mut stack = vec![0; STACK_BYTES];
+        let stack = map_stack()?;
         let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-        // SAFETY: Without CLONE_VM the keeper runs on a copy of the memory, its stack included. It
-        // touches no descriptor of the daemon while the daemon lives.
-        let keeper = unsafe { clone(Box::new(life), &mut stack, CloneFlags::CLONE_FILES, Some(libc::SIGCHLD)) };
+        // SAFETY: Without CLONE_VM the keeper runs on a copy of the memory and the stack, which
+        // no other thread is changing. It touches no descriptor of the daemon while that lives.
+        let keeper = unsafe { clone(Box::new(life), stack, CloneFlags::CLONE_FILES, Some(libc::SIGCHLD)) };
         before.thread_set_mask()?;
         keeper.map(Self)
     }
@@ -144,6 +152,26 @@ impl Table {
     }
 }
 
+/// Maps a stack whose overflow ends the keeper instead of overwriting other memory.
+fn map_stack() -> Result<&'static mut [u8], Errno> {
+    let bytes = NonZeroUsize::new(GUARD_BYTES + STACK_BYTES).ok_or(Errno::EINVAL)?;
+    // SAFETY: A new mapping at an address of the kernel's choice replaces nothing. The slice is its
+    // accessible part, which is filled with zeros, never unmapped, and has no other reference.
+    unsafe {
+        let guard = mmap_anonymous(None, bytes, ProtFlags::PROT_NONE, MapFlags::MAP_PRIVATE | MapFlags::MAP_STACK)?;
+        let stack = guard.byte_add(GUARD_BYTES);
+        mprotect(stack, STACK_BYTES, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
+        Ok(std::slice::from_raw_parts_mut(stack.cast().as_ptr(), STACK_BYTES))
+    }
+}
+
+/// Lists the threads or descriptors in a directory of /proc.
+fn numbered_entries(directory: &str) -> Result<Vec<i32>, Errno> {
+    let entries: Result<Vec<_>, _> = fs::read_dir(directory).and_then(Iterator::collect);
+    let entries = entries.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?;
+    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
+}
+
 /// Waits without opening a descriptor. The signal comes each time a thread ends that was the
 /// parent; the parent changes only with the last of them (PR_SET_PDEATHSIG(2const)).
 fn await_end_of(daemon: Pid) -> Result<(), Errno> {
@@ -171,13 +199,35 @@ impl Drop for Untagged {
         for end in self.spared.iter().copied().chain([self.descriptors_max]) {
             // SAFETY: Their owners have died with the daemon, and the copies of those in this
             // process are never used or dropped.
-            unsafe {
-                // Linux has close_range(2) since 5.9.
-                if first < end && libc::syscall(libc::SYS_close_range, first, end - 1, 0) != 0 {
-                    (first..end).for_each(|number| _ = libc::close(number));
-                }
+            if first < end && unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) } != 0 {
+                return self.close_one_by_one();
             }
             first = end.saturating_add(1);
         }
+    }
+}
+
+impl Untagged {
+    /// Stands in for close_range(2), which Linux has since 5.9.
+    fn close_one_by_one(&self) {
+        // The limit may be millions. The listing fails if all descriptors up to it are in use.
+        let highest = numbered_entries("/proc/self/fd").ok().and_then(|open| open.into_iter().max());
+        for number in 0..highest.map_or(self.descriptors_max, |highest| highest + 1) {
+            if self.spared.binary_search(&number).is_err() {
+                // SAFETY: Its owner has died with the daemon, and only `drop` calls this.
+                unsafe { libc::close(number) };
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Errno, Keeper};
+
+    #[test]
+    fn a_process_with_several_threads_gets_no_keeper() {
+        let started = std::thread::spawn(|| Keeper::start(64, || {}, drop).map(Keeper::dismiss));
+        assert_eq!(started.join().unwrap(), Err(Errno::EDEADLK));
     }
 }

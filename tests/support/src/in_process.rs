@@ -16,7 +16,7 @@ pub struct InProcess(PathBuf);
 
 impl InProcess {
     /// Starts it. A process can have only one, since it is the daemon itself, with everything that
-    /// it claims.
+    /// it claims. It has no keeper, and logs that: a process with threads cannot start one.
     #[must_use]
     pub fn start() -> Self {
         let folder = std::env::temp_dir().join(format!("distrilock-example-{}", std::process::id()));
