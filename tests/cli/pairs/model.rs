@@ -65,6 +65,8 @@ pub(super) fn outcome(run: &Run, situation: Situation<'_>) -> Outcome {
             Outcome::IsRefused(run.busy_status.unwrap_or(1))
         }
         Situation::Paused => Outcome::WaitsForResume,
+        // A pool is a resource: no other host runs the job instead.
+        Situation::OnAnotherHost if run.mode == Mode::Pool => Outcome::IsRefused(run.busy_status.unwrap_or(1)),
         Situation::OnAnotherHost => Outcome::Leaves(0),
         Situation::BesideItself if run.replaces_holders => Outcome::Replaces,
         Situation::BesideItself if run.joins => Outcome::Joins,
