@@ -3,5 +3,6 @@
 //! interleave them with those of other processes.
 
 pub mod call;
+pub mod crash;
 pub mod local;
 pub mod nfs4;

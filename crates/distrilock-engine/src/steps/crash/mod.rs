@@ -1,0 +1,48 @@
+//! The steps between locking a file and granting its name, on every file system. They find out
+//! whether the lock was free only because a daemon died with its keeper (decision 45).
+//!
+//! Each daemon lists a name before it grants it, and unlists it some time after the release. So a
+//! listed name proves nothing while its daemon lives. But a daemon that dies loses its liveness
+//! lock before any lock file. If it still has that lock *after* the file was locked here, the file
+//! was not freed by its death.
+
+#[cfg(test)]
+mod model;
+
+/// What the daemon does next. Each step but the last two has a result, yes or no.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Step {
+    /// List the name as in use here, unless it is listed already. The result does not matter.
+    List,
+    /// Is it certain that no other daemon has granted anything?
+    IsAlone,
+    /// Is there a further daemon that may have listed the name?
+    NextPeer,
+    /// Does that daemon, or its keeper, have its liveness lock?
+    IsAlive,
+    /// Did that daemon list the name, and may its holders still work?
+    IsDelayed,
+    /// The name may be granted.
+    Grant,
+    /// The lock has to be given back.
+    Withhold,
+}
+
+impl Step {
+    /// The step that follows the locking of the file.
+    pub const FIRST: Self = Self::List;
+
+    /// The step that follows this one's result.
+    #[must_use]
+    #[inline]
+    pub fn next(self, yes: bool) -> Self {
+        match (self, yes) {
+            (Self::List, _) => Self::IsAlone,
+            (Self::IsAlone, true) | (Self::NextPeer, false) | (Self::Grant, _) => Self::Grant,
+            (Self::IsAlone | Self::IsDelayed, false) | (Self::IsAlive, true) => Self::NextPeer,
+            (Self::NextPeer, true) => Self::IsAlive,
+            (Self::IsAlive, false) => Self::IsDelayed,
+            (Self::IsDelayed, true) | (Self::Withhold, _) => Self::Withhold,
+        }
+    }
+}
