@@ -414,6 +414,27 @@ pub const CRASH_DELAY_UNKNOWN_MS: u64 = 45_000;
 /// The longest such wait, whatever the file says: anyone who can write the directory can forge it.
 pub const CRASH_DELAY_MS_MAX: u64 = 60 * 60 * 1000;
 
+/// Daemons that the roster has room for, twice as many as the queue. It is part of the format.
+pub const ROSTER_DAEMONS_MAX: usize = 512;
+
+/// How long a daemon that has found no other in the roster grants without looking again, in
+/// milliseconds. A new daemon waits that long, so all releases have to agree on it.
+pub const ALONE_MS: u64 = 10;
+/// [`ALONE_MS`] on a network file system, where each look is a call to the server.
+pub const ALONE_NETWORK_MS: u64 = 250;
+
+/// The least time between two sweeps of released names from the roster, in milliseconds. A name
+/// that is locked again within it costs no write; any other may wait needlessly after a crash.
+pub const SWEEP_MS: u64 = 100;
+/// [`SWEEP_MS`] on a network file system, where each write waits for the server's disk.
+pub const SWEEP_NETWORK_MS: u64 = 1000;
+
+/// How often a daemon looks for dead ones on a local file system, in milliseconds. A delay after a
+/// crash lasts that much longer at most.
+pub const ROSTER_CHECK_MS: u64 = 1000;
+/// How often it does that on a file server, and writes its heartbeat, in each lease time.
+pub const ROSTER_CHECKS_PER_LEASE: u64 = 30;
+
 /// Messages that are admitted from all other daemons together in a period, and the period in
 /// milliseconds: some 10,000 a second, so that a flood, for example of forged messages, is no busy
 /// loop, and a wake-up does not wait long behind those for 1000 other names.
@@ -636,7 +657,7 @@ pub const MARK_WAIT_MS_MIN: u64 = 10;
 
 /// The descriptors that a daemon without sessions needs, with some to spare. With fewer it does not
 /// start, since parts of it would panic or work without what they need.
-pub const START_DESCRIPTORS: usize = 20;
+pub const START_DESCRIPTORS: usize = 22;
 
 /// For this many descriptors the kernel's table has room from the start, if the limit allows as
 /// many: it takes 2 MiB of the kernel's memory. Beyond that it grows when it has to.

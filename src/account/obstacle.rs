@@ -3,6 +3,7 @@
 
 use super::view::{Claimant, LockView};
 use distrilock_protocol::pool::{Labels, labels_text};
+use distrilock_protocol::v1::DelayWord;
 use distrilock_protocol::v1::{CauseWord, ModeWord, NameSettings, Obstacle, Pause, PoolMember};
 use distrilock_protocol::want::Mode;
 
@@ -159,6 +160,11 @@ impl<'a> Queue<'a> {
         }
         if self.needs_paused(request) {
             return self.lack_of_members(request).map(|lack| Obstacle::new(CauseWord::MemberPaused, lack.why));
+        }
+        // Nobody knows which slots a dead daemon had.
+        let has_crashed = self.lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);
+        if has_crashed && matches!(request.mode, Mode::Slots(_)) {
+            return self.delay();
         }
         let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(request))?;
         // Of several holders, only one may be in the delay.

@@ -12,6 +12,12 @@ pub fn fnv1a_after(before: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(before, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
+/// FNV-1a with 64 bits.
+#[must_use]
+pub fn fnv1a_64(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
 /// A number as a line of 30 bytes: 20 digits, a space, their checksum, a line feed.
 #[must_use]
 pub fn checked_line(number: u64) -> String {

@@ -11,6 +11,11 @@ pub enum Kept {
     KeeperFile,
     /// The daemon's board, or its segment of the history: the keeper notes the death in them.
     Board,
+    /// The roster, whose lock shows that the daemon or its keeper lives.
+    Roster {
+        /// The daemon's index in it.
+        index: u16,
+    },
     /// The socket of a session that holds locks.
     Holder {
         /// How long its work may go on after the daemon's death, in milliseconds: a day at most.
@@ -20,7 +25,7 @@ pub enum Kept {
     },
 }
 
-/// The low bits of a tag are its kind; those above them are a holder's delay.
+/// The low bits of a tag are its kind; those above them are a holder's delay, or an index.
 const KIND_BITS: u32 = 3;
 
 impl Kept {
@@ -31,6 +36,7 @@ impl Kept {
             Self::LockFile => 1,
             Self::KeeperFile => 2,
             Self::Board => 3,
+            Self::Roster { index } => u32::from(index) << KIND_BITS | 6,
             Self::Holder { delay_ms, is_direct } => {
                 delay_ms.min(u32::MAX >> KIND_BITS) << KIND_BITS | 4 | u32::from(is_direct)
             }
@@ -45,6 +51,7 @@ impl Kept {
             2 => Some(Self::KeeperFile),
             3 => Some(Self::Board),
             kind @ (4 | 5) => Some(Self::Holder { delay_ms: tag >> KIND_BITS, is_direct: kind == 5 }),
+            6 => Some(Self::Roster { index: (tag >> KIND_BITS).try_into().ok()? }),
             _ => None,
         }
     }
@@ -75,9 +82,15 @@ mod tests {
     #[test]
     fn tags_keep_their_meaning() {
         let holder = |delay_ms, is_direct| Kept::Holder { delay_ms, is_direct };
-        for kept in
-            [Kept::LockFile, Kept::KeeperFile, Kept::Board, holder(0, false), holder(0, true), holder(86_400_000, true)]
-        {
+        for kept in [
+            Kept::LockFile,
+            Kept::KeeperFile,
+            Kept::Board,
+            Kept::Roster { index: 511 },
+            holder(0, false),
+            holder(0, true),
+            holder(86_400_000, true),
+        ] {
             assert_eq!(Kept::of_tag(kept.tag()), Some(kept));
         }
         assert_eq!(Kept::of_tag(0), None);

@@ -20,10 +20,12 @@ use nix::unistd::alarm;
 use crate::base::clock::now_ms;
 use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
+use crate::locks::Locks;
 use crate::peers::board;
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::storage::keeper_file::{Crashed, KeptFile};
+use crate::storage::leave_as_keeper;
 use crate::systemd::ids;
 use crate::telemetry::problem::{Problem, RecordedProblems};
 use distrilock_keeper::Inherited;
@@ -37,6 +39,9 @@ const ALARM_LATER_S: u32 = 2;
 
 /// How often the daemon checks that its keeper lives.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// How often the keeper checks whether an administrator has ended a delay, in milliseconds.
+const KICK_POLL_MS: u64 = 250;
 
 /// How long the keeper rests if poll(2) fails.
 const REST: Duration = Duration::from_millis(100);
@@ -68,8 +73,8 @@ impl Keeper {
         if let Some(why) = why {
             tracing::error!(
                 MESSAGE_ID = ids::NO_KEEPER,
-                "if this daemon dies, other daemons grant its locks while their holders still work, since {why}; \
-                 {}",
+                "if this daemon dies, daemons of earlier releases grant its locks while their holders still work, \
+                 since {why}; {}",
                 Problem::NoKeeper.remedy()
             );
             problems.set(Problem::NoKeeper, Some(why));
@@ -103,16 +108,27 @@ impl Drop for Keeper {
     }
 }
 
-/// Withholds what a daemon held that was killed together with its keeper, and lets the next daemon
-/// do the same for this one.
+/// Starts the thread that maintains the roster, unless lock delays are off.
+pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io::Result<()> {
+    if settings.lock_delay_ms() == 0 {
+        return Ok(());
+    }
+    let locks = Arc::clone(locks);
+    let work = move || {
+        let files = &locks.storage.files;
+        files.maintain_roster(|| _ = locks.keeper_file.get().inspect(|file| file.confirm_roster(files.is_in_roster())));
+    };
+    std::thread::Builder::new().name("roster".into()).spawn(work).map(drop)
+}
+
+/// Lets other daemons wait for this one's holders if it is killed together with its keeper, and
+/// waits for those of such a daemon whose names are unknown.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let (files, delay_max_ms) = (&shared.locks.storage.files, shared.settings.lock_delay_ms());
+    files.join_roster(shared.settings.default_delay_ms(), delay_max_ms);
     let crashed = files.crashed();
-    if is_omitted("successor") {
-        return crashed;
-    }
-    if let Some(crashed) = crashed.as_ref().filter(|crashed| crashed.delay_ms.min(delay_max_ms) > 0) {
-        let delay_ms = crashed.delay_ms.min(delay_max_ms);
+    if let Some(crashed) = crashed.as_ref().filter(|crashed| crashed.unlisted_ms.min(delay_max_ms) > 0) {
+        let delay_ms = crashed.unlisted_ms.min(delay_max_ms);
         files.withhold(crashed, delay_ms);
         tracing::warn!(
             MESSAGE_ID = ids::LOCKS_WITHHELD,
@@ -129,8 +145,8 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
         }
         Err(error) => {
             tracing::warn!(
-                "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, the next one \
-             does not wait for the holders"
+                "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, a successor \
+                 of an earlier release does not wait for the holders"
             );
             shared.telemetry.problems.set(Problem::KeeperFile, Some(format!("it cannot be created: {error}")));
         }
@@ -166,6 +182,7 @@ struct OrphanedHolder {
 fn keep(Inherited { tagged, untagged }: Inherited) {
     let died_ms = now_ms();
     let (mut holders, mut lock_files, mut own_file, mut boards) = (Vec::new(), Vec::new(), None, Vec::new());
+    let mut roster = None;
     for (descriptor, tag) in tagged {
         match Kept::of_tag(tag) {
             Some(Kept::Holder { delay_ms, is_direct }) => {
@@ -176,6 +193,7 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
             Some(Kept::LockFile) => lock_files.push(descriptor),
             Some(Kept::KeeperFile) => own_file = Some(descriptor),
             Some(Kept::Board) => boards.push(descriptor),
+            Some(Kept::Roster { index }) => roster = Some((descriptor, index)),
             None => {}
         }
     }
@@ -184,7 +202,7 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
     let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
     drop(untagged);
     boards.into_iter().for_each(board::file::note_death);
-    let own_file = own_file.map(|file| KeptFile::announce(file, &lock_files, delay_ms));
+    let own_file = own_file.map(|file| KeptFile::announce(file, &lock_files, died_ms + delay_ms, roster.is_some()));
     if !holders.is_empty() && stderr_has_room() {
         // Its log has died with the daemon.
         let _ = writeln!(
@@ -194,7 +212,8 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
             holders.len()
         );
     }
-    await_stop(holders);
+    await_stop(holders, || own_file.iter().for_each(|file| file.release_kicked(&mut lock_files)));
+    roster.into_iter().for_each(|(table, index)| leave_as_keeper(table, index));
     drop(lock_files);
     own_file.into_iter().for_each(KeptFile::remove);
 }
@@ -205,16 +224,19 @@ fn stderr_has_room() -> bool {
     poll(&mut [PollFd::new(io::stderr().as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1)
 }
 
-/// Waits until each holder has closed its direct connection, or its time is over.
-fn await_stop(mut holders: Vec<OrphanedHolder>) {
+/// Waits until each holder has closed its direct connection, or its time is over. Calls `idle`
+/// whenever nothing has happened for [`KICK_POLL_MS`].
+fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     // nix has no name for it. It reports FIN even behind bytes that nobody reads (poll(2)).
     let closed = PollFlags::from_bits_retain(POLLRDHUP);
     while let Some(last_ms) = holders.iter().map(|holder| holder.until_ms).max() {
         let Some(left_ms @ 1..) = last_ms.checked_sub(now_ms()) else { return };
         let direct = holders.iter().filter(|holder| holder.is_direct);
         let mut sockets: Vec<PollFd<'_>> = direct.map(|holder| PollFd::new(holder.socket.as_fd(), closed)).collect();
-        if poll(&mut sockets, PollTimeout::try_from(left_ms).unwrap_or(PollTimeout::MAX)).is_err() {
-            std::thread::sleep(REST);
+        match poll(&mut sockets, PollTimeout::try_from(left_ms.min(KICK_POLL_MS)).unwrap_or(PollTimeout::MAX)) {
+            Ok(0) => idle(),
+            Ok(_) => {}
+            Err(_) => std::thread::sleep(REST),
         }
         // `None` means events that nix does not know, such as POLLRDHUP.
         let ended: Vec<bool> = sockets.iter().map(|socket| socket.any().unwrap_or(true)).collect();

@@ -308,6 +308,7 @@ impl Daemon {
         board::threads::start(&shared.boards, &shared.peers)?;
         shared.settings_store.start()?;
         shared.history.start()?;
+        keeper::start_roster_thread(&shared.locks, &shared.settings)?;
         let remounted =
             remount::remounted(Arc::clone(&shared.telemetry), directory.path.clone(), directory.mount.clone())?;
         let prepared = prepare_watch(&shared, &directory, &notifier)?;
@@ -427,6 +428,7 @@ impl Daemon {
             }
         }
         keeper.dismiss();
+        self.shared.locks.storage.files.leave_roster();
         self.shared.locks.keeper_file.get().inspect(|file| file.remove());
         self.shared.boards.leave();
         if let Some(path) = self.own_file {

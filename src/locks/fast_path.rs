@@ -25,10 +25,13 @@ impl Locks {
         self.decide_at_once(name, session, |engine, now_ms| {
             // A notice may say that the session has lost the lock, and comes first. Notices about a
             // name are posted only while its shard is locked, as it is here.
-            let lock = |file: &mut OpenFile| match (mailbox.is_empty(), fence) {
-                (false, _) => None,
-                (true, false) => file.lock_at_once(now_ms).then_some(Locked { fence: None }),
-                (true, true) => file.lock_with_fence_at_once(now_ms).map(|fence| Locked { fence: Some(fence) }),
+            let lock = |file: &mut OpenFile| {
+                let locked = match (mailbox.is_empty(), fence) {
+                    (false, _) => None,
+                    (true, false) => file.lock_at_once(now_ms).then_some(Locked { fence: None }),
+                    (true, true) => file.lock_with_fence_at_once(now_ms).map(|fence| Locked { fence: Some(fence) }),
+                };
+                locked.filter(|_| self.storage.files.admit_at_once(name, file))
             };
             engine.grant_at_once(name, session, now_ms, lock)
         })

@@ -280,7 +280,7 @@ impl Locks {
         while let Some(effect) = scratch.due.pop_front() {
             match effect {
                 Effect::File { name, op, mut file } => {
-                    let done = if let Some(outcome) = fenced_at_once(op, file.as_mut()) {
+                    let done = if let Some(outcome) = fenced_at_once(&self.storage, &name, op, file.as_mut()) {
                         Input::Done { name, file, outcome, leaves_file: false }
                     } else {
                         let Some(task) = self.hand_to_threads(Task { shard, name, op, file }) else { continue };
@@ -576,9 +576,10 @@ impl Locks {
 
 /// Carries out an exclusive try with a fence, if the file has one in reserve: that needs no storage
 /// thread.
-fn fenced_at_once(op: FileOp, file: Option<&mut OpenFile>) -> Option<Outcome> {
+fn fenced_at_once(storage: &Storage, name: &LockName, op: FileOp, file: Option<&mut OpenFile>) -> Option<Outcome> {
     let file = file.filter(|_| op == FileOp::TryFence(Mode::Exclusive))?;
-    file.fence_at_once(clock::now_ms()).map(|fence| Outcome::Fenced(Ok(fence)))
+    let fence = file.fence_at_once(clock::now_ms())?;
+    storage.files.admit_at_once(name, file).then_some(Outcome::Fenced(Ok(fence)))
 }
 
 #[cfg(test)]

@@ -99,6 +99,7 @@ impl Locks {
 
     /// A session may work on for this long if the daemon dies.
     pub(crate) fn needs_delay(&self, delay_ms: u64) {
+        self.storage.files.raise_roster_delay(delay_ms);
         self.keeper_file.get().inspect(|file| file.raise_to(delay_ms));
     }
 

@@ -10,7 +10,8 @@ use crate::telemetry::description::{Cause, Revocation};
 use crate::views::conditions::DRAINING;
 use distrilock_engine::{SessionId, Withdrawal};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
-use distrilock_protocol::v1::{ErrorWord, Id, Kick, KickReply, Kicked, Reply, Whom};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{DelayWord, ErrorWord, Id, Kick, KickReply, Kicked, Reply, Whom};
 
 impl Session {
     /// Ends a session, or those that hold a lock.
@@ -28,7 +29,8 @@ impl Session {
             Whom::Session(session) => vec![*session],
             Whom::Holders(lock) => self.shared.locks.shards.holders(lock),
         };
-        if sessions.is_empty() {
+        let ends_delay = after_ms == Some(0) && lock.is_some_and(|lock| self.end_crash_delay(lock, &reason));
+        if sessions.is_empty() && !ends_delay {
             let (word, message) = self.nobody_to_kick(&whom);
             return self.refuse(id, word, &message, out);
         }
@@ -37,6 +39,18 @@ impl Session {
             Revocation::new(cause, self.describe_itself(), reason, after_ms.unwrap_or(KICK_AFTER_MS).into());
         self.codec.send_v1(&Reply::yes(id, self.kick_reply(&sessions, &revocation)), out);
         self.shared.locks.revoke(sessions, revocation);
+    }
+
+    /// Ends a lock's delay after the death of a daemon. Returns false if it has none.
+    fn end_crash_delay(&self, lock: &LockName, reason: &str) -> bool {
+        let (files, shown) = (&self.shared.locks.storage.files, self.shared.boards.elsewhere().delay(lock));
+        let is_delayed =
+            files.withheld_ms(lock).is_some() || shown.is_some_and(|delay| delay.cause == DelayWord::Crash);
+        if is_delayed {
+            tracing::warn!("{:?} ends the lock delay of {lock} after a crash: {reason:?}", self.describe_itself());
+            files.end_crash_delay(lock);
+        }
+        is_delayed
     }
 
     /// Says how long the slowest of the sessions has, and whether that may be too short for it.

@@ -12,6 +12,8 @@
 //! - [`KEEPER_PREFIX`]`UUID`: how long a daemon's holders may work on if it dies, locked while the
 //!   daemon or its keeper runs (`keeper_file`). The keeper of a dead daemon renames it to
 //!   [`KEPT_PREFIX`]`UUID`.
+//! - [`ROSTER`] and [`HELD_PREFIX`]`ID`: the daemons, and the names that each has in use
+//!   (`roster`). [`KICKED_PREFIX`]`FILE-KEY` ends the delay of a dead one's name (`kick_marker`).
 //! - [`QUEUE`]: a page for each daemon whose sessions wait (`peers::queue`). The first daemon that
 //!   looks for them creates it. `QUEUE.N` has what does not fit into page N.
 //! - [`SETTINGS`]: pools, hosts and pauses, in two copies (`settings_file`). The first change
@@ -38,7 +40,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -57,6 +59,15 @@ pub(super) const FENCE_NOTE: &str = "fence-note";
 
 /// The file of the unlink guard.
 pub(super) const GATE: &str = "gate";
+
+/// The table of the daemons.
+pub(super) const ROSTER: &str = "roster";
+
+/// How the names of their lists of names in use begin.
+pub(super) const HELD_PREFIX: &str = "held-";
+
+/// How the names of files begin that end a delay after a crash.
+pub(super) const KICKED_PREFIX: &str = "kicked-";
 
 /// The file of the queues.
 pub(crate) const QUEUE: &str = "queue";
@@ -123,6 +134,11 @@ const SET_GROUP_ID: u32 = 0o2000;
 /// The path of `.distrilock/` in a lock directory.
 pub(crate) fn path(directory: &Path) -> PathBuf {
     directory.join(NAME)
+}
+
+/// The path of an open file, if /proc shows it.
+pub(super) fn path_of(file: &impl AsRawFd) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
 /// Creates `.distrilock/` if there is none, with the mode of the lock directory.

@@ -29,10 +29,22 @@ impl OpenFile {
     #[must_use]
     pub fn hand_over(self) -> (HandedFile, OwnedFd) {
         // The next process goes on above the block, whichever release it is of.
-        let Self { kept, descriptor, path: _, id, locked: _, slots, epoch, lost, low: _, locked_ms: _, block: _ } =
-            self;
-        // If the hand-over fails, the keeper still has to know it.
-        std::mem::forget(kept);
+        let Self {
+            kept,
+            descriptor,
+            path: _,
+            id,
+            locked: _,
+            slots,
+            epoch,
+            lost,
+            low: _,
+            locked_ms: _,
+            block: _,
+            listing,
+        } = self;
+        // If the hand-over fails, the keeper and the roster still have to know it.
+        std::mem::forget((kept, listing));
         (HandedFile { id, slots, epoch, lost }, descriptor)
     }
 }
@@ -53,8 +65,26 @@ impl Files {
         let path = self.c_path(name);
         let low = self.network().is_some_and(|network| network.backend() == Backend::Ceph);
         let kept = KeptUntilDropped(descriptor.as_raw_fd());
-        let file = OpenFile { kept, descriptor, path, id, locked, slots, epoch, lost, low, locked_ms: 0, block: None };
-        is_it.then_some(file).inspect(OpenFile::tell_keeper)
+        let file = OpenFile {
+            kept,
+            descriptor,
+            path,
+            id,
+            locked,
+            slots,
+            epoch,
+            lost,
+            low,
+            locked_ms: 0,
+            block: None,
+            listing: None,
+        };
+        let mut file = is_it.then_some(file)?;
+        file.publish_lock();
+        if file.is_locked() {
+            self.list_unwritten(name, &mut file);
+        }
+        Some(file)
     }
 }
 

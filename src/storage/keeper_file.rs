@@ -3,26 +3,27 @@
 //! holders may work on after its death, and which settings of names the daemon honours.
 //!
 //! - A keeper that has outlived its daemon renames it and adds the locks that it keeps, for show.
-//! - A daemon that starts and finds one unlocked knows that both were killed, and withholds names
-//!   until the holders have stopped.
+//! - A daemon that starts and finds one unlocked knows that both were killed. Unless the roster
+//!   has the dead daemon's names, it withholds all that may have been in use.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX};
+use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, path_of};
 use super::lock_directory::Files;
-use super::ofd_lock;
 use super::ranges::ALL;
+use super::roster::table::Key;
 use super::withheld::WithheldNames;
+use super::{kick_marker, ofd_lock};
 use crate::base::clock::now_ms;
 use crate::base::host::host_name;
 use crate::base::kept::{Kept, keep};
@@ -51,6 +52,8 @@ pub(super) struct KeeperRecord {
     pub(super) settings: u64,
     /// Which boot of that host, if the kernel tells (random(4)).
     boot: String,
+    /// The roster has the names that the daemon has in use.
+    in_roster: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<String>,
     /// In which boot and when the file was first found unlocked, so that the delay does not begin
@@ -81,6 +84,8 @@ pub struct KeeperFile {
     delay_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
     settings: AtomicU64,
+    /// See [`KeeperRecord::in_roster`].
+    in_roster: AtomicBool,
     /// When to write it again after a failure, or 0.
     retry_at_ms: AtomicU64,
 }
@@ -104,6 +109,13 @@ impl KeeperFile {
     pub fn confirm_settings(&self, revision: u64) {
         let has_changed = self.settings.swap(revision, Ordering::Relaxed) != revision;
         if has_changed || revision > 0 && self.is_retry_due() {
+            self.write();
+        }
+    }
+
+    /// Records whether the roster has this daemon's names. This may wait for a file server.
+    pub fn confirm_roster(&self, in_roster: bool) {
+        if self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster {
             self.write();
         }
     }
@@ -152,7 +164,8 @@ impl KeeperFile {
 
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
-        KeeperRecord { settings, ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed)) }
+        let in_roster = self.in_roster.load(Ordering::Relaxed);
+        KeeperRecord { settings, in_roster, ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed)) }
     }
 
     /// Checks that the next daemon would find the file, and repeats a write that has failed. This
@@ -189,34 +202,56 @@ fn end(file: File, path: Option<PathBuf>) {
 
 /// The keeper file of a daemon that has died, in its keeper.
 #[derive(Debug)]
-pub struct KeptFile(File);
+pub struct KeptFile {
+    file: File,
+    until_ms: u64,
+    in_roster: bool,
+}
 
 impl KeptFile {
-    /// Shows other daemons which lock files are kept, and for how long at most. That is only for
+    /// Shows other daemons which lock files are kept, and until when at most. That is only for
     /// show, and needs /proc.
     #[must_use]
-    pub fn announce(file: OwnedFd, lock_files: &[OwnedFd], delay_ms: u64) -> Self {
-        let name_of = |file| Files::name_of(path_of(file)?.file_name()?.as_encoded_bytes());
-        let locks = lock_files.iter().take(KEPT_NAMES_MAX).filter_map(name_of).map(|name| name.to_string()).collect();
-        let file = File::from(file);
-        if (KeeperRecord { locks, ..KeeperRecord::of_this_host(delay_ms) }).write(&file).is_ok()
-            && let Some(path) = path_of(&file)
+    pub fn announce(file: OwnedFd, lock_files: &[OwnedFd], until_ms: u64, in_roster: bool) -> Self {
+        let kept = Self { file: file.into(), until_ms, in_roster };
+        if kept.write(lock_files).is_ok()
+            && let Some(path) = path_of(&kept.file)
             && let Some(unique) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(KEEPER_PREFIX))
         {
             let _ = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}")));
         }
-        Self(file)
+        kept
+    }
+
+    fn write(&self, lock_files: &[OwnedFd]) -> io::Result<()> {
+        let locks = lock_files.iter().take(KEPT_NAMES_MAX).filter_map(name_of).map(|name| name.to_string()).collect();
+        let record = KeeperRecord::of_this_host(self.until_ms.saturating_sub(now_ms()));
+        KeeperRecord { locks, in_roster: self.in_roster, ..record }.write(&self.file)
+    }
+
+    /// Closes the lock files whose delay an administrator has ended.
+    pub fn release_kicked(&self, lock_files: &mut Vec<OwnedFd>) {
+        let Some(kicked) = self.with_name(kick_marker::keys).filter(|keys| !keys.is_empty()) else { return };
+        lock_files.retain(|file| !name_of(file).is_some_and(|name| kicked.contains(&Key::of(&name))));
+        let _ = self.write(lock_files);
     }
 
     /// All holders have stopped.
     pub fn remove(self) {
-        let path = path_of(&self.0);
-        end(self.0, path);
+        self.with_name(kick_marker::remove_all);
+        let path = path_of(&self.file);
+        end(self.file, path);
+    }
+
+    /// Calls a function with the file's directory and name.
+    fn with_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
+        let path = path_of(&self.file)?;
+        Some(call(path.parent()?, path.file_name()?.to_str()?))
     }
 }
 
-fn path_of(file: &impl AsRawFd) -> Option<PathBuf> {
-    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
+fn name_of(lock_file: &OwnedFd) -> Option<LockName> {
+    Files::name_of(path_of(lock_file)?.file_name()?.as_encoded_bytes())
 }
 
 /// Locks that stay closed since their daemon has died.
@@ -233,15 +268,18 @@ pub struct KeptLocks {
 pub struct Crashed {
     paths: Vec<PathBuf>,
     /// How long their holders may still work, in milliseconds.
-    pub delay_ms: u64,
+    delay_ms: u64,
+    /// How long holders may still work whose names the roster may lack.
+    pub unlisted_ms: u64,
     /// One of them may have run on this host, so this daemon may be its replacement.
     is_of_this_host: bool,
 }
 
 impl Crashed {
-    fn add(&mut self, delay_ms: u64, is_of_this_host: bool) {
+    fn add(&mut self, delay_ms: u64, unlisted_ms: u64, is_of_this_host: bool) {
         self.delay_ms = self.delay_ms.max(delay_ms.min(CRASH_DELAY_MS_MAX));
-        self.is_of_this_host |= is_of_this_host && delay_ms > 0;
+        self.unlisted_ms = self.unlisted_ms.max(unlisted_ms.min(CRASH_DELAY_MS_MAX));
+        self.is_of_this_host |= is_of_this_host && unlisted_ms > 0;
     }
 
     /// A keeper file, or their directory, cannot be read. What is gone or is no file is none; nor
@@ -252,7 +290,7 @@ impl Crashed {
         if !matches!(errno, Some(ENOENT | ESTALE | EINVAL | EISDIR | ELOOP | ENOTDIR | ENXIO | EACCES | EPERM | EROFS))
         {
             tracing::warn!("cannot tell whether holders of a killed daemon still work, so assuming it: {error}");
-            self.add(CRASH_DELAY_UNKNOWN_MS, true);
+            self.add(CRASH_DELAY_UNKNOWN_MS, CRASH_DELAY_UNKNOWN_MS, true);
         }
     }
 
@@ -284,6 +322,7 @@ impl Files {
             file: Some(self.locked_keeper_file(delay_ms)?).into(),
             delay_ms: delay_ms.into(),
             settings: 0.into(),
+            in_roster: self.is_in_roster().into(),
             retry_at_ms: 0.into(),
         })
     }
@@ -308,8 +347,9 @@ impl Files {
     /// Locks the file while it is empty: an empty one makes nobody wait.
     fn locked_keeper_file(&self, delay_ms: u64) -> io::Result<(File, PathBuf)> {
         let (file, _, path) = self.create_locked(KEEPER_PREFIX)?;
+        let record = KeeperRecord { in_roster: self.is_in_roster(), ..KeeperRecord::of_this_host(delay_ms) };
         // A full disk still has room for a length, and what makes no sense counts as a delay.
-        if let Err(error) = KeeperRecord::of_this_host(delay_ms).write(&file).or_else(|_| file.set_len(1)) {
+        if let Err(error) = record.write(&file).or_else(|_| file.set_len(1)) {
             end(file, Some(path));
             return Err(error);
         }
@@ -322,7 +362,8 @@ impl Files {
     #[must_use]
     pub fn crashed(&self) -> Option<Crashed> {
         let own = KeeperRecord::of_this_host(0);
-        let mut crashed = Crashed { paths: Vec::new(), delay_ms: 0, is_of_this_host: false };
+        let has_roster = self.is_in_roster();
+        let mut crashed = Crashed { paths: Vec::new(), delay_ms: 0, unlisted_ms: 0, is_of_this_host: false };
         let names = self.names_in_folder(&[KEEPER_PREFIX, KEPT_PREFIX]).unwrap_or_else(|error| {
             crashed.cannot_tell(&error);
             Vec::new()
@@ -344,7 +385,15 @@ impl Files {
                             now_ms()
                         }
                     };
-                    crashed.add(content.delay_ms.saturating_sub(now_ms().saturating_sub(died_ms)), is_of_this_host);
+                    let left_ms = content.delay_ms.saturating_sub(now_ms().saturating_sub(died_ms));
+                    let unlisted_ms = match (content.in_roster && has_roster, self.network()) {
+                        (false, _) => left_ms,
+                        // A local roster is not synced, so a loss of power may have cut it short.
+                        // That would have been before this host's clock started.
+                        (true, None) if content.boot != own.boot => content.delay_ms.saturating_sub(now_ms()),
+                        (true, _) => 0,
+                    };
+                    crashed.add(left_ms, unlisted_ms, is_of_this_host);
                     crashed.paths.push(daemon_dir::path(self.directory()).join(name));
                 }
                 Err(error) => crashed.cannot_tell(&error),
@@ -370,28 +419,40 @@ impl Files {
     /// For how many more milliseconds this daemon withholds a name, if it does.
     #[must_use]
     pub fn withheld_ms(&self, name: &LockName) -> Option<u64> {
-        self.withheld.left_ms(name)
+        self.withheld.left_ms(name).max(self.roster.withheld_ms(name))
     }
 
     /// What the keepers of dead daemons keep, and what this daemon withholds. It is for show, and
     /// may wait for a file server.
     #[must_use]
     pub fn kept_locks(&self) -> Vec<KeptLocks> {
-        let mut kept = Vec::new();
+        let mut kept: Vec<_> =
+            self.roster.withheld().into_iter().map(|(locks, left_ms)| KeptLocks { locks, left_ms }).collect();
         if let Some((WithheldNames { with_files: names, .. }, left_ms)) = self.withheld.now() {
-            kept.push(KeptLocks { locks: names.iter().take(KEPT_NAMES_MAX).cloned().collect(), left_ms });
+            let names = names.iter().take(KEPT_NAMES_MAX).filter(|name| self.withheld.left_ms(name).is_some());
+            kept.push(KeptLocks { locks: names.cloned().collect(), left_ms });
         }
-        for name in self.names_in_folder(&[KEPT_PREFIX]).unwrap_or_default() {
+        kept.extend(self.keepers().map(|(_, kept)| kept));
+        kept
+    }
+
+    /// The files of the keepers that keep a name.
+    pub(super) fn keepers_of(&self, name: &LockName) -> impl Iterator<Item = String> {
+        self.keepers().filter(|(_, kept)| kept.locks.contains(name)).map(|(file, _)| file)
+    }
+
+    /// The files of the keepers that have outlived their daemons, and what each keeps.
+    fn keepers(&self) -> impl Iterator<Item = (String, KeptLocks)> {
+        self.names_in_folder(&[KEPT_PREFIX]).unwrap_or_default().into_iter().filter_map(|name| {
             let Ok(OtherKeeperFile { is_locked: true, written_ms, content: Some(content), .. }) =
                 self.read_keeper_file(&name)
             else {
-                continue;
+                return None;
             };
             let age_ms = self.time_ms().map_or(0, |now_ms| u64::try_from(now_ms - written_ms).unwrap_or(0));
             let locks = content.locks.iter().filter_map(|lock| LockName::parse(lock.as_bytes()).ok()).collect();
-            kept.push(KeptLocks { locks, left_ms: content.delay_ms.saturating_sub(age_ms) });
-        }
-        kept
+            Some((name, KeptLocks { locks, left_ms: content.delay_ms.saturating_sub(age_ms) }))
+        })
     }
 
     pub(super) fn read_keeper_file(&self, name: &str) -> io::Result<OtherKeeperFile> {

@@ -15,6 +15,7 @@ use super::fence::mark::Mark;
 use super::file_id::FileId;
 use super::network::Network;
 use super::ranges::ALL;
+use super::roster::state::Roster;
 use super::settings_file::SettingsFiles;
 use super::withheld::Withheld;
 use super::{daemon_dir, ofd_lock};
@@ -32,6 +33,7 @@ pub struct Files {
     /// What is known of the server, if the directory is on a network file system.
     network: Option<Network>,
     pub(super) mark: Mark,
+    pub(super) roster: Roster,
     pub(super) withheld: Withheld,
 }
 
@@ -42,14 +44,14 @@ impl Files {
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         let mark = Mark::new(&directory, SUFFIX, None);
-        Self { directory, network: None, mark, withheld: Withheld::default() }
+        Self { directory, network: None, mark, roster: Roster::default(), withheld: Withheld::default() }
     }
 
     /// The lock files in a directory of a network file system.
     #[must_use]
     pub fn on_network(directory: PathBuf, network: Network) -> Self {
         let mark = Mark::new(&directory, SUFFIX, Some(network.open_flags()));
-        Self { directory, network: Some(network), mark, withheld: Withheld::default() }
+        Self { directory, network: Some(network), mark, roster: Roster::default(), withheld: Withheld::default() }
     }
 
     /// What is known of the server, if the directory is on a network file system. There, every call

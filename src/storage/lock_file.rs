@@ -13,6 +13,7 @@ use nix::sys::stat::{Mode as Permissions, SFlag, fstat, lstat};
 use super::file_id::FileId;
 use super::ofd_lock;
 use super::ranges::{ALL, Range, lowered, raised};
+use super::roster::listing::Listing;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::limits::LOOK_AFTER_MS;
 use distrilock_engine::fault::{Fault, Operation};
@@ -53,6 +54,8 @@ pub struct OpenFile {
     pub(super) locked_ms: u64,
     /// On a local file system: the fences that this process has reserved in it.
     pub(super) block: Option<Box<Block>>,
+    /// Its name's entry in the roster, from its first grant on.
+    pub(super) listing: Option<Listing>,
 }
 
 /// What became of an operation on a lock file.
@@ -137,6 +140,7 @@ impl OpenFile {
                 low: false,
                 locked_ms: 0,
                 block: None,
+                listing: None,
             }),
             CallResult::Yes,
         )
@@ -184,9 +188,13 @@ impl OpenFile {
         self.is_locked() && now_ms.saturating_sub(self.locked_ms) >= LOOK_AFTER_MS
     }
 
-    /// Tells the keeper whether it is locked. That has to come before a grant.
-    pub(super) fn tell_keeper(&self) {
+    /// Tells the keeper whether it is locked, which has to come before a grant, and the roster if
+    /// it is not.
+    pub(super) fn publish_lock(&self) {
         keep(self.kept.0, self.is_locked().then_some(Kept::LockFile));
+        if let (false, Some(listing)) = (self.is_locked(), &self.listing) {
+            listing.release();
+        }
     }
 
     /// The mode of its lock.
@@ -207,7 +215,7 @@ impl OpenFile {
             }
             self.locked = mode;
             self.slots = Box::default();
-            self.tell_keeper();
+            self.publish_lock();
         }
         answer
     }

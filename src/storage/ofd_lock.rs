@@ -17,7 +17,17 @@ use distrilock_engine::Mode;
 /// # Errors
 /// Any errno but those of a lock in the way.
 pub(crate) fn set(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
-    match fcntl(file, FcntlArg::F_OFD_SETLK(&request(mode, range))) {
+    is_set(fcntl(file, FcntlArg::F_OFD_SETLK(&request(mode, range))))
+}
+
+/// Like [`set`], but the lock belongs to the process, and ends when that closes any descriptor of
+/// the file. Only the roster needs that kind.
+pub(super) fn set_for_process(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
+    is_set(fcntl(file, FcntlArg::F_SETLK(&request(mode, range))))
+}
+
+fn is_set(result: Result<i32, Errno>) -> Result<bool, Errno> {
+    match result {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
         Err(errno) => Err(errno),

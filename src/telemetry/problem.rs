@@ -68,11 +68,14 @@ problems! {
         "another host has this one's name on the NFS server, and each wipes the other's locks"
         "give the hosts different names, or set nfs4_unique_id (nfs(5))",
     NoKeeper "no_keeper" Degraded
-        "the daemon has no keeper, so work can overlap if it dies"
+        "the daemon has no keeper, so its death would cost a full lock delay, which earlier releases ignore"
         "restart the daemon: systemctl restart keeps its sessions; without systemd, run distrilock drain first",
     KeeperFile "keeper_file" Degraded
         "the keeper file is missing or out of date, so work can overlap after a crash"
         "make the lock directory writable, and restart the daemon if this stays",
+    Roster "roster" Degraded
+        "the daemon cannot record which locks it holds, so work can overlap after a crash"
+        "make room in the lock directory, and make .distrilock/roster writable; the daemon then recovers by itself",
     EarlierDaemons "earlier_daemons" Degraded
         "daemons of an earlier release ignore the pauses, pools and hosts of this lock directory"
         "upgrade or stop them",

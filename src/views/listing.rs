@@ -99,7 +99,7 @@ pub(crate) fn known_of(
         },
         None => LockView::free(name.to_string()),
     };
-    if let Some(delay) = withheld(locks, name).filter(|_| lock.holders.is_empty()) {
+    if let Some(delay) = withheld(locks, name).filter(|_| lock.mode != Some(ModeWord::Exclusive)) {
         (lock.contender, lock.delay) = (true, Some(delay));
     }
     lock = other.into_iter().fold(lock, joined);

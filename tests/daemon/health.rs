@@ -133,13 +133,26 @@ fn a_drain_ends_readiness_and_a_pause_does_not() {
     watched.becomes_healthy();
 }
 
-/// A daemon replaces one that was killed together with its keeper.
+/// A daemon replaces one of release 0.4 that was killed together with its keeper.
 #[test]
 fn the_delay_after_a_crash_is_shown() {
     let patient = || Daemon::setup().flag("--dead-after", "1000").flag("--stop-time", "600");
     let mut killed = patient().start();
     kill_with_keeper(&mut killed);
+    fs::write(killed.directory().join(".distrilock/keeper-earlier"), r#"{"delay_ms":600000}"#).expect("it is ours");
     Watched::start(patient().directory(killed.directory())).shows("crash_delay", "closed", 503, "was killed");
+}
+
+/// Something else takes the roster's place, and is removed again.
+#[test]
+fn a_missing_roster_is_shown() {
+    let watched = Watched::start(Daemon::setup());
+    std::os::unix::fs::symlink("nowhere", watched.file("link")).expect("it is ours");
+    fs::rename(watched.file("link"), watched.file("roster")).expect("it is ours");
+    watched.shows("roster", "degraded", 200, "cannot record which locks");
+    watched.must(&["run", "job", "true"]);
+    fs::remove_file(watched.file("roster")).expect("it is ours");
+    watched.becomes_healthy();
 }
 
 /// Safeguards go, one after the other, and the daemon stays ready. `status` also shows them for a

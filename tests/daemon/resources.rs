@@ -143,7 +143,7 @@ fn a_start_with_few_descriptors() {
         let said = Daemon::setup().script(&format!("ulimit -n {count}")).start_refused();
         assert!(said.contains("more files open") && said.contains("LimitNOFILE="), "{count}: {said}");
     }
-    let daemon = Daemon::setup().script("ulimit -n 33").start();
+    let daemon = Daemon::setup().script("ulimit -n 35").start();
     V1::connect(&daemon.tcp()).acquire("x");
 }
 

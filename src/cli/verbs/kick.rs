@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::account::LockView;
 use crate::base::clock::millis;
@@ -21,11 +21,15 @@ use crate::cli::text::output::{self, escaped, print};
 use crate::cli::text::sessions;
 use crate::cli::text::{delay, restrictions};
 use distrilock_client::shell;
-use distrilock_client::{Client, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
+use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
 use distrilock_protocol::name::LockName;
 
 /// How long all locks may take to be listed.
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a delay may take to end, and how often that is checked.
+const ENDED_WITHIN: Duration = Duration::from_secs(10);
+const ENDED_POLL: Duration = Duration::from_millis(50);
 
 /// Tells the session, or the holders of the lock, and says who was told.
 pub(super) fn main(options: &KickOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -165,6 +169,16 @@ async fn kick_holders(
     let missing = if peeked.is_locked() && !is_alone { lists::missing_of(client, name).await } else { None };
     lists::warn(missing.as_deref());
     if here.is_empty() && elsewhere.is_empty() {
+        if options.after == Some(Duration::ZERO)
+            && has_crash_delay(&peeked)
+            && end_crash_delay(client, name, options).await.map_err(CommandError::request(client))?
+        {
+            print(&format!(
+                "ended the lock delay of {}; if its last holder still works, the next one overlaps with it\n",
+                escaped(&shown(name.as_str()))
+            ))?;
+            return Ok(status::DONE);
+        }
         return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
     }
     for server in servers_of(servers)?.into_iter().filter(|server| server != client.server()) {
@@ -182,6 +196,26 @@ async fn kick_holders(
     }
     let what = format!("the lock {} is held", shown(name.as_str()));
     Err(KickError::elsewhere(what, &as_argument(name.as_str()), &options.reason, elsewhere).into())
+}
+
+fn has_crash_delay(lock: &LockView) -> bool {
+    lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash)
+}
+
+/// Ends a lock's delay after a crash, and returns whether it has ended. Daemons and keepers of
+/// release 0.4 cannot do that.
+async fn end_crash_delay(client: &Client, name: &LockName, options: &KickOptions) -> Result<bool, RequestError> {
+    match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
+        Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) => return Ok(false),
+        kicked => kicked?,
+    };
+    let ended = async {
+        while has_crash_delay(&peek(client, name, true).await?) {
+            sleep(ENDED_POLL).await;
+        }
+        Ok(true)
+    };
+    timeout(ENDED_WITHIN, ended).await.unwrap_or(Ok(false))
 }
 
 async fn peek(client: &Client, name: &LockName, everywhere: bool) -> Result<LockView, RequestError> {

@@ -15,6 +15,7 @@ use rustix::fs::OFlags;
 
 use super::backend::Backend;
 use super::earlier_releases;
+use crate::base::checksum::fnv1a_64;
 use crate::storage::{daemon_dir, ofd_lock};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Fault, Operation};
@@ -130,10 +131,7 @@ fn open(directory: &Path, backend: Backend, permissions: u32, flags: OFlag) -> i
 /// The byte of a name: 61 bits of its FNV-1a hash. Daemons of every version have to agree on it.
 /// Names that were made to share a byte wait for each other, and nothing worse happens.
 fn place_of(backend: Backend, name: &LockName) -> i64 {
-    let hash = name
-        .as_str()
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
+    let hash = fnv1a_64(name.as_str().as_bytes());
     let place = if backend == Backend::Ceph { LOW_FIRST + hash % LOW_COUNT } else { FIRST + (hash >> 3) };
     i64::try_from(place).expect("61 bits and a little fit")
 }

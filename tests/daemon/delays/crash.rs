@@ -144,7 +144,7 @@ fn the_keeper_has_a_name_of_its_own() {
     V1::connect(&daemon.tcp()).acquire("job");
 }
 
-/// After the end of a whole container, the daemon that replaces it withholds every name, even if
+/// After the end of a whole container, the daemon that replaces it withholds its names, even if
 /// the lock files are gone, or it is restarted meanwhile.
 #[test]
 fn a_successor_waits_if_the_keeper_was_killed_too() {

@@ -4,6 +4,7 @@
 //! nobody waits is shown with a holder that would have far longer than a test's patience.
 
 mod connection;
+mod container;
 mod crash;
 mod kick;
 mod stop;

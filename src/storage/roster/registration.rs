@@ -1,0 +1,46 @@
+//! [`Registration`]: what this daemon has to show in the roster, and how much of that is written.
+
+use std::fs::File;
+use std::io;
+
+use super::name_list::NameList;
+use super::table::{Buckets, ROWS, Record, Table};
+
+/// This daemon's part of the roster.
+#[derive(Debug, Default)]
+pub(super) struct Registration {
+    pub(super) names: NameList,
+    /// The file of `names`; `None` if it cannot be written.
+    pub(super) file: Option<File>,
+    pub(super) record: Record,
+    /// `None` while the daemon has no index.
+    pub(super) written: Option<Written>,
+}
+
+/// What the table has at this daemon's index.
+#[derive(Debug)]
+pub(super) struct Written {
+    pub(super) index: usize,
+    pub(super) record: Record,
+    pub(super) buckets: Buckets,
+}
+
+impl Registration {
+    /// The buckets that the table shows.
+    pub(super) fn buckets(&self) -> Buckets {
+        self.written.as_ref().map_or([0; ROWS], |written| written.buckets)
+    }
+
+    /// Writes what has changed. The record comes last, since it vouches for the rest.
+    pub(super) fn write(&mut self, table: &Table, buckets: &Buckets) -> io::Result<()> {
+        let Some(written) = &mut self.written else { return Ok(()) };
+        self.file.take_if(|file| self.names.write(file).is_err());
+        self.record.lacks_list = self.file.is_none();
+        table.write_buckets(written.index, &mut written.buckets, buckets)?;
+        if written.record != self.record {
+            table.write_record(written.index, self.record)?;
+            written.record = self.record;
+        }
+        Ok(())
+    }
+}
