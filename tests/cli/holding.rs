@@ -73,11 +73,14 @@ fn signals_to_the_job_leave_the_lock_to_its_cleanup() {
     let mut looks = V1::connect(&daemon.tcp());
     for (option, end) in [("--until-closed", "exit"), ("--pid $$", "exit"), ("--until-closed", "kill $!")] {
         let text = format!(
-            "exec 9< <(exec $D lock {option} x); read -r held <&9; trap : INT TERM HUP; trap '{end}' USR1
-             trap 'kill 0; echo signalled' USR2; echo ready; while :; do sleep 0.05; done"
+            "exec 9< <(exec $D lock {option} x); read -r held <&9; trap : INT TERM HUP
+             trap 'kill 0; echo signalled' USR2; echo ready
+             while :; do sleep 0.05; if [ -e \"$CUE\" ]; then CUE=; {end}; fi; done"
         );
+        // No further signal: bash can lose a trap that closely follows others.
+        let cue = daemon.directory().join(format!("cue{option}{end}"));
         let mut shell = Command::new("setsid");
-        shell.args(["bash", "-c", &text]).env("D", DISTRILOCK).env("DISTRILOCK_SERVER", daemon.tcp());
+        shell.args(["bash", "-c", &text]).env("CUE", &cue).env("D", DISTRILOCK).env("DISTRILOCK_SERVER", daemon.tcp());
         let script = Running::start(shell);
         script.says("ready");
         let lock = script.tree.waits_for(DISTRILOCK);
@@ -91,7 +94,7 @@ fn signals_to_the_job_leave_the_lock_to_its_cleanup() {
             eventually("it has read the signal", || status().contains("ShdPnd:\t0000000000000000"));
         }
         assert!(!looks.gets("x"), "{option}");
-        script.signal(Signal::SIGUSR1);
+        std::fs::write(cue, "").unwrap();
         eventually("the lock is free", || looks.gets("x"));
         looks.release("x");
     }
