@@ -116,7 +116,7 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
     let locks = Arc::clone(locks);
     let work = move || {
         let files = &locks.storage.files;
-        files.maintain_roster(|| _ = locks.keeper_file.get().inspect(|file| file.confirm_roster(files.is_in_roster())));
+        files.maintain_roster(|| _ = locks.keeper_file.get().inspect(|file| file.follow_roster(files)));
     };
     std::thread::Builder::new().name("roster".into()).spawn(work).map(drop)
 }

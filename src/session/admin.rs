@@ -8,7 +8,7 @@ use crate::base::clock::now_ms;
 use crate::locks::CountFrom;
 use crate::telemetry::description::{Cause, Revocation};
 use crate::views::conditions::DRAINING;
-use distrilock_engine::{SessionId, Withdrawal};
+use distrilock_engine::{Mode, SessionId, View, Withdrawal};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{DelayWord, ErrorWord, Id, Kick, KickReply, Kicked, Reply, Whom};
@@ -24,12 +24,14 @@ impl Session {
         if let Some(denial) = self.denial(Demand { right: Right::Kick, lock, want: None }) {
             return self.refuse(id, ErrorWord::Denied, &denial, out);
         }
+        let ends_delay = after_ms == Some(0) && lock.is_some_and(|lock| self.end_crash_delay(lock, &reason));
         let sessions = match &whom {
+            // Those who share the lock with the dead daemon's holders are not meant.
+            _ if ends_delay => Vec::new(),
             Whom::Session(session) if !self.shared.locks.mailboxes.is_open(*session) => Vec::new(),
             Whom::Session(session) => vec![*session],
             Whom::Holders(lock) => self.shared.locks.shards.holders(lock),
         };
-        let ends_delay = after_ms == Some(0) && lock.is_some_and(|lock| self.end_crash_delay(lock, &reason));
         if sessions.is_empty() && !ends_delay {
             let (word, message) = self.nobody_to_kick(&whom);
             return self.refuse(id, word, &message, out);
@@ -46,6 +48,8 @@ impl Session {
         let (files, shown) = (&self.shared.locks.storage.files, self.shared.boards.elsewhere().delay(lock));
         let is_delayed =
             files.withheld_ms(lock).is_some() || shown.is_some_and(|delay| delay.cause == DelayWord::Crash);
+        let is_exclusive = |view: View| view.holders.iter().any(|holder| holder.mode() == Mode::Exclusive);
+        let is_delayed = is_delayed && !self.shared.locks.shards.view(lock).is_some_and(is_exclusive);
         if is_delayed {
             tracing::warn!("{:?} ends the lock delay of {lock} after a crash: {reason:?}", self.describe_itself());
             files.end_crash_delay(lock);

@@ -226,7 +226,16 @@ pub(crate) fn open_file(directory: &Path, name: &str, flags: OFlags, mode: u32) 
 
 /// The same in a directory that is open already.
 pub(super) fn open_file_in(folder: &OwnedFd, name: &str, flags: OFlags, mode: u32) -> io::Result<File> {
-    let safe = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
+    open_checked(folder, name, OFlags::RDWR | flags, mode)
+}
+
+/// Opens a file in `.distrilock/` like [`open_file`], but only for reading.
+pub(super) fn open_to_read(directory: &Path, name: &str, flags: OFlags) -> io::Result<File> {
+    open_checked(&open(directory)?, name, flags, 0)
+}
+
+fn open_checked(folder: &OwnedFd, name: &str, flags: OFlags, mode: u32) -> io::Result<File> {
+    let safe = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = File::from(open_in(folder, name, safe | flags, Mode::from_raw_mode(mode))?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.nlink() > 1 {

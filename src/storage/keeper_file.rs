@@ -54,6 +54,8 @@ pub(super) struct KeeperRecord {
     boot: String,
     /// The roster has the names that the daemon has in use.
     in_roster: bool,
+    /// The daemon has granted nothing yet.
+    unused: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<String>,
     /// In which boot and when the file was first found unlocked, so that the delay does not begin
@@ -86,6 +88,8 @@ pub struct KeeperFile {
     settings: AtomicU64,
     /// See [`KeeperRecord::in_roster`].
     in_roster: AtomicBool,
+    /// See [`KeeperRecord::unused`].
+    unused: AtomicBool,
     /// When to write it again after a failure, or 0.
     retry_at_ms: AtomicU64,
 }
@@ -113,10 +117,12 @@ impl KeeperFile {
         }
     }
 
-    /// Records whether the roster has this daemon's names. This may wait for a file server.
-    pub fn confirm_roster(&self, in_roster: bool) {
-        if self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster {
-            self.write();
+    /// Records whether the daemon is in the roster, and has had names there. This may wait for the
+    /// disk or a file server.
+    pub fn follow_roster(&self, files: &Files) {
+        let changes = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
+        if changes(&self.in_roster, files.is_in_roster()) | changes(&self.unused, files.is_unused()) {
+            self.write_and_sync();
         }
     }
 
@@ -164,8 +170,13 @@ impl KeeperFile {
 
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
-        let in_roster = self.in_roster.load(Ordering::Relaxed);
-        KeeperRecord { settings, in_roster, ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed)) }
+        let (in_roster, unused) = (self.in_roster.load(Ordering::Relaxed), self.unused.load(Ordering::Relaxed));
+        KeeperRecord {
+            settings,
+            in_roster,
+            unused,
+            ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed))
+        }
     }
 
     /// Checks that the next daemon would find the file, and repeats a write that has failed. This
@@ -323,6 +334,7 @@ impl Files {
             delay_ms: delay_ms.into(),
             settings: 0.into(),
             in_roster: self.is_in_roster().into(),
+            unused: self.is_unused().into(),
             retry_at_ms: 0.into(),
         })
     }
@@ -344,10 +356,19 @@ impl Files {
         Ok(())
     }
 
+    /// Whether a loss of power would leave no holder behind. That matters only locally.
+    fn is_unused(&self) -> bool {
+        self.network().is_none() && !self.roster.has_granted.load(Ordering::SeqCst)
+    }
+
     /// Locks the file while it is empty: an empty one makes nobody wait.
     fn locked_keeper_file(&self, delay_ms: u64) -> io::Result<(File, PathBuf)> {
         let (file, _, path) = self.create_locked(KEEPER_PREFIX)?;
-        let record = KeeperRecord { in_roster: self.is_in_roster(), ..KeeperRecord::of_this_host(delay_ms) };
+        let record = KeeperRecord {
+            in_roster: self.is_in_roster(),
+            unused: self.is_unused(),
+            ..KeeperRecord::of_this_host(delay_ms)
+        };
         // A full disk still has room for a length, and what makes no sense counts as a delay.
         if let Err(error) = record.write(&file).or_else(|_| file.set_len(1)) {
             end(file, Some(path));
@@ -362,7 +383,8 @@ impl Files {
     #[must_use]
     pub fn crashed(&self) -> Option<Crashed> {
         let own = KeeperRecord::of_this_host(0);
-        let has_roster = self.is_in_roster();
+        let orphans = self.is_in_roster().then(|| self.orphaned_name_lists().ok()).flatten();
+        let has_roster = orphans.as_ref().is_some_and(Vec::is_empty);
         let mut crashed = Crashed { paths: Vec::new(), delay_ms: 0, unlisted_ms: 0, is_of_this_host: false };
         let names = self.names_in_folder(&[KEEPER_PREFIX, KEPT_PREFIX]).unwrap_or_else(|error| {
             crashed.cannot_tell(&error);
@@ -390,7 +412,9 @@ impl Files {
                         (false, _) => left_ms,
                         // A local roster is not synced, so a loss of power may have cut it short.
                         // That would have been before this host's clock started.
-                        (true, None) if content.boot != own.boot => content.delay_ms.saturating_sub(now_ms()),
+                        (true, None) if content.boot != own.boot && !content.unused => {
+                            content.delay_ms.saturating_sub(now_ms())
+                        }
                         (true, _) => 0,
                     };
                     crashed.add(left_ms, unlisted_ms, is_of_this_host);
@@ -398,6 +422,11 @@ impl Files {
                 }
                 Err(error) => crashed.cannot_tell(&error),
             }
+        }
+        if !crashed.paths.is_empty() {
+            crashed
+                .paths
+                .extend(orphans.into_iter().flatten().map(|name| daemon_dir::path(self.directory()).join(name)));
         }
         (crashed.delay_ms > 0 || !crashed.paths.is_empty()).then_some(crashed)
     }

@@ -23,7 +23,7 @@ fn of_key(owner: &str, Key(key): Key) -> String {
 
 /// Whether the lock directory has the marker for a name.
 pub(super) fn exists(directory: &Path, owner: &str, name: &LockName, flags: OFlags) -> bool {
-    daemon_dir::open_file(directory, &file_name(owner, name), flags, 0).is_ok()
+    daemon_dir::open_to_read(directory, &file_name(owner, name), flags).is_ok()
 }
 
 /// The keys of an owner's markers in `folder`, which is `.distrilock/`.

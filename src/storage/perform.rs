@@ -36,6 +36,11 @@ impl Files {
             let outcome = if is_peek { Outcome::Peeked { locked: true } } else { Outcome::Refused };
             return Performed { file, outcome, gone_while_held: false, leaves_file: false };
         }
+        if op == FileOp::Retire && self.network().is_none() && self.roster.withheld_ms(name).is_some() {
+            // The file is only closed: it shows a daemon that starts which name is delayed.
+            let outcome = Outcome::Unlocked { file_gone: false };
+            return Performed { file: None, outcome, gone_while_held: false, leaves_file: false };
+        }
         if matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_)) || op.tries() {
             // A holder may enter without another admission. If this fails, the lock is lost too.
             let _ = self.write_roster_delay();

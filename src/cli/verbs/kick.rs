@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::account::LockView;
 use crate::base::clock::millis;
@@ -160,25 +160,19 @@ async fn kick_holders(
     let peeked = peek(client, name, true).await.map_err(CommandError::request(client))?;
     let (mut elsewhere, here): (Vec<_>, Vec<_>) =
         peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
-    if !here.is_empty() {
-        let kicked = client.kick_holders_with(name.as_str(), &options.reason, options.after).await;
-        print(&told(&peeked, &kicked.map_err(CommandError::request(client))?))?;
+    if !here.is_empty() || options.after == Some(Duration::ZERO) && has_crash_delay(&peeked) {
+        match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
+            Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
+            // A daemon of release 0.4 cannot end a delay.
+            Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
+            kicked => print(&told(&peeked, &kicked.map_err(CommandError::request(client))?))?,
+        }
     }
     // After the kick: a lock directory that hangs must not delay it.
     let is_alone = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
     let missing = if peeked.is_locked() && !is_alone { lists::missing_of(client, name).await } else { None };
     lists::warn(missing.as_deref());
     if here.is_empty() && elsewhere.is_empty() {
-        if options.after == Some(Duration::ZERO)
-            && has_crash_delay(&peeked)
-            && end_crash_delay(client, name, options).await.map_err(CommandError::request(client))?
-        {
-            print(&format!(
-                "ended the lock delay of {}; if its last holder still works, the next one overlaps with it\n",
-                escaped(&shown(name.as_str()))
-            ))?;
-            return Ok(status::DONE);
-        }
         return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
     }
     for server in servers_of(servers)?.into_iter().filter(|server| server != client.server()) {
@@ -202,20 +196,28 @@ fn has_crash_delay(lock: &LockView) -> bool {
     lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash)
 }
 
-/// Ends a lock's delay after a crash, and returns whether it has ended. Daemons and keepers of
-/// release 0.4 cannot do that.
-async fn end_crash_delay(client: &Client, name: &LockName, options: &KickOptions) -> Result<bool, RequestError> {
-    match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
-        Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) => return Ok(false),
-        kicked => kicked?,
-    };
-    let ended = async {
-        while has_crash_delay(&peek(client, name, true).await?) {
-            sleep(ENDED_POLL).await;
+/// The daemon is ending a delay after a crash: waits for that. A keeper of release 0.4 ignores it.
+async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView) -> Result<u8, CommandError> {
+    let deadline = Instant::now() + ENDED_WITHIN;
+    loop {
+        let lock = peek(client, name, true).await.map_err(CommandError::request(client))?;
+        match lock.delay.as_ref().filter(|_| has_crash_delay(&lock)) {
+            Some(left) if Instant::now() > deadline => {
+                return Err(KickError::Delayed(name.clone(), delay::describe(left)).into());
+            }
+            Some(_) => sleep(ENDED_POLL).await,
+            None => break,
         }
-        Ok(true)
-    };
-    timeout(ENDED_WITHIN, ended).await.unwrap_or(Ok(false))
+    }
+    let name = shown(name.as_str());
+    print(&format!(
+        "ended the lock delay of {}; work that the dead daemon's holders still do may overlap\n",
+        escaped(&name)
+    ))?;
+    if !before.holders.is_empty() {
+        print("its other holders were not kicked; repeat the command to kick them\n")?;
+    }
+    Ok(status::DONE)
 }
 
 async fn peek(client: &Client, name: &LockName, everywhere: bool) -> Result<LockView, RequestError> {

@@ -106,7 +106,7 @@ impl Files {
     pub(in crate::storage) fn list_unwritten(&self, name: &LockName, file: &mut OpenFile) {
         let mut own = locked(&self.roster.own);
         file.listing = Some(Listing::new(own.names.add(Key::of(name)), &self.roster.sweeper));
-        if own.record.is_remote && own.record.heartbeat == 0 {
+        if !self.roster.has_granted.swap(true, Ordering::SeqCst) || own.record.is_remote && own.record.heartbeat == 0 {
             self.roster.sweeper.wake();
         }
     }

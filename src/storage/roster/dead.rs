@@ -26,7 +26,7 @@ impl Files {
         if !first.is_active() || is_known(&locked(&self.roster.dead)) || table.is_alive(index)? {
             return Ok(());
         }
-        let list = daemon_dir::open_file(self.directory(), &name_list::file_name(first.id), self.folder_flags(), 0);
+        let list = daemon_dir::open_to_read(self.directory(), &name_list::file_name(first.id), self.folder_flags());
         let (keys, record) = (list.ok().and_then(name_list::read), table.record(index)?);
         if record.id != first.id || !record.is_active() {
             return Ok(());
@@ -61,6 +61,18 @@ impl Files {
             );
         }
         Ok(())
+    }
+
+    /// The lists of names that have no record, as when somebody has deleted the table.
+    pub(in crate::storage) fn orphaned_name_lists(&self) -> io::Result<Vec<String>> {
+        let mut lists = self.names_in_folder(&[daemon_dir::HELD_PREFIX])?;
+        for (_, record) in self.with_table(|open| open.table.records())? {
+            let own = name_list::file_name(record.id);
+            lists.retain(|list| *list != own);
+        }
+        // A list is removed before its record.
+        lists.retain(|list| daemon_dir::open_to_read(self.directory(), list, self.folder_flags()).is_ok());
+        Ok(lists)
     }
 
     /// When a dead daemon's holders have stopped. If it had been silent for long, it was cut off,

@@ -122,13 +122,19 @@ impl Files {
 
     fn open_table(&self) -> io::Result<OpenTable> {
         daemon_dir::create(self.directory())?;
-        let mut file = self.open_for_all(ROSTER)?;
+        let (mut file, is_writable) = match self.open_for_all(ROSTER) {
+            Ok(file) => (file, true),
+            // It can still wait for the holders of others.
+            Err(error) => {
+                (daemon_dir::open_to_read(self.directory(), ROSTER, self.folder_flags()).map_err(|_| error)?, false)
+            }
+        };
         if self.network().is_some_and(|network| network.backend() == Backend::Ceph)
             && let Some(high) = HIGH_DESCRIPTORS.iter().find_map(|number| fcntl_dupfd_cloexec(&file, *number).ok())
         {
             file = high.into();
         }
-        Ok(OpenTable { kept: KeptUntilDropped(file.as_raw_fd()), table: Table(file), index: None })
+        Ok(OpenTable { kept: KeptUntilDropped(file.as_raw_fd()), table: Table(file), is_writable, index: None })
     }
 
     /// Opens a file of `.distrilock/`, or creates it for all users of the lock directory.
@@ -150,13 +156,17 @@ impl Files {
     /// Takes an index under a new ID, and writes all that the daemon has in use.
     fn register(&self, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
         let (table, roster) = (&open.table, &self.roster);
+        if !open.is_writable {
+            return Err(Errno::ACCESS.into());
+        }
         table.allocate()?;
         let (index, previous) = take_index(table, own.record.id)?;
+        self.remove_name_list(previous.id);
         own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
         open.index = Some(index);
         keep(open.kept.0, u16::try_from(index).ok().map(|index| Kept::Roster { index }));
         let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
-        let id = rand::random_range(1..=u64::MAX);
+        let (id, former_id) = (rand::random_range(1..=u64::MAX), own.record.id);
         own.record = Record { id, delay_ms, is_remote: self.network().is_some(), ..Record::default() };
         self.create_name_list(own);
         own.write(table, &own.names.buckets())?;
@@ -166,7 +176,7 @@ impl Files {
             // Clocks count whole milliseconds, and their rates differ.
             roster.known_from_ms.store(now_ms() + wait_ms + 2, Ordering::SeqCst);
         }
-        self.remove_name_list(previous.id);
+        self.remove_name_list(former_id);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::state::OpenTable;
-use super::table::Record;
+use super::table::{self, Record};
 use crate::base::clock::{millis, now_ms};
 use crate::base::sync::locked;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
@@ -47,12 +47,12 @@ impl Files {
                 {
                     roster.report(&Err(error));
                 }
-                checked();
                 let timing = self.network().and_then(Network::timing);
                 check_at_ms =
                     now_ms() + timing.map_or(ROSTER_CHECK_MS, |it| millis(it.lease) / ROSTER_CHECKS_PER_LEASE);
             }
             self.find_withheld_names();
+            checked();
             let left_ms = check_at_ms.saturating_sub(now_ms());
             match swept {
                 Some(_) => thread::sleep(Duration::from_millis(sweep_ms.min(left_ms))),
@@ -82,7 +82,9 @@ impl Files {
             let (file, named) =
                 (open.table.0.metadata()?, fs::symlink_metadata(daemon_dir::path(self.directory()).join(ROSTER)));
             match named {
-                Ok(named) if (named.dev(), named.ino()) != (file.dev(), file.ino()) => return Ok(false),
+                Ok(named) if (named.dev(), named.ino()) != (file.dev(), file.ino()) || file.len() < table::BYTES => {
+                    return Ok(false);
+                }
                 Err(error) if daemon_dir::is_no_file(&error) => return Ok(false),
                 _ => {}
             }
@@ -118,11 +120,13 @@ impl Files {
             let record = table.record(index)?;
             if record.id == id && record.is_active() && Some(index) != open.index {
                 gone.push((index, id, stopped_ms));
-            } else {
+            } else if stopped_ms <= now_ms() {
                 locked(&roster.dead).retain(|dead| (dead.index, dead.id) != (index, id));
             }
         }
-        gone.into_iter().try_for_each(|(index, id, stopped_ms)| self.count_down(table, index, id, stopped_ms))
+        gone.into_iter()
+            .filter(|_| open.is_writable)
+            .try_for_each(|(index, id, stopped_ms)| self.count_down(table, index, id, stopped_ms))
     }
 
     /// Notes a daemon's record, and returns whether to test its liveness lock. A file server is

@@ -1,6 +1,6 @@
 //! [`NameList`]: the names that a daemon has in use, and their file `.distrilock/held-ID`. The file
-//! consists of whole pages of keys, 8 bytes each and little-endian; 0 is a gap. Others read it only
-//! after the daemon's death.
+//! consists of whole pages of keys, 8 bytes each and little-endian. Others read it only after the
+//! daemon's death.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -12,6 +12,9 @@ use super::table::{Buckets, Key, ROWS};
 use crate::storage::daemon_dir::HELD_PREFIX;
 
 const PAGE_KEYS: usize = 512;
+
+/// What stands where no key is. Zeros are a page that was lost.
+const GAP: [u8; 8] = [0xff; 8];
 
 /// A longer file counts as damaged: this is room for four million names.
 const BYTES_MAX: u64 = 32 << 20;
@@ -26,8 +29,9 @@ pub(super) fn read(file: File) -> Option<HashSet<Key>> {
     let mut bytes = Vec::new();
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
     let (keys, rest) = bytes.as_chunks();
-    let is_whole = rest.is_empty() && !keys.is_empty() && keys.len().is_multiple_of(PAGE_KEYS);
-    is_whole.then(|| keys.iter().map(|key| Key(u64::from_le_bytes(*key))).filter(|key| key.0 != 0).collect())
+    let is_whole =
+        rest.is_empty() && !keys.is_empty() && keys.len().is_multiple_of(PAGE_KEYS) && !keys.contains(&[0; 8]);
+    is_whole.then(|| keys.iter().filter(|key| **key != GAP).map(|key| Key(u64::from_le_bytes(*key))).collect())
 }
 
 /// The content that this daemon's file should have.
@@ -53,7 +57,7 @@ impl NameList {
     }
 
     pub(super) fn remove(&mut self, position: usize) {
-        let key = Key(u64::from_le_bytes(std::mem::take(&mut self.keys[position])));
+        let key = Key(u64::from_le_bytes(std::mem::replace(&mut self.keys[position], GAP)));
         self.gaps.push(position);
         self.touch(position..position + 1);
         *self.count_of(key) -= 1;
@@ -85,7 +89,7 @@ impl NameList {
     fn make_room(&mut self) {
         if self.gaps.is_empty() {
             let page = self.keys.len()..self.keys.len() + PAGE_KEYS;
-            self.keys.resize(page.end, [0; 8]);
+            self.keys.resize(page.end, GAP);
             self.counts.resize(ROWS, [0; 8]);
             self.gaps.extend(page.clone().rev());
             self.touch(page);

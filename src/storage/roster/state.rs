@@ -1,7 +1,7 @@
 //! [`Roster`]: what a daemon knows of the roster.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use super::listing::Sweeper;
@@ -19,6 +19,8 @@ pub(in crate::storage) struct Roster {
     pub(super) open: RwLock<Option<OpenTable>>,
     pub(super) own: Mutex<Registration>,
     pub(super) sweeper: Arc<Sweeper>,
+    /// This process has listed a name.
+    pub(in crate::storage) has_granted: AtomicBool,
     /// `--lock-delay`, or 0 while the roster is not used.
     pub(super) delay_max_ms: AtomicU64,
     /// How long this daemon's holders may work on after its death.
@@ -45,6 +47,7 @@ pub(super) struct OpenTable {
     /// Before the table, so that it is dropped first.
     pub(super) kept: KeptUntilDropped,
     pub(super) table: Table,
+    pub(super) is_writable: bool,
     /// This daemon's index, if it has one.
     pub(super) index: Option<usize>,
 }
@@ -123,8 +126,8 @@ impl Roster {
         let before = std::mem::replace(&mut *locked(&self.fault), fault);
         if let (None, Err(error)) = (before, result) {
             tracing::warn!(
-                "cannot write .distrilock/roster: {error}; if this daemon is killed together with its keeper, \
-                 daemons that are running do not wait for its holders"
+                "cannot write .distrilock/roster: {error}; work can overlap if a daemon is killed together with \
+                 its keeper"
             );
         }
     }

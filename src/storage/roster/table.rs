@@ -29,17 +29,19 @@ use distrilock_protocol::name::LockName;
 const RECORD_BYTES: usize = 16;
 const RECORDS_BYTES: usize = DAEMONS * RECORD_BYTES;
 pub(super) const ROWS: usize = 128;
+pub(super) const BYTES: u64 = offset(ROWS, 0);
 
 /// A daemon's byte of each row.
 pub(super) type Buckets = [u8; ROWS];
 
-/// What stands for a name: a hash that is never 0. Names with the same one share their delays.
+/// What stands for a name: a hash that is neither all zeros nor all ones.
+/// Names with the same one share their delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::storage) struct Key(pub(in crate::storage) u64);
 
 impl Key {
     pub(in crate::storage) fn of(name: &LockName) -> Self {
-        Self(fnv1a_64(name.as_str().as_bytes()).max(1))
+        Self(fnv1a_64(name.as_str().as_bytes()).clamp(1, u64::MAX - 1))
     }
 
     /// The row of its bucket, and the bit in a daemon's byte.
@@ -96,13 +98,12 @@ pub(super) struct Table(pub(super) File);
 impl Table {
     /// Gives the file its size, and its blocks where possible: the disk may be full later.
     pub(super) fn allocate(&self) -> io::Result<()> {
-        let bytes = offset(ROWS, 0);
-        if self.0.metadata()?.len() >= bytes {
+        if self.0.metadata()?.len() >= BYTES {
             return Ok(());
         }
-        match fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
+        match fallocate(&self.0, FallocateFlags::empty(), 0, BYTES) {
             Err(errno @ (Errno::NOSPC | Errno::DQUOT)) => Err(errno.into()),
-            Err(_) => self.0.set_len(bytes),
+            Err(_) => self.0.set_len(BYTES),
             Ok(()) => Ok(()),
         }
     }
@@ -189,7 +190,7 @@ fn record_offset(index: usize) -> u64 {
     (index * RECORD_BYTES) as u64
 }
 
-fn offset(row: usize, index: usize) -> u64 {
+const fn offset(row: usize, index: usize) -> u64 {
     (RECORDS_BYTES + row * DAEMONS + index) as u64
 }
 

@@ -45,7 +45,7 @@ fn name_lists(directory: &Path) -> Vec<PathBuf> {
 
 fn names_listed(directory: &Path) -> usize {
     let bytes: Vec<u8> = name_lists(directory).iter().flat_map(fs::read).flatten().collect();
-    bytes.chunks(8).filter(|key| *key != [0; 8]).count()
+    bytes.chunks(8).filter(|key| *key != [0xff; 8]).count()
 }
 
 fn acquire(lock: &str, mut options: Value) -> Value {
@@ -93,6 +93,10 @@ fn only_the_names_in_use_wait() {
     let successor = other.neighbour();
     check(&mut V1::connect(&successor.tcp()));
     eventually("ls shows the delay", || String::from_utf8_lossy(&other.run("ls read").stdout).contains("lock delay"));
+
+    assert!(other.run("kick --after 0 --reason test rigs").status.success());
+    assert_eq!(rival.request(parts[1].clone())["ok"], true);
+    assert_eq!(joiner.request(json!({"op": "verify", "lock": "rigs"}))["ok"], true, "only the delay has ended");
 }
 
 /// A daemon that has been alone tries on its fast paths while the newcomer dies. That one closes
@@ -177,10 +181,10 @@ fn a_kick_ends_the_delay() {
     }
 }
 
-/// A dead daemon's list that is missing or cut short still protects its names.
+/// A dead daemon's list that is missing, cut short or zeroed still protects its names.
 #[test]
 fn a_damaged_list_is_no_release() {
-    for content in [None, Some(&[][..]), Some(&[0; 100])] {
+    for content in [None, Some(&[][..]), Some(&[1; 100]), Some(&[0; 4096])] {
         let mut daemon = patient().start();
         let _holder = Holder::new(&daemon.tcp(), "job", Route::Direct, LONG);
         kill_with_keeper(&mut daemon);
@@ -192,14 +196,17 @@ fn a_damaged_list_is_no_release() {
     }
 }
 
-/// The roster is deleted or emptied under a daemon, which then writes all that it holds again.
+/// The roster is deleted or cut short under a daemon, which then writes all that it holds again.
 #[test]
 fn a_lost_roster_is_restored() {
-    for deletes in [true, false] {
+    for length in [None, Some(0), Some(8192)] {
         let mut daemon = patient().start();
         let mut holder = Holder::new(&daemon.tcp(), "job", Route::Direct, LONG).session;
         let (roster, before) = (daemon.directory().join(".distrilock/roster"), name_lists(daemon.directory()));
-        if deletes { fs::remove_file(roster) } else { fs::write(roster, "") }.unwrap();
+        match length {
+            Some(length) => fs::File::options().write(true).open(roster).unwrap().set_len(length).unwrap(),
+            None => fs::remove_file(roster).unwrap(),
+        }
         eventually("it joins again", || name_lists(daemon.directory()) != before);
         // This waits until it is done.
         holder.acquire("next");
@@ -207,6 +214,23 @@ fn a_lost_roster_is_restored() {
         kill_with_keeper(&mut daemon);
         assert!(!V1::connect(&other.tcp()).gets("job"));
     }
+}
+
+/// The roster is deleted after the kill: the names stay closed at a running daemon and a new one.
+#[test]
+fn a_deleted_roster_ends_no_delay() {
+    let other = patient().start();
+    let mut daemon = patient().directory(other.directory()).flag("--stop-time", "600").start();
+    let _holder = Holder::new(&daemon.tcp(), "job", Route::Direct, LONG);
+    kill_with_keeper(&mut daemon);
+    assert!(!V1::connect(&other.tcp()).gets("job"));
+    let roster = other.directory().join(".distrilock/roster");
+    for _ in 0..2 {
+        fs::remove_file(&roster).unwrap();
+        eventually("it is restored", || roster.exists());
+    }
+    let successor = patient().directory(other.directory()).start();
+    assert!([other, successor].iter().all(|daemon| !V1::connect(&daemon.tcp()).gets("job")));
 }
 
 /// A process lists the locks that were handed over to it, and a hand-over delays nothing.
