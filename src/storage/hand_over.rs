@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file_id::FileId;
 use super::lock_directory::Files;
-use super::lock_file::OpenFile;
+use super::lock_file::{LockedSlots, OpenFile};
 use super::network::backend::Backend;
 use crate::base::kept::KeptUntilDropped;
 use distrilock_engine::Mode;
@@ -45,7 +45,7 @@ impl OpenFile {
         } = self;
         // If the hand-over fails, the keeper and the roster still have to know it.
         std::mem::forget((kept, listing));
-        (HandedFile { id, slots, epoch, lost }, descriptor)
+        (HandedFile { id, slots: slots.as_slice().into(), epoch, lost }, descriptor)
     }
 }
 
@@ -71,7 +71,7 @@ impl Files {
             path,
             id,
             locked,
-            slots,
+            slots: LockedSlots::new(slots.into()),
             epoch,
             lost,
             low,

@@ -41,7 +41,7 @@ pub struct OpenFile {
     pub(super) id: FileId,
     pub(super) locked: Option<Mode>,
     /// The slots whose bytes it has locked, in ascending order.
-    pub(super) slots: Box<[u16]>,
+    pub(super) slots: LockedSlots,
     /// On a network file system: the lease's [epoch](super::network::lease::Lease::epoch) in which
     /// its locks were last proven.
     pub(super) epoch: u64,
@@ -56,6 +56,21 @@ pub struct OpenFile {
     pub(super) block: Option<Box<Block>>,
     /// Its name's entry in the roster, from its first grant on.
     pub(super) listing: Option<Listing>,
+}
+
+/// The numbers of slots, in the room of one pointer: most files have none.
+#[derive(Debug, Default)]
+pub(super) struct LockedSlots(Option<Box<Box<[u16]>>>);
+
+impl LockedSlots {
+    pub(super) fn new(mut slots: Vec<u16>) -> Self {
+        slots.sort_unstable();
+        Self((!slots.is_empty()).then(|| Box::new(slots.into())))
+    }
+
+    pub(super) fn as_slice(&self) -> &[u16] {
+        self.0.as_ref().map_or(&[], |slots| slots)
+    }
 }
 
 /// What became of an operation on a lock file.
@@ -134,7 +149,7 @@ impl OpenFile {
                 path,
                 id,
                 locked: None,
-                slots: Box::default(),
+                slots: LockedSlots::default(),
                 epoch: 0,
                 lost: false,
                 low: false,
@@ -214,7 +229,7 @@ impl OpenFile {
                 self.locked_ms = now_ms;
             }
             self.locked = mode;
-            self.slots = Box::default();
+            self.slots = LockedSlots::default();
             self.publish_lock();
         }
         answer

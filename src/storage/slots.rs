@@ -4,7 +4,7 @@ use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, flock};
 
 use super::lock_directory::Files;
-use super::lock_file::OpenFile;
+use super::lock_file::{LockedSlots, OpenFile};
 use super::ranges::{NUMBERS, SLOTS_HELD, TURN, number, places, slots};
 use distrilock_engine::pool::Plan;
 use distrilock_engine::steps::call::CallResult;
@@ -107,8 +107,7 @@ impl OpenFile {
                 return answer;
             }
         }
-        self.slots = [&self.slots[..], &free].concat().into();
-        self.slots.sort_unstable();
+        self.slots = LockedSlots::new([self.slots.as_slice(), &free].concat());
         CallResult::Slots(free.into())
     }
 
@@ -116,7 +115,8 @@ impl OpenFile {
         let span = first..first + count;
         let answer = self.set(None, places(&span));
         if answer == CallResult::Yes {
-            self.slots = self.slots.iter().copied().filter(|slot| !span.contains(&u32::from(*slot))).collect();
+            let left = self.slots.as_slice().iter().copied().filter(|slot| !span.contains(&u32::from(*slot)));
+            self.slots = LockedSlots::new(left.collect());
         }
         answer
     }
@@ -127,7 +127,7 @@ impl OpenFile {
     fn spare_slots(&self, of: u16) -> Result<Vec<u16>, CallResult> {
         let mut free = Vec::new();
         self.free_slots(0, of, &mut free)?;
-        free.retain(|slot| !self.slots.contains(slot));
+        free.retain(|slot| !self.slots.as_slice().contains(slot));
         Ok(free)
     }
 

@@ -18,7 +18,7 @@ use super::unlink_helper;
 use crate::base::clock::now_ms;
 use crate::storage::file_id::FileId;
 use crate::storage::lock_directory::Files;
-use crate::storage::lock_file::{HeldBefore, OpenFile, Performed, failed};
+use crate::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Performed, failed};
 use crate::storage::ranges::{ALL, DELETION, FENCE, HELD, Range, TURN};
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
@@ -237,7 +237,7 @@ impl<'a> NetworkExecutor<'a> {
             self.before.given_up();
             let file = self.file();
             file.locked = None;
-            file.slots = Box::default();
+            file.slots = LockedSlots::default();
         }
         if main == CallResult::Yes { beyond } else { main }
     }
