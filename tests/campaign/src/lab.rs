@@ -21,6 +21,7 @@ use crate::combination::Combination;
 use crate::daemon::Daemon;
 use crate::options::{Options, word};
 use crate::order::{Client, OWN, Order, Plan, Route, SLOTS, STOP_TIME};
+use crate::pools::POOLS;
 use crate::processes::{children, kill_tree};
 use crate::proxy::Proxy;
 use crate::scratch::Scratch;
@@ -42,8 +43,11 @@ pub(crate) enum Usage {
     Newest,
     /// Exclusively, and through only one daemon.
     Own,
+    /// A slot or a member of a pool, under `run`.
+    Pool,
 }
 
+/// The usages that every client and every daemon has.
 pub(crate) const USAGES: [Usage; 5] = [Usage::Pair, Usage::ReadWrite, Usage::Slots, Usage::Newest, Usage::Own];
 
 pub(crate) struct Lab {
@@ -143,10 +147,11 @@ impl Lab {
                 Usage::ReadWrite => names(&[&format!("rw-{set}")]),
                 Usage::Slots => names(&[&format!("pool-{set}")]),
                 Usage::Newest => names(&[&format!("newest-{set}")]),
+                Usage::Pool => names(&[POOLS[usize::from(set % 2 == 1)]]),
                 Usage::Own => names(&[&format!("{OWN}-{set}-{daemon}")]),
             },
             shared: usage == Usage::ReadWrite && one_of_three > 0,
-            slots: if usage == Usage::Slots { SLOTS } else { 0 },
+            slots: if matches!(usage, Usage::Slots | Usage::Pool) { SLOTS } else { 0 },
             replace: if usage == Usage::Newest { ["waiting", "all", "all"][one_of_three] } else { "" }.into(),
             fence: random.bool(),
             priority: if random.u8(..4) == 0 { random.i8(-5..=5) } else { 0 },
@@ -158,8 +163,11 @@ impl Lab {
         };
         let direct = self.direct(random);
         let route = if random.u8(..3) == 0 && daemon < DAEMONS { Route::Proxy } else { direct };
-        let client = clients[random.usize(..clients.len())];
-        Plan { client, daemon, route, in_script: random.bool(), combination: Combination::None, order }
+        let (client, combination) = match usage {
+            Usage::Pool => (Client::Run, Combination::Pool),
+            _ => (clients[random.usize(..clients.len())], Combination::None),
+        };
+        Plan { client, daemon, route, in_script: random.bool(), combination, order }
     }
 
     pub(crate) fn start(&'static self, plan: Plan) -> Result<Started> {

@@ -106,7 +106,7 @@ fn excuses(history: &History, verdict: &Verdict) {
     let text = |excuse| match excuse {
         Excuse::Frozen => "frozen",
         Excuse::ShortKick => "kicked with no time to stop",
-        Excuse::KeeperKilled => "daemon and keeper killed, rivals elsewhere",
+        Excuse::KeeperKilled => "daemon and keeper killed beside a previous release",
         Excuse::Starved => "starved by the machine",
     };
     let counted = |(excuse, (all, overlapped))| format!("{} {all} ({overlapped} overlapped)", text(excuse));

@@ -36,7 +36,7 @@ pub(crate) enum Excuse {
     Frozen,
     /// The administrator has named a shorter time than it needs.
     ShortKick,
-    /// Its daemon was killed with the keeper, and other daemons serve its name.
+    /// Its daemon was killed with the keeper, and one of a previous release serves its name.
     KeeperKilled,
     /// The machine did not let it run for longer than its reserve.
     Starved,
@@ -169,8 +169,10 @@ pub(crate) struct History {
     pub(crate) ended: Micros,
     pub(crate) jobs: Vec<Record>,
     pub(crate) outages: Vec<Outage>,
-    /// When a daemon was killed with its keeper, and which.
+    /// When a daemon was killed with its keeper beside one of a previous release, and which.
     pub(crate) keepers_killed: Vec<(Micros, usize)>,
+    /// From the kill of a daemon and its keeper until its successor serves.
+    pub(crate) crashes: Vec<Outage>,
     /// How many threads wanted each processor, a few times a second.
     pub(crate) loads: Vec<(Micros, u64)>,
     /// What is worth a line in the history's file.
@@ -198,6 +200,10 @@ impl Witness {
 
     pub(crate) fn outage(&self, outage: Outage) {
         locked(&self.rest).outages.push(outage);
+    }
+
+    pub(crate) fn crash(&self, outage: Outage) {
+        locked(&self.rest).crashes.push(outage);
     }
 
     pub(crate) fn keeper_killed(&self, from: Micros, daemon: usize) {

@@ -33,7 +33,10 @@ impl Scene {
             Fault::Kill => signal(pid, Signal::SIGKILL),
             Fault::Abort => signal(pid, Signal::SIGABRT),
             _ => {
-                witness.keeper_killed(from, daemon.number);
+                // A daemon of a previous release does not wait for a dead peer's holders.
+                if self.lab.options.previous.is_some() {
+                    witness.keeper_killed(from, daemon.number);
+                }
                 kill_tree(pid);
             }
         }
@@ -49,6 +52,10 @@ impl Scene {
         if let Some(manager) = daemon.manager.as_ref().filter(|_| !matches!(self.fault, Fault::Kill | Fault::Abort)) {
             manager.drop_store();
         }
+        // The peers must not depend on a successor.
+        if self.fault == Fault::KillWithKeeper && self.random.bool() {
+            sleep(self.random.u64(..self.delay()));
+        }
         // A manager's sockets let the rival connect before the successor runs.
         let is_early = daemon.manager.is_some();
         if is_early {
@@ -56,9 +63,10 @@ impl Scene {
         }
         claim.start()?;
         drop(claim);
-        // The successor cannot know which names were held.
-        let is_unknown = self.fault == Fault::KillWithKeeper;
-        self.outage(from, now() + if is_unknown { self.delay() } else { 0 }, is_unknown);
+        self.outage(from, now(), false);
+        if self.fault == Fault::KillWithKeeper {
+            witness.crash(Outage { from, until: now(), daemon: Some(daemon.number), is_general: false });
+        }
         if !is_early {
             self.add_rival(Some(daemon.number))?;
         }

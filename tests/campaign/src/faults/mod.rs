@@ -132,7 +132,7 @@ pub(crate) fn play(lab: &'static Lab, fault: Fault, lane: u64, mut random: Rng) 
     let mut neighbour = None;
     scene.await_work(&scene.holder);
     if scene.holder.job.is_working() {
-        if usage == Usage::Slots {
+        if scene.plan.order.slots > 0 {
             // It takes the other slot, so that the rival has to wait for the holder's.
             let mut plan = scene.rival_plan(None);
             (plan.order.work_ms, plan.order.wait_ms) = (lab.long_wait() / MS, 2000);
@@ -160,7 +160,8 @@ fn holder(lab: &Lab, fault: Fault, set: u64, random: &mut Rng) -> (Usage, Plan) 
         _ => random.usize(..DAEMONS),
     };
     let usage = match fault {
-        Fault::KillWithKeeper => Usage::Own,
+        Fault::KillWithKeeper if lab.options.previous.is_some() => Usage::Own,
+        Fault::KillWithKeeper if lab.kinds.contains(&Client::Run) && random.u8(..4) == 0 => Usage::Pool,
         Fault::StallReplace => Usage::Newest,
         // Its rival would replace it before the fault.
         _ => random

@@ -77,7 +77,7 @@ fn an_excuse_is_counted_and_covers_nothing_before_it() {
 }
 
 #[test]
-fn a_killed_keeper_excuses_only_names_that_other_daemons_serve() {
+fn a_killed_keeper_excuses_only_names_that_a_previous_release_serves() {
     for (name, rules) in [("a", &[][..]), ("own", &[Rule::NoOverlap])] {
         let jobs = [lost(job(0, 0, 3000)), job(0, 2000, 2100)];
         let mut jobs = jobs.map(|job| with(job, |job| job.plan.order.names = vec![name.into()]));
@@ -130,6 +130,21 @@ fn a_lock_is_closed_for_its_delay_unless_its_holder_is_known_to_be_dead() {
     assert_eq!(broken([lost(job(0, 0, 1000)), job(0, 15_000, 15_100)]), [Rule::DelaysEnd]);
     let killed = with(lost(job(0, 0, 1000)), |job| job.fault = Some((SECOND, Fault::KillHolder)));
     assert_eq!(broken([killed, job(0, 8000, 8100)]), [Rule::DelaysEnd]);
+}
+
+#[test]
+fn a_crash_delays_only_the_names_that_its_daemon_has_just_used() {
+    let after = |released, daemon, granted| {
+        let crash = Outage { from: 10 * SECOND, until: 11 * SECOND, daemon: Some(daemon), is_general: false };
+        broken_in(&History {
+            crashes: vec![crash],
+            ..history([job(0, 0, released), job(10_000, granted, granted + 100)])
+        })
+    };
+    assert_eq!(after(9900, 0, 19_000), []);
+    assert_eq!(after(9900, 0, 25_000), [Rule::FreeLocksAreGranted]);
+    assert_eq!(after(9900, 1, 19_000), [Rule::FreeLocksAreGranted]);
+    assert_eq!(after(1000, 0, 19_000), [Rule::FreeLocksAreGranted]);
 }
 
 #[test]

@@ -21,10 +21,12 @@ pub(super) fn check(history: &History, bounds: Bounds, verdict: &mut Verdict) {
     outages.sort_by_key(|outage| outage.from);
     let mut groups: BTreeMap<&str, Vec<Busy<'_>>> = BTreeMap::new();
     for job in &history.jobs {
-        groups
-            .entry(job.plan.group())
-            .or_default()
-            .extend(busy(job, history.ended, &outages, bounds).into_iter().chain(deadlock(job)));
+        groups.entry(job.plan.group()).or_default().extend(
+            busy(job, history.ended, &outages, bounds)
+                .into_iter()
+                .chain(deadlock(job))
+                .chain(withheld(job, history, bounds)),
+        );
     }
     for waiter in &history.jobs {
         let Some(asked) = waiter.asked else { continue };
@@ -75,6 +77,20 @@ const DEADLOCK_TIME_MAX: Micros = 15 * SECOND;
 fn deadlock(job: &Record) -> Option<Busy<'_>> {
     let (until, _) = job.ended.filter(|_| job.refusal == Some(Refusal::Deadlock))?;
     Some(Busy { from: until.saturating_sub(DEADLOCK_TIME_MAX), until, job: None })
+}
+
+/// For how long after its release a daemon may still list a name as in use.
+const LISTED_MAX: Micros = 3 * SECOND;
+
+/// The delays of a name that a job had just used when its daemon was killed with the keeper. The
+/// successor finds the death, if no peer has.
+fn withheld<'a>(job: &'a Record, history: &'a History, bounds: Bounds) -> impl Iterator<Item = Busy<'a>> {
+    let listed = job.asked.unwrap_or(history.ended)..job.ended.map_or(history.ended, |(at, _)| at) + LISTED_MAX;
+    let its = history
+        .crashes
+        .iter()
+        .filter(move |crash| crash.daemon == Some(job.plan.daemon) && listed.contains(&crash.from));
+    its.map(move |crash| Busy { from: crash.from, until: crash.until + bounds.delay, job: Some(job) })
 }
 
 /// When a job's lock may be held or closed because of it.
