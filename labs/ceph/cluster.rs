@@ -18,6 +18,9 @@ const ADDRESS: &str = "10.41.0.1";
 pub(crate) const FAIL_OVER: &str = "fail over";
 pub(crate) const AWAIT: &str = "serve";
 
+/// The OSD answers nothing for 25 seconds.
+pub(crate) const STALL_OSD: &str = "stall the OSD";
+
 /// Followed by the path of a file of the cluster's machine: the answer is its text.
 pub(crate) const READ: &str = "read ";
 
@@ -31,6 +34,7 @@ const SERVERS: [&str; 2] = ["a", "b"];
 
 pub(crate) struct Cluster {
     tree: PathBuf,
+    osd: Option<Child>,
     servers: Mutex<Vec<(&'static str, Child)>>,
 }
 
@@ -48,7 +52,7 @@ impl Cluster {
              mkdir -p {at}/var/lib/ceph/mds/ceph-a {at}/var/lib/ceph/mds/ceph-b"
         ));
         fs::write(tree.join("etc/ceph/ceph.conf"), settings()).expect("memory is left");
-        let cluster = Self { tree: tree.to_owned(), servers: Mutex::default() };
+        let mut cluster = Self { tree: tree.to_owned(), osd: None, servers: Mutex::default() };
         let place = format!("[v2:{ADDRESS}:41600/0,v1:{ADDRESS}:41601/0]");
         cluster.run(&format!(
             "monmaptool --create --clobber --fsid {ID} --addv a '{place}' /tmp/monmap
@@ -69,7 +73,7 @@ impl Cluster {
                      -o /var/lib/ceph/mds/ceph-$name/keyring
              done"
         ));
-        drop(cluster.spawn("osd", "ceph-osd -f -i 0"));
+        cluster.osd = Some(cluster.spawn("osd", "ceph-osd -f -i 0"));
         SERVERS.iter().for_each(|name| cluster.serve(name));
         cluster.run(
             "ceph osd pool create meta 8; ceph osd pool create data 8; ceph fs new cephfs meta data
@@ -114,6 +118,7 @@ impl Cluster {
     pub(crate) fn obey(&self, line: &str) -> Option<String> {
         match line {
             FAIL_OVER => self.fail_over(),
+            STALL_OSD => drop(sh(&format!("kill -STOP {0}; sleep 25; kill -CONT {0}", self.osd.as_ref()?.id()))),
             AWAIT => self.await_server(),
             _ => match line.strip_prefix(READ) {
                 Some(file) => return fs::read_to_string(self.tree.join(file.trim_start_matches('/'))).ok(),
@@ -171,6 +176,9 @@ mon_data_avail_warn = 2
 admin_socket = /run/ceph/$name.asok
 pid_file =
 run_dir = /run/ceph
+[client.nfs]
+# rados(8) would wait for the socket of a frozen nfs-ganesha.
+admin_socket =
 [mds]
 mds_cache_memory_limit = 268435456
 mds_reconnect_timeout = 30

@@ -16,6 +16,7 @@ mod common;
 mod emulated_hosts;
 mod heads;
 mod hosts;
+mod recovery;
 mod scenarios;
 mod unlink;
 
@@ -52,8 +53,7 @@ fn main() -> ExitCode {
             let [tree, image, scratch] = [tree, image, scratch].map(Path::new);
             host::sh("mount -t tmpfs lab /run; mkdir -p /run/lab; mount -t sysfs sysfs /sys; ip link set lo up");
             if way == FUSE {
-                let programs = Path::new(env!("CARGO_BIN_EXE_distrilockd")).parent().expect("it is in a folder");
-                symlink(programs, PROGRAMS).expect("nothing is there");
+                symlink(emulated::programs(), PROGRAMS).expect("nothing is there");
                 let grants = env::var(GRANTS).ok().map(|grants| grants.parse().expect("a number"));
                 play(Way::Fuse(tree.to_owned()), grants, words)
             } else {

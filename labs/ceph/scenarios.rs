@@ -18,6 +18,7 @@ use crate::fighters::fighters;
 use crate::heads;
 use crate::hosts::{Host, Node, Server, Way, answered, sh, timing};
 use crate::partition::{Rival, Watch, server_restart, works_again};
+use crate::recovery;
 use crate::report::Report;
 use crate::witness::Witness;
 
@@ -37,15 +38,22 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "contention", ways: ALL, run: contention },
     Scenario { name: "order", ways: ALL, run: crate::order::of_all_hosts },
     Scenario { name: "work", ways: ALL, run: crate::delay::jobs_take_turns },
+    Scenario { name: "crash", ways: ALL, run: crate::delay::killed_with_keeper },
+    Scenario { name: "race", ways: ITSELF, run: crate::delay::killed_under_a_rival },
     Scenario { name: "deletion", ways: ALL, run: deletion },
     Scenario { name: "earlier", ways: ITSELF, run: earlier_release },
     Scenario { name: "page", ways: &[KERNEL], run: page },
     Scenario { name: "failover", ways: ALL, run: server_restart },
     Scenario { name: "storage", ways: &[HEADS], run: head_without_cluster },
+    Scenario { name: "stranger", ways: &[HEADS], run: recovery::stranger },
+    Scenario { name: "reunion", ways: &[HEADS], run: recovery::reunion },
+    Scenario { name: "hung", ways: &[HEADS], run: recovery::hung },
+    Scenario { name: "osd", ways: &[HEADS], run: recovery::silent_osd },
     Scenario { name: "both", ways: &[HEADS], run: both_heads },
     Scenario { name: "split", ways: &[HEADS], run: parted_heads },
     Scenario { name: "eviction", ways: ITSELF, run: eviction },
     Scenario { name: "cut", ways: ALL, run: cut },
+    Scenario { name: "bystander", ways: ITSELF, run: bystander },
     Scenario { name: "takeover", ways: ITSELF, run: takeover },
     Scenario { name: "unlink", ways: ITSELF, run: crate::unlink::in_flight },
 ];
@@ -223,7 +231,6 @@ fn begins_anew(server: &Server, report: &Report, host: &Host, folder: &str, mut 
     let right = said.as_ref().is_ok_and(|said| said.contains("mount it again"));
     report.check("a new daemon says what to do", right, format!("{said:?}"));
     server.mount_again(host, folder);
-    // The last one could not remove its keeper file, so this one first waits for its holders.
     let next = host.daemon(report, &[]);
     let mut session = next.session();
     report.check("after that it grants again", comes_true(|| session.gets("more")), "");
@@ -249,6 +256,32 @@ fn eviction(server: &Server, report: &Report) {
 /// A host is cut off for so long that its locks go.
 fn cut(server: &Server, report: &Report) {
     cut_while(server, report, "cut", || {});
+}
+
+/// While a host that holds a lock is cut off, another one keeps granting a name that it has open.
+fn bystander(server: &Server, report: &Report) {
+    const CUT: Duration = Duration::from_secs(15);
+    let [a, b] = server.hosts("bystander", ["ya", "yb"]);
+    let nodes = [&a, &b].map(|host| host.daemon(report, &[]));
+    let [mut holder, mut session] = nodes.each_ref().map(Node::session);
+    holder.acquire("kept");
+    let mut cycle_for = |time: Duration| {
+        let (start, mut grants, mut slowest) = (Instant::now(), 0, Duration::ZERO);
+        while start.elapsed() < time {
+            let asked = Instant::now();
+            let mut does = |op: &str| answered(&mut session, &json!({"op": op, "lock": "warm"}))["ok"] == true;
+            grants += u32::from(does("acquire") && does("release"));
+            slowest = slowest.max(asked.elapsed());
+            thread::sleep(Duration::from_millis(50));
+        }
+        (grants, slowest)
+    };
+    let (before, _) = cycle_for(CUT / 3);
+    a.cut();
+    let (grants, slowest) = cycle_for(CUT);
+    a.heal();
+    let detail = format!("{grants} grants, the slowest in {slowest:.1?}; before, {before} in a third of the time");
+    report.check("the other host goes on", grants > 0 && slowest < CUT / 2, detail);
 }
 
 /// The metadata server fails while a host is cut off. The one that takes over knows only the locks
@@ -352,6 +385,7 @@ fn parted_heads(server: &Server, report: &Report) {
     let detail = format!("told after {told:.1?}, the rival granted after {granted:.1?}");
     report.check("the holder is told before the rival is granted", told < granted, detail);
     server.tell(heads::ONE);
+    recovery::grants_again(&left, report);
 }
 
 /// Two booted hosts, on which somebody follows docs/operating/cephfs.md: its commands and the files

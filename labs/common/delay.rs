@@ -4,13 +4,16 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use distrilock_testing::{comes_true, eventually};
+use serde_json::json;
 
 use crate::PROGRAMS;
 use crate::fighters::waits;
-use crate::host::SCRATCH;
-use crate::hosts::{Host, Node, Server, sh};
+use crate::host::{SCRATCH, declare_timing};
+use crate::hosts::{Host, Node, Server, answered, sh};
 use crate::jobs::Jobs;
 use crate::report::Report;
 
@@ -40,6 +43,100 @@ pub(crate) fn jobs_take_turns(server: &Server, report: &Report) {
         let is_gone = before.len() == 2 && comes_true(|| a.keeper_files().len() == 1);
         report.check(&format!("{what}: its keeper file goes"), is_gone, format!("{before:?} {:?}", a.keeper_files()));
     }
+}
+
+/// Each kind of hold: its name, the options of the first job, and those of the next one.
+const HOLDS: [(&str, &str, &str); 4] = [
+    ("exclusive", "", "--shared"),
+    ("shared", "--shared", ""),
+    ("slot", "--slots=1", "--slots=1"),
+    ("member", "--pool", "--pool"),
+];
+
+/// The longest lock delay by default, and time for an emulated host to start a job.
+const CLOSED_MAX: Duration = Duration::from_secs(45 + 10);
+
+/// A daemon dies with its keeper, as in a container that is killed. The next holders of its names
+/// wait, at another host and at its successor, and no other name does.
+pub(crate) fn killed_with_keeper(server: &Server, report: &Report) {
+    let [a, b] = server.hosts("crash", ["xa", "xb"]);
+    let (mut node, other) = (a.daemon(report, &[]), b.daemon(report, &[]));
+    let pool = json!({"do": "set", "name": "member", "members": [{"name": "rig"}]});
+    let reply = answered(&mut node.session(), &json!({"op": "configure", "changes": [pool]}));
+    assert_eq!(reply["ok"], true, "{reply}");
+    eventually("the other host has the pool", || {
+        other.session().request(json!({"op": "settings"}))["names"][0]["name"] == "member"
+    });
+    let run = |host: &Host, node: &Node, mut arguments: Vec<String>, options: &str| {
+        let name = arguments.iter().position(|word| word == "--").expect("the command follows it") - 1;
+        arguments.splice(name..name, options.split_whitespace().map(str::to_owned));
+        start(host, node, &arguments, report)
+    };
+    let begin = |lock: &str, options: &str| {
+        let jobs = Jobs::new(lock, Path::new(SCRATCH), SCRATCH);
+        let first = run(&a, &node, jobs.first(), options);
+        jobs.await_event("begins");
+        (jobs, first)
+    };
+    let mut pairs = Vec::new();
+    for (lock, options, next_options) in HOLDS {
+        let (jobs, first) = begin(lock, options);
+        let next = run(&b, &other, jobs.next(), next_options);
+        waits(&other.address, lock, || false);
+        pairs.push((lock, jobs, [first, next]));
+    }
+    let (unawaited, first) = begin("unawaited", "");
+    pairs.iter().map(|(_, jobs, _)| jobs).chain([&unawaited]).for_each(Jobs::note_mishap);
+    node.kill_with_keeper();
+
+    let successor = a.daemon(report, &[]);
+    for (node, whose) in [(&other, "peer"), (&successor, "successor")] {
+        let mut session = node.session();
+        let [unused, held] =
+            [whose, "unawaited"].map(|lock| answered(&mut session, &json!({"op": "acquire", "lock": lock})));
+        let is_right = unused["ok"] == true && held["error"] == "busy";
+        report.check(&format!("the {whose} grants only other names at once"), is_right, format!("{unused} {held}"));
+    }
+    let found = Instant::now();
+    let next = run(&a, &successor, unawaited.next(), "");
+    pairs.push(("at the successor", unawaited, [first, next]));
+    for (what, jobs, runs) in pairs {
+        jobs.judge(report, what);
+        let statuses = runs.map(|mut run| run.wait().expect("it is our child").code());
+        let is_reported = statuses == [Some(74), Some(0)];
+        report.check(&format!("{what}: one run reports the loss"), is_reported, format!("{statuses:?}"));
+    }
+    report.check("the delays end in time", found.elapsed() < CLOSED_MAX, format!("{:.1?}", found.elapsed()));
+    let reply = answered(&mut successor.session(), &json!({"op": "acquire", "lock": "exclusive", "wait_ms": 5000}));
+    report.check("a name is delayed only once", reply["ok"] == true, reply);
+    [other, successor].into_iter().for_each(Node::stop);
+}
+
+/// A dying process loses its locks one by one. A waiter that gets the name in between must still
+/// learn of the death.
+pub(crate) fn killed_under_a_rival(server: &Server, report: &Report) {
+    const KILLS: usize = 20;
+    let [a, b] = server.hosts("race", ["za", "zb"]);
+    let other = b.daemon(report, &[]);
+    let kill = |number| {
+        let (mut node, lock) = (a.daemon(report, &[]), format!("race-{number}"));
+        let mut holder = node.session();
+        declare_timing(&mut holder, &node.address);
+        holder.acquire(&lock);
+        let mut rival = other.session();
+        let mut gets = || answered(&mut rival, &json!({"op": "acquire", "lock": lock}))["ok"] == true;
+        let mut is_early = gets();
+        thread::scope(|scope| {
+            let killing = scope.spawn(|| node.kill_with_keeper());
+            while !killing.is_finished() {
+                is_early |= gets();
+            }
+        });
+        (is_early || (0..10).any(|_| gets())).then_some(number)
+    };
+    let early: Vec<usize> = (0..KILLS).filter_map(kill).collect();
+    report.check(&format!("none of {KILLS} kills frees its name at once"), early.is_empty(), format!("{early:?}"));
+    other.stop();
 }
 
 fn start(host: &Host, node: &Node, arguments: &[String], report: &Report) -> Child {

@@ -22,13 +22,18 @@ pub(crate) fn images(suites: &[String]) -> Vec<PathBuf> {
     String::from_utf8(output.stdout).expect("paths are text").lines().map(PathBuf::from).collect()
 }
 
+/// The folder with the programs under test.
+pub(crate) fn programs() -> PathBuf {
+    let built = Path::new(env!("CARGO_BIN_EXE_distrilockd")).parent().expect("it is in a folder").to_owned();
+    env::var_os(PROGRAMS).map_or(built, PathBuf::from).canonicalize().expect("the folder of the programs exists")
+}
+
 /// A disk that is a tar archive. `add` puts more files into its folder.
 pub(crate) fn payload(scratch: &Path, add: impl FnOnce(&Path)) {
     let folder = scratch.join("payload");
     fs::create_dir(&folder).expect("a fresh folder");
     let itself = env::current_exe().expect("this program");
-    let built = Path::new(env!("CARGO_BIN_EXE_distrilockd")).parent().expect("it is in a folder").to_owned();
-    let built = env::var_os(PROGRAMS).map_or(built, PathBuf::from);
+    let built = programs();
     let command = built.join("distrilock");
     let daemon = built.join("distrilockd");
     let programs = [(&*itself, "payload"), (&*daemon, "distrilockd"), (&*command, "distrilock")];

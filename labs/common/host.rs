@@ -313,6 +313,12 @@ impl Node {
         eventually("the daemon stops", || !self.runs());
     }
 
+    /// Kills the daemon and its keeper, neither of which can react, and waits for the end.
+    pub(crate) fn kill_with_keeper(&mut self) {
+        sh(&format!("kill -STOP {0} && kill -KILL $(pgrep -P {0} -x lock-keeper || echo none) {0}", self.pid()));
+        eventually("the daemon ends", || !self.runs());
+    }
+
     /// Sends SIGKILL. The process may only end when the file system answers, so this does not wait.
     /// Its keeper keeps the locks for [`STOP_TIME`], unless their holders [`declare_timing`].
     pub(crate) fn kill(&mut self) {

@@ -81,9 +81,9 @@ def has_waiter(pod: str = "locks-0") -> bool:
     return status.returncode == 0 and json.loads(status.stdout)["waiters_total"] == 1
 
 
-def kill_container(pod: str) -> None:
+def kill_container(pod: str, among: str = "containerStatuses") -> None:
     """SIGKILL for its first process ends all others at once, as when memory runs out."""
-    (status,) = get("pod", pod)["status"]["containerStatuses"]
+    (status,) = get("pod", pod)["status"][among]
     tasks = [line.split() for line in output("ctr", "--namespace=k8s.io", "tasks", "list").splitlines()]
     (pid,) = (words[1] for words in tasks if status["containerID"].endswith(words[0]))
     os.kill(int(pid), signal.SIGKILL)
@@ -231,20 +231,39 @@ class Others(TestCase):
         self.addCleanup(output, "kubectl", "delete", "deployment/careless")
         eventually("their work overlaps", lambda: overlaps(STEPS.parent / "careless"))
 
-    def test_sidecars_on_one_claim_exclude_each_other(self) -> None:
+
+class Sidecars(TestCase):
+    """Pods with a daemon each, on one claim. One works, and one waits."""
+
+    @classmethod
+    def setUpClass(cls) -> None:
         claim = manifest("PersistentVolumeClaim")
         # The guide's volume is on NFS, which this lab does not have.
         os.chown(cluster.volume(claim["spec"]["volumeName"], "ReadWriteMany"), 40800, 40800)
-        job, steps = witnessed("Job", "sidecars"), STEPS.parent / "sidecars"
+        apply(claim)
+
+    def setUp(self) -> None:
+        self.steps = STEPS.parent / self.id()
+        job = witnessed("Job", self.steps.name)
         job["spec"]["parallelism"] = 2
-        apply(claim, job)
-        self.addCleanup(output, "kubectl", "delete", "job/report")
-        eventually("one pod works", lambda: turns(steps))
-        (first,) = turns(steps)
-        (second,) = {pod["metadata"]["name"] for pod in get("pods", "--selector=job-name=report")["items"]} - {
-            first.pod
-        }
-        eventually("the other waits", lambda: has_waiter(second))
-        output("kubectl", "delete", "pod", first.pod)
-        eventually("another pod works", lambda: len(turns(steps)) > 1)
-        self.assertEqual((overlaps(steps), turns(steps)[0].steps[-1]), ([], "ends"))
+        apply(job)
+        self.addCleanup(output, "kubectl", "delete", "--cascade=foreground", "job/report")
+        eventually("one pod works", lambda: turns(self.steps))
+        (self.holder,) = (turn.pod for turn in turns(self.steps))
+        pods = {pod["metadata"]["name"] for pod in get("pods", "--selector=job-name=report")["items"]}
+        (self.waiter,) = pods - {self.holder}
+        eventually("the other waits", lambda: has_waiter(self.waiter))
+
+    def assert_pods_take_turns(self) -> None:
+        eventually("another pod works", lambda: len(turns(self.steps)) > 1)
+        self.assertEqual((overlaps(self.steps), turns(self.steps)[0].steps[-1]), ([], "ends"))
+
+    def test_the_holders_pod_is_deleted(self) -> None:
+        output("kubectl", "delete", "pod", self.holder)
+        self.assert_pods_take_turns()
+
+    def test_the_holders_sidecar_is_killed(self) -> None:
+        kill_container(self.holder, among="initContainerStatuses")
+        eventually("its job is told", lambda: any("stops" in turn.steps for turn in turns(self.steps)))
+        output(*at_daemon("try", "another", pod=self.waiter))
+        self.assert_pods_take_turns()

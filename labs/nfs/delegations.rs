@@ -193,8 +193,19 @@ fn daemons(server: &Server, report: &Report) {
         let delegated = delegated(server, folder);
         let opened = server.opened(folder);
         let has = |part: &str| opened.iter().any(|file| file.contains(part));
-        let all =
-            ["held.lck", "shared.lck", "slots.lck", "fenced.lck", "warm0.lck", "gate", "node-", "board-", "keeper-"];
+        let all = [
+            "held.lck",
+            "shared.lck",
+            "slots.lck",
+            "fenced.lck",
+            "warm0.lck",
+            "gate",
+            "node-",
+            "board-",
+            "keeper-",
+            "roster",
+            "held-",
+        ];
         let seen = all.iter().all(|part| has(part)) && control.is_some() == grants(&server.machine);
         let detail = format!("delegations: {delegated:?}; open: {opened:?}");
         report.check(&format!("no delegation lies on a file of ours ({when})"), seen && delegated.is_empty(), detail);

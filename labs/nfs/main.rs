@@ -89,6 +89,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "waiting", together: false, machines: OLD, run: contention::waiting },
     Scenario { name: "order", together: false, machines: &[NEW_V41], run: order::of_all_hosts },
     Scenario { name: "work", together: false, machines: &[V40, NEW_V41], run: work },
+    Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools::follow },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
@@ -123,6 +124,13 @@ const SCENARIOS: &[Scenario] = &[
 /// The lab's usual lease leaves a job no three seconds to stop.
 fn work(server: &Server, report: &Report) {
     server.with_lease(60, || delay::jobs_take_turns(server, report));
+}
+
+fn crash(server: &Server, report: &Report) {
+    server.with_lease(60, || {
+        delay::killed_with_keeper(server, report);
+        delay::killed_under_a_rival(server, report);
+    });
 }
 
 /// What every kernel has to show with every version.

@@ -156,7 +156,7 @@ class Alone(TestCase):
         daemon = self.healthy()
         second = self.slow_job("next")
         self.assertIn("killed together with its keeper", daemon.log())
-        self.assertEqual(daemon.run("distrilock", "try", "another").returncode, 1)
+        self.assertEqual(daemon.run("distrilock", "try", "another").returncode, 0)
         self.assert_jobs_took_turns(first, second)
 
     def test_it_starts_after_a_kill_and_fences_continue(self) -> None:

@@ -57,7 +57,6 @@ pub(crate) fn two_hosts(report: &Report) {
     check_event("the lock is kicked", b, a, &|| kick(b));
     check("the service fails", a, b, "touch /run/broken");
     a.must("rm /run/broken");
-    // The next daemon withholds the lock, so that its host cannot take it back first.
     check("daemon and keeper are killed", b, a, "touch /run/stubborn; systemctl kill -s KILL distrilock.service");
     check("the host goes down", a, b, "systemctl poweroff");
 }

@@ -50,7 +50,7 @@ fn with_the_keeper(report: &Report, folder: &Path, host: &Container) {
     start(host, "both-next", &jobs.next());
     jobs.judge(report, &format!("at the next daemon: {line}"));
     let said = host.must(&format!("journalctl -q -o cat MESSAGE_ID={}", ids::LOCKS_WITHHELD));
-    report.check("only that daemon has withheld locks, and says so", said.lines().count() == 1, said);
+    report.check("on this host, only that daemon has withheld locks", said.lines().count() == 1, said);
 }
 
 /// The first job works on one host, and the next one waits on the other.

@@ -66,7 +66,7 @@ spec:
             httpGet: {path: {{ .Values.readinessPath | default "/readyz" }}, port: http}
             timeoutSeconds: 10
             # After `kubectl delete --force`, this daemon can start before the previous one is
-            # killed, and then sees no reason to wait. That one's holders have stopped after 30 s.
+            # killed. One of release 0.4 lists no names to wait for; its holders stop within 30 s.
             initialDelaySeconds: 30
           volumeMounts:
             - {name: locks, mountPath: /var/lib/distrilock}

@@ -6,8 +6,8 @@ metadata:
 spec:
   selector:
     {{- include "distrilock.selector" . | nindent 4 }}
-    # Only the first pod. If a daemon's container is killed, its keeper dies with it, and a second
-    # daemon that is already running would grant its locks at once.
+    # Only the first pod: a daemon of release 0.4 grants the locks of a killed peer at once, and
+    # `drain` acts on one daemon.
     statefulset.kubernetes.io/pod-name: {{ .Release.Name }}-0
   ports:
     - {name: tls, port: 40802}
