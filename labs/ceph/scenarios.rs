@@ -236,8 +236,8 @@ fn begins_anew(server: &Server, report: &Report, host: &Host, folder: &str, mut 
     report.check("after that it grants again", comes_true(|| session.gets("more")), "");
 }
 
-/// An administrator evicts a host that holds a lock. Another host is granted it at once, and the
-/// holder learns of it soon after.
+/// An administrator evicts a host that holds a lock. The holder learns of it soon, and another host
+/// is granted the lock.
 fn eviction(server: &Server, report: &Report) {
     let [a, b] = server.hosts("eviction", ["va", "vb"]);
     let (left, right) = (a.daemon(report, &[]), b.daemon(report, &[]));

@@ -212,7 +212,8 @@ fn cut_off(report: &Report, a: &Host, (asks, also_asks): (&mut V1, &mut V1)) {
     a.cut();
     let peeked = comes(asks, "cut", LEASE_ENDS_WITHIN, |it| is_last_known_at(it, "wa"));
     report.check("so is it, as last known, when its lease has run out", is_last_known_at(&peeked, "wa"), peeked);
-    let took = asks.gets("cut");
+    // The other daemons first make sure that it was cut off, and not killed.
+    let took = comes_true(|| asks.gets("cut"));
     let peeked = comes(also_asks, "cut", SHOWN_WITHIN, |it| is_held_at(it, "wb"));
     report.check("and then the next holder", took && is_held_at(&peeked, "wb"), peeked);
     a.heal();
