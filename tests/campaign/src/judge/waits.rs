@@ -85,7 +85,9 @@ const LISTED_MAX: Micros = 3 * SECOND;
 /// The delays of a name that a job had just used when its daemon was killed with the keeper. The
 /// successor finds the death, if no peer has.
 fn withheld<'a>(job: &'a Record, history: &'a History, bounds: Bounds) -> impl Iterator<Item = Busy<'a>> {
-    let listed = job.asked.unwrap_or(history.ended)..job.ended.map_or(history.ended, |(at, _)| at) + LISTED_MAX;
+    // A job that was skipped has held its name without a step.
+    let granted = job.steps.first().copied().or(job.asked).unwrap_or(history.ended);
+    let listed = granted..job.ended.map_or(history.ended, |(at, _)| at) + LISTED_MAX;
     let its = history
         .crashes
         .iter()
