@@ -102,6 +102,8 @@ enum Scenario {
     Queue,
     /// One name per connection, with and without somebody who watches, and a scrape a second.
     Watched,
+    /// One name per connection, with and without a second daemon on the directory.
+    Neighbour,
     /// One name per connection, with and without a fence, with files on a disk.
     Fences,
     /// Beside flock, redis and etcd, as far as they are installed, with files on a disk.
@@ -140,6 +142,7 @@ fn main() -> Result<()> {
         linger: None,
         access: None,
         has_audience: false,
+        has_neighbour: false,
     };
     println!("{}\n", machine(&site, &dialects, redis.as_deref())?);
     for scenario in &arguments.scenario {
@@ -183,6 +186,11 @@ fn run(scenario: Scenario, arguments: &Arguments, site: &Site, dialects: &[Diale
         Scenario::Peers => {
             let memory = Site { base: base_directory(None), ..site.clone() };
             peers::compare(&memory, arguments.dir.as_deref(), rounds, Duration::from_secs_f64(arguments.seconds))
+        }
+        Scenario::Neighbour => {
+            let sides = [("alone", site.clone()), ("one of two", Site { has_neighbour: true, ..site.clone() })];
+            let (title, time) = ("Warm, beside a second daemon", Duration::from_secs_f64(arguments.seconds));
+            versus::compare(title, &sides, &[Dialect::V1Tcp], Names::Warm, &arguments.connections, rounds, time)
         }
         Scenario::Watched => {
             let watched = Site { has_audience: true, ..site.clone() };

@@ -34,6 +34,8 @@ pub(crate) struct Site {
     pub(crate) access: Option<PathBuf>,
     /// Whether somebody watches and scrapes the daemon while it is measured.
     pub(crate) has_audience: bool,
+    /// Whether a second daemon runs on the same directory.
+    pub(crate) has_neighbour: bool,
 }
 
 /// A running server. Dropping it ends the process, then removes its directory.

@@ -75,6 +75,7 @@ pub(crate) fn table() -> Table {
 /// One run of one dialect.
 pub(crate) fn measure(site: &Site, dialect: Dialect, names: Names, connections: u64, time: Duration) -> Result<Point> {
     let server = Server::start(site, dialect, names)?;
+    let _neighbour = site.has_neighbour.then(|| Server::daemon(site, Some(&server))).transpose()?;
     let _audience = site.has_audience.then(|| Audience::of(&server)).transpose()?;
     let mut load = Load::connect(dialect, server.address(dialect), names, connections)?;
     load.run(WARM_UP)?;
