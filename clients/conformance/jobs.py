@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import sys
+from pathlib import Path
+from typing import Callable
 
 from scripted import reply
 from serving import served, serving
-from stage import RUN_KEY, RUN_LOCK, RUN_SESSION, Stage
+from stage import RUN_KEY, RUN_LOCK, RUN_SESSION, Client, Stage
 
 
 def the_job_is_announced(stage: Stage) -> None:
@@ -94,7 +97,33 @@ def a_job_does_not_replace_itself(stage: Stage) -> None:
     assert not {"replace", "stop_ms"} & set(request), f"the client asks {request}"
 
 
+def membership(name: str, words: str, steps: str, is_member: bool) -> Callable[[Stage], None]:
+    """A scenario in which the client runs in a tree of processes; see process_tree.py."""
+
+    def scenario(stage: Stage) -> None:
+        """The client names the run's key only if the run waits for its process."""
+        stage.client.needs("job", "detached")
+        stage.client.kill()
+        tree = [sys.executable, "-S", str(Path(__file__).with_name("process_tree.py")), f"{RUN_KEY}:PID{words}", steps]
+        stage.client = Client([*tree, *stage.command])
+        assert stage.client.process.stdin
+        with stage.client.process.stdin:  # Its end is the adapter's.
+            stage.client.begin()
+            stage.hold(jobs=True)
+        keys = [key for each in stage.peer.requests for key in each.get("within", [])]
+        assert keys == ([RUN_KEY] if is_member else []), f"the client sends {stage.peer.requests}"
+
+    scenario.__name__ = f"membership_{name}"
+    return scenario
+
+
 SCENARIOS = [
+    membership("includes_all_below_a_plain_run", "", "command,setsid &", True),
+    membership("with_close_includes_the_foreground", ":close", "command,child", True),
+    membership("with_close_includes_a_run_in_the_background", ":close", "command &,child", True),
+    membership("with_close_excludes_a_new_session", ":local:close", "command,setsid", False),
+    membership("with_close_excludes_the_background", ":close", "command,&", False),
+    membership("with_close_excludes_an_orphan", ":close", "child", False),
     the_job_is_announced,
     each_connection_announces_the_job,
     a_wait_for_the_own_job_is_a_deadlock,

@@ -24,7 +24,7 @@ LINE_BYTES_MAX = 65_536
 #: The members of each request besides `id` and `op` (docs/reference/protocol.md, chapter 3).
 MEMBERS = {
     "hello": "version name note host command user pid token",
-    "acquire": "lock locks mode slots take where fence wait_ms priority replace stop_ms sequence",
+    "acquire": "lock locks mode slots take where fence wait_ms priority replace stop_ms sequence if_agreed",
     "release": "lock locks",
     "verify": "lock",
     "stamp": "lock age_ms period_ms status took_ms counts",
@@ -38,6 +38,7 @@ MEMBERS = {
     "ping": "",
     "timing": "silence_ms stop_ms address",
     "stopping": "",
+    "host_names": "names",
     "job": "within encloses",
     "bye": "",
 }
@@ -48,7 +49,8 @@ Message = Dict[str, Any]
 
 
 class Daemon:
-    """Listens on a free port of the loopback, or on a Unix socket with this path."""
+    """Listens on a free port of the loopback, or on a Unix socket with this path. Unless
+    `agrees=True` is given, it refuses what is pipelined behind a hello, unseen by the script."""
 
     def __init__(self, context: Optional[ssl.SSLContext] = None, path: object = None, **welcome: object) -> None:
         if path:
@@ -85,7 +87,10 @@ class Peer:
     """The daemon's end of a connection."""
 
     def __init__(self, stream: socket.socket, welcome: Message) -> None:
-        self.stream, self._welcome = stream, welcome
+        self.stream, self._welcome = stream, dict(welcome)
+        self._agrees = self._welcome.pop("agrees", False)
+        #: The refusals of pipelined requests, which follow the reply to the hello.
+        self._refusals = b""
         self._input = b""
         #: Every request that has come.
         self.requests: List[Message] = []
@@ -113,7 +118,14 @@ class Peer:
         self._came = time.monotonic()
         request = _checked(line)
         self.requests.append(request)
+        if request["op"] == "hello" and not self._agrees:
+            self._refuse_pipelined()
         return request
+
+    def _refuse_pipelined(self) -> None:
+        while b'"if_agreed"' in self._input:
+            text, _, self._input = self._input.partition(b"\n")
+            self._refusals += line(reply(_checked(text), False, error="bad_request", message="unknown field"))
 
     def has_request(self) -> bool:
         """Whether another whole request has been read already."""
@@ -140,6 +152,8 @@ class Peer:
     def _agree(self, request: Message) -> None:
         # As behind a proxy, where the daemon depends most on the client.
         members: Dict[str, Message] = {"hello": self._welcome, "timing": {"direct": False}}
+        if self._agrees:
+            members["timing"]["agreed"] = True
         self.yes(request, **members.get(request["op"], {}))
 
     def end(self, within: float = PATIENCE, but: str = "") -> List[Message]:
@@ -157,6 +171,8 @@ class Peer:
 
     def send(self, data: bytes) -> None:
         """Sends bytes."""
+        if self._refusals and b'"ok"' in data and data.endswith(b"\n"):
+            data, self._refusals = data + self._refusals, b""
         try:
             self.stream.settimeout(PATIENCE)
             self.stream.sendall(data)

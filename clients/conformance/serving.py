@@ -28,6 +28,10 @@ class Serving(Daemon):
         self.other: Message = {"session": "s-other", "mode": "exclusive", "since_ms": 5000}
         #: The next wait for one of these names by a session that holds a lock is a `deadlock`.
         self.cycles: Set[str] = set()
+        #: The same for every such wait.
+        self.lasting_cycles: Set[str] = set()
+        #: The names for which `peek` shows the other program waiting.
+        self.wanted: Set[str] = set()
         #: Every wait for one of these names is a `deadlock` through an enclosing run.
         self.job_cycles: Set[str] = set()
         #: Each acquire, with the requests of its connection until then.
@@ -112,7 +116,7 @@ class Serving(Daemon):
         elif op == "peek":
             holder = {**self.other, "session": "s-1"} if self.holders.get(name) else self.other
             holders = [holder] if name in self.holders else []
-            waiters = sum(each["lock"] == name for _, each in self.waiters)
+            waiters = sum(each["lock"] == name for _, each in self.waiters) + (name in self.wanted)
             peer.yes(request, lock=name, locked=bool(holders), holders=holders, waiters=waiters)
         elif op == "watch":
             peer.yes(request)
@@ -129,8 +133,8 @@ class Serving(Daemon):
             peer.no(request, "busy")
         elif name in self.job_cycles:
             peer.no(request, "deadlock", lock=name, job=True)
-        elif name in self.cycles and peer in self.holders.values():
-            self.cycles.remove(name)
+        elif name in self.cycles | self.lasting_cycles and peer in self.holders.values():
+            self.cycles.discard(name)
             peer.no(request, "deadlock", lock=name)
         else:
             self.waiters.append((peer, request))

@@ -89,6 +89,12 @@ impl Share {
         }
     }
 
+    /// Whether the identity may have only so many sessions.
+    #[must_use]
+    pub fn limits_sessions(&self) -> bool {
+        self.quota.limits.sessions.is_some()
+    }
+
     /// Brings the session's part up to date.
     pub fn charge(&mut self, locks: usize, waits: usize) {
         for (all, part, now) in

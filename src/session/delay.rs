@@ -18,9 +18,10 @@ use std::time::Instant;
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
+use super::agreement::Agreement;
 use super::work::Work;
 use super::{End, Kind, Session};
-use crate::base::clock::now_ms;
+use crate::base::clock::{millis, now_ms};
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
 use crate::locks::Source;
@@ -63,7 +64,12 @@ impl Session {
         let direct = self.mailbox.facts.declare(&timing, self.shared.settings.lock_delay_ms());
         self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
         let stop_key = self.shared.locks.mailboxes.stop_keys.key_of(self.id);
-        self.codec.send_v1(&Reply::yes(id, KeyedTimingReply::new(direct, stop_key)), out);
+        let storage = &self.shared.locks.storage;
+        let fits = timing.fits(millis(self.shared.settings.dead_after), storage.stop_ms().zip(storage.valid_ms_min()));
+        self.agreement = self.agreement.after_timing(fits);
+        let mut reply = KeyedTimingReply::new(direct, stop_key);
+        reply.agreed = self.agreement == Agreement::Agreed;
+        self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
     /// Ends an earlier session of this client, whose work has stopped. That session may still look

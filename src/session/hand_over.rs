@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 use tungstenite::protocol::frame::coding::CloseCode;
 
+use super::agreement::Agreement;
 use super::held::Held;
 use super::multi::MultiAcquire;
 use super::pending::PendingRequests;
@@ -63,6 +64,8 @@ pub struct HandedSession {
     aliases: Aliases,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     host_names: Option<Vec<String>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_agreed: bool,
 }
 
 impl HandedSession {
@@ -140,7 +143,7 @@ impl Session {
         let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
         let (timing, is_keeping) = (self.mailbox.facts.timing(), self.end.is_some());
-        let Self { id, codec, held, asking, next_request, replaceable, is_restricted, .. } = self;
+        let Self { id, codec, held, asking, next_request, replaceable, is_restricted, agreement, .. } = self;
         let (pending, acquires) = asking.into_parts();
         HandedSession {
             id,
@@ -161,6 +164,7 @@ impl Session {
             job,
             aliases,
             host_names,
+            is_agreed: agreement == Agreement::Agreed,
         }
     }
 
@@ -173,6 +177,9 @@ impl Session {
         let held = Held::from(held);
         let asking = PendingRequests::of_parts(pending, acquires, |lock| held.contains(lock));
         let mut session = Self { held, asking, next_request, is_restricted: handed.is_restricted, ..session };
+        if handed.is_agreed {
+            session.agreement = Agreement::Agreed;
+        }
         session.rights.has_place = handed.silent_since_ms.is_none();
         session.charge();
         session.set_member(handed.job);

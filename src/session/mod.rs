@@ -9,6 +9,7 @@
 //! session ask is answered by a later notice. Only what takes the `fast_path` needs no notice.
 
 mod admin;
+mod agreement;
 mod alias;
 mod boards;
 mod budgets;
@@ -55,6 +56,7 @@ use crate::limits::NOTICES_AT_ONCE;
 use crate::locks::mailbox::{Mailbox, Notice};
 use crate::locks::{LockInput, Source};
 use crate::shared::Shared;
+use agreement::Agreement;
 use budgets::Charged;
 use bye::Bye;
 pub use delay::Disconnect;
@@ -116,6 +118,7 @@ pub struct Session {
     /// Its client has given up every right but to keep and release what it holds.
     is_restricted: bool,
     nesting: Nesting,
+    agreement: Agreement,
     /// Somebody has ended it, and it has some time left.
     revoked: Option<Box<Revoked>>,
     /// Which of its requests newer ones may replace.
@@ -218,6 +221,7 @@ impl Session {
             rights: Rights::default(),
             is_restricted: false,
             nesting: Nesting::Unsaid,
+            agreement: Agreement::New,
             revoked: None,
             replaceable: None,
         }

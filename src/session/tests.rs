@@ -582,6 +582,38 @@ fn a_token_has_limits_of_its_own() {
     }
 }
 
+/// A pipelined acquire is granted only after a hello and times that fit, with no refusal before.
+#[test]
+fn a_conditional_acquire_needs_agreed_times() {
+    let table = Table::new();
+    table.follow(
+        "[tokens]\nci = [\"sha256:2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b\"]\n\
+         [[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\"]\n\
+         [[limit]]\nwho = [\"token:ci\"]\nrequests_per_second = 1\n",
+    );
+    let (hello, fits) = (r#"{"op":"hello"}"#, r#"{"op":"timing","silence_ms":20000,"stop_ms":10000}"#);
+    let slow = r#"{"op":"timing","silence_ms":20000,"stop_ms":25000}"#;
+    for (before, is_granted) in [
+        (&[][..], false),
+        (&[hello], false),
+        (&[fits], false),
+        (&[hello, slow], false),
+        (&[hello, fits, slow], false),
+        (&[r#"{"op":"hello","token":"wrong"}"#, fits], false),
+        (&[r#"{"op":"hello","later":1}"#, fits], false),
+        (&[hello, r#"{"op":"host_names","names":[]}"#, fits], false),
+        (&[r#"{"op":"hello","token":"secret"}"#, fits], true),
+    ] {
+        let mut client = table.session();
+        client.0.mailbox.identify(Identity::of_address(true));
+        let replies: Vec<_> = before.iter().flat_map(|request| client.ask(request)).collect();
+        assert_eq!(replies.last().is_some_and(|last| last.contains(r#""agreed":true"#)), is_granted, "{replies:?}");
+        assert!(!replies.concat().contains("sessions_limited"), "{replies:?}");
+        let reply = client.ask(r#"{"op":"acquire","lock":"a","if_agreed":true}"#).concat();
+        assert!(reply.contains(if is_granted { r#""ok":true"# } else { "bad_request" }), "{before:?}: {reply}");
+    }
+}
+
 /// A client says hello again, with the same token: what it has still counts, and nobody else gets
 /// its place. A session without a place is ended, in any version of the protocol.
 #[test]
@@ -601,6 +633,7 @@ fn another_hello_gives_nothing_back() {
     let (mut one, mut other) = (client(), client());
     for _ in 0..2 {
         let welcome = one.ask(HELLO);
+        assert!(welcome[0].contains(r#""sessions_limited":true"#), "{welcome:?}");
         assert!(welcome[0].contains(r#""identity":"token:ci""#), "{welcome:?}");
         assert_eq!(one.ask(r#"{"op":"acquire","lock":"a"}"#).len(), 1);
     }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::agreement::Agreement;
 use super::listing::PartialListing;
 use super::newest::Precedence;
 use super::question::Question;
@@ -31,7 +32,8 @@ impl Session {
         if !presents_token && let Some(limit) = self.refusal_of_session() {
             return self.turn_away(id.as_ref(), &limit, out);
         }
-        if op.kind() == OpKind::Limited && self.asks_too_often() {
+        // A conditional acquire is counted when it is unwrapped.
+        if op.kind() == OpKind::Limited && !matches!(op, Op::IfAgreed(_)) && self.asks_too_often() {
             let message =
                 "these are more requests a second than the access rules allow (requests_per_second); slow down";
             return self.refuse(id.as_ref(), ErrorWord::Limit, message, out);
@@ -59,6 +61,7 @@ impl Session {
             Op::AcquireAll { wants, wait, replacing, sequence, resources, labels } => {
                 self.acquire_all(id, wants, &labels, wait, Precedence { replacing, sequence, resources }, out);
             }
+            Op::IfAgreed(acquire) => self.acquire_if_agreed(Request { id, op: *acquire }, out),
             Op::Sequence { lock, reset } => self.sequence(id, lock, reset, out),
             Op::ReleaseAll(locks) => self.release_all(id, locks, out),
             // The engine may grant it at any moment to a request for several locks: even then the
@@ -118,6 +121,7 @@ impl Session {
             return self.turn_away(id, &limit, out);
         }
         self.mailbox.introduce(introduction);
+        self.agreement = self.agreement.after_hello();
         let identity = self.mailbox.identity();
         let is_neighbour = matches!(identity.origin, Origin::Unix(_));
         let welcome = Welcome {
@@ -135,7 +139,17 @@ impl Session {
         };
         let mut reply = HelloReply::new(welcome, self.shared.settings.lock_delay_ms(), self.shared.access.has_tokens());
         reply.settings = self.shared.locks.name_settings.any();
+        reply.sessions_limited = self.rights.share.as_ref().is_some_and(|share| share.limits_sessions());
         self.codec.send_v1(&Reply::yes(id, reply), out);
+    }
+
+    fn acquire_if_agreed(&mut self, acquire: Request, out: &mut Vec<u8>) {
+        if self.agreement == Agreement::Agreed {
+            return self.request_v1(acquire, out);
+        }
+        let message = "no timing is agreed; follow the reply to hello, and ask again without \"if_agreed\"";
+        // It is a step of the handshake, so the metrics do not count it as a client's mistake.
+        self.codec.send_v1(&Reply::no(acquire.id.as_ref(), Refusal::new(ErrorWord::BadRequest, message)), out);
     }
 
     fn acquire(
@@ -283,6 +297,7 @@ impl Session {
     /// Sends a refusal.
     pub(super) fn say_no(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
         self.shared.telemetry.counts.refused(&refusal.error);
+        self.agreement = self.agreement.after_refusal();
         if refusal.error == ErrorWord::Deadlock && is_about_job(&refusal.message) {
             return self.codec.send_v1(&Reply { id, ok: false, body: OfJob::from(refusal) }, out);
         }

@@ -21,6 +21,7 @@ mod overlap;
 mod own_delay;
 mod pages;
 mod pairs;
+mod pipelining;
 mod pools;
 mod releases;
 mod replace;

@@ -6,14 +6,16 @@ use std::time::Duration;
 use std::{io, thread};
 
 use distrilock_client::{Acquire, AcquireError, Client, ConnectError, Held, Replace, RequestError, ServerError, Token};
-use distrilock_client::{Change, HistoryQuery, Labels, Wanted, name_of_text, shown_name};
+use distrilock_client::{
+    Builder, Change, FirstAcquire, HistoryQuery, Labels, Server, Wanted, name_of_text, shown_name,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 const CAN: &str = "cancel close exit fence job limit many names priority replace roles run sequence several shared \
-                   slots spawn token verify watch history pool settings";
+                   slots spawn token verify watch history pool settings tasks cycles detached pipeline";
 
 /// Carries out commands until the input ends.
 #[tokio::main(flavor = "current_thread")]
@@ -46,6 +48,7 @@ struct Program {
     held: Option<Held>,
     is_reported: bool,
     many: Vec<Held>,
+    task: Option<JoinHandle<Result<(), AcquireError>>>,
 }
 
 impl Program {
@@ -67,11 +70,24 @@ impl Program {
     async fn carry_out(&mut self, command: &Value) -> Value {
         match command["do"].as_str().unwrap_or_default() {
             "connect" => self.connect(command).await,
-            "acquire" => match asked(self.client(), command).acquire().await {
-                Ok(held) => {
-                    (self.held, self.is_reported) = (Some(held), false);
-                    granted(self.held())
-                }
+            "acquire" => {
+                let acquired = asked(self.client(), command).acquire().await;
+                self.keep(acquired)
+            }
+            "connect_and_acquire" => {
+                let first = FirstAcquire::new(command["lock"].as_str());
+                let first = if command.get("wait_ms") == Some(&Value::Null) { first.wait() } else { first };
+                let (builder, server) = route(command);
+                let connected = builder.connect_and_acquire(&[server], first).await;
+                connected.map_or_else(|_| result("failed"), |acquired| self.keep(acquired))
+            }
+            "start_tasks" => {
+                let acquire = asked(self.client(), command).independent().wait();
+                self.task = Some(tokio::spawn(async { acquire.acquire().await.map(drop) }));
+                result("started")
+            }
+            "join_tasks" => match self.task.take().expect("a scenario starts one").await.expect("no task panics") {
+                Ok(()) => json!({"result": "joined", "order": [0]}),
                 Err(error) => not_acquired(&error),
             },
             "settings" | "pause" | "history" => {
@@ -106,13 +122,18 @@ impl Program {
         }
     }
 
-    async fn connect(&mut self, command: &Value) -> Value {
-        let within = Duration::from_millis(member(command, "timeout_ms").unwrap_or(30_000));
-        let mut builder = Client::builder().connect_within(within);
-        if let Some(token) = command["token"].as_str() {
-            builder = builder.token(Token::parse(token).expect("a token"));
+    fn keep(&mut self, acquired: Result<Held, AcquireError>) -> Value {
+        match acquired {
+            Ok(held) => {
+                (self.held, self.is_reported) = (Some(held), false);
+                granted(self.held())
+            }
+            Err(error) => not_acquired(&error),
         }
-        let server = command["server"].as_str().unwrap_or_default().parse().expect("a server");
+    }
+
+    async fn connect(&mut self, command: &Value) -> Value {
+        let (builder, server) = route(command);
         let Err(error) = builder.connect(&[server]).await.map(|client| self.client = Some(client)) else {
             return result("connected");
         };
@@ -141,6 +162,16 @@ impl Program {
         }
         result("held")
     }
+}
+
+fn route(command: &Value) -> (Builder, Server) {
+    let within = Duration::from_millis(member(command, "timeout_ms").unwrap_or(30_000));
+    let mut builder = Client::builder().connect_within(within);
+    if let Some(token) = command["token"].as_str() {
+        builder = builder.token(Token::parse(token).expect("a token"));
+    }
+    let server = command["server"].as_str().unwrap_or_default().parse().expect("a server");
+    (builder, server)
 }
 
 fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {

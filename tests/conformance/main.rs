@@ -24,11 +24,11 @@ fn main() {
 }
 
 /// Every scenario passes but the one with a fork, which a runtime does not survive, and those about
-/// tasks: a Rust client is one holder (docs/clients/rust.md).
+/// a queue of tasks: a Rust client is one holder (docs/clients/rust.md).
 fn conform() {
     let output = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/conformance/conform"))
-        .arg("--may-lack=fork,queue,tasks")
+        .arg("--may-lack=fork,queue")
         .arg(env::current_exe().expect("a test has a path"))
         .arg("--adapter")
         .output()

@@ -5,14 +5,21 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::boottime::BootTime;
+use crate::cycle::Cycle;
 use crate::error::{AcquireError, DisconnectedError};
+use crate::grant::GrantGuard;
 use crate::held::Held;
 use crate::session::StartError;
-use crate::shared::{Handle, Shared};
-use crate::wanted::{Asked, Wanted};
+use crate::shared::{Handle, Pipelined, Shared};
+use crate::wanted::{Asked, Wanted, wait_of};
 use crate::{outer_run, wait_limit};
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
-use distrilock_protocol::v1::{Replace, Replacing, Wait, is_held_around};
+use distrilock_protocol::v1::{Replace, Replacing, Wait, is_about_job, is_held_around};
+
+/// By how much a pipelined wait may outlast its limit. The daemon counts from when it reads the
+/// request, which is late if it was starting or stalled.
+const OVERRUN_MAX: Duration = Duration::from_millis(300);
 
 /// The builder of an acquire. [`Client::lock`](crate::Client::lock) begins one for a name,
 /// [`Client::locks`](crate::Client::locks) one for several.
@@ -38,11 +45,21 @@ pub struct Acquire {
     priority: i8,
     replace: Option<Replace>,
     sequence: Option<u64>,
+    is_independent: bool,
 }
 
 impl Acquire {
     pub(crate) fn new(handle: Arc<Handle>, wanted: Vec<Wanted>) -> Self {
-        Self { handle, wanted, wait: Wait::No, fence: false, priority: 0, replace: None, sequence: None }
+        Self {
+            handle,
+            wanted,
+            wait: Wait::No,
+            fence: false,
+            priority: 0,
+            replace: None,
+            sequence: None,
+            is_independent: false,
+        }
     }
 
     /// Shares the lock with other shared holders. See [`Acquire`] for an example.
@@ -72,13 +89,7 @@ impl Acquire {
     /// Waits at most this long, then fails with [`AcquireError::Timeout`]. See [`Acquire`] for an
     /// example.
     pub fn wait_at_most(mut self, time: Duration) -> Self {
-        // Rounded up, so that a fraction of a millisecond still is a wait.
-        let millis = u64::try_from(time.as_nanos().div_ceil(1_000_000));
-        self.wait = match millis {
-            Ok(0) => Wait::No,
-            Ok(millis) => Wait::Millis(millis),
-            Err(_) => Wait::NoLimit,
-        };
+        self.wait = wait_of(time);
         self
     }
 
@@ -210,6 +221,27 @@ impl Acquire {
         self
     }
 
+    /// Says that the client's other locks belong to other tasks, which go on while this one waits.
+    /// The daemon takes a client for one thread of work, so it sees cycles among such tasks. This
+    /// acquire then fails with [`AcquireError::Deadlock`] only if the cycle lasts 10 s. It has no
+    /// effect together with [`replace`](Self::replace).
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let task = tokio::spawn(client.lock("order-1234").independent().wait().acquire());
+    /// task.await??.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn independent(mut self) -> Self {
+        self.is_independent = true;
+        self
+    }
+
     /// Acquires the locks, all or none.
     ///
     /// # Errors
@@ -261,7 +293,7 @@ impl Acquire {
         };
         tokio::select! {
             biased;
-            answer = self.request(&asked) => answer.map_err(|error| self.as_documented(asked.explain(error))),
+            answer = self.obtain(&asked) => answer.map_err(|error| self.as_documented(asked.explain(error))),
             error = given_up, if self.handle.checks_waits => Err(error),
         }
     }
@@ -284,6 +316,70 @@ impl Acquire {
         }
     }
 
+    async fn obtain(&self, asked: &Asked) -> Result<Held, AcquireError> {
+        let began = BootTime::now();
+        let rest = || asked.after(BootTime::now().saturating_since(began));
+        let mut answer = match self.handle.take_pipelined() {
+            None => self.request(asked).await,
+            Some(pipelined) => match Box::pin(self.adopt(asked, pipelined)).await {
+                Some(answer) => answer,
+                None => self.request(&rest()).await,
+            },
+        };
+        let (shared, mut cycle) = (&self.handle.shared, None);
+        // A repeated request with `replace` might replace a newer one.
+        while let Err(AcquireError::Deadlock { message, lock }) = &answer
+            && self.is_independent
+            && self.replace.is_none()
+            && !is_about_job(message)
+        {
+            let cycle = cycle.get_or_insert_with(|| Cycle::new(shared));
+            if Box::pin(cycle.has_lasted(&self.handle)).await {
+                break;
+            }
+            let left = self.limit().map(|limit| limit.saturating_sub(BootTime::now().saturating_since(began)));
+            if left == Some(Duration::ZERO) {
+                let message = format!("the lock was not granted in time: {message}");
+                return Err(AcquireError::Timeout { message, lock: lock.clone() });
+            }
+            cycle.pause(shared, left).await;
+            answer = self.request(&rest()).await;
+        }
+        answer
+    }
+
+    fn limit(&self) -> Option<Duration> {
+        if let Wait::Millis(millis) = self.wait { Some(Duration::from_millis(millis)) } else { None }
+    }
+
+    /// Waits for the acquire that went out with the hello. `None`: it has to be sent again.
+    async fn adopt(&self, asked: &Asked, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
+        let shared = &self.handle.shared;
+        let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
+        if !pipelined.asked.is_like(asked) {
+            return None;
+        }
+        let own_limit = self.limit().filter(|_| BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX);
+        tokio::select! {
+            biased;
+            answer = self.held(asked, pipelined.answer) => {
+                Some(answer).filter(|answer| !matches!(answer, Err(AcquireError::BadRequest { .. })))
+            }
+            () = shared.sleep(own_limit.unwrap_or_default().max(OVERRUN_MAX)), if own_limit.is_some() => None,
+        }
+    }
+
+    async fn held(
+        &self,
+        asked: &Asked,
+        answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
+    ) -> Result<Held, AcquireError> {
+        let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
+        // `distrilock hold` marks its resources with stamps too.
+        let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
+        Held::new(grant, Arc::clone(&self.handle), resources)
+    }
+
     async fn request(&self, asked: &Asked) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
         loop {
@@ -295,11 +391,7 @@ impl Acquire {
             match shared.with(|session, now| session.acquire(now, asked, to)) {
                 Ok(id) => {
                     let _waiting = Waiting { shared: Arc::clone(shared), id };
-                    let dropped = AcquireError::Disconnected(DisconnectedError::Dropped);
-                    let grant = answer.await.unwrap_or(Err(dropped))?;
-                    // `distrilock hold` marks its resources with stamps too.
-                    let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
-                    return Held::new(grant, Arc::clone(&self.handle), resources);
+                    return self.held(asked, answer).await;
                 }
                 Err(StartError::Refused(error)) => return Err(error),
                 Err(StartError::Leaving) => freed.await,

@@ -20,7 +20,11 @@ mod timerfd {
     use crate::readiness::watched;
 
     #[derive(Debug)]
-    pub(crate) struct Alarm(AsyncFd<Timer>);
+    pub(crate) struct Alarm {
+        timer: AsyncFd<Timer>,
+        /// When the timer expires, unless that has been read.
+        armed: Option<BootTime>,
+    }
 
     #[derive(Debug)]
     struct Timer(TimerFd);
@@ -35,23 +39,42 @@ mod timerfd {
         pub(crate) fn new() -> io::Result<Self> {
             let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
             let timer = TimerFd::new(timerfd::ClockId::CLOCK_BOOTTIME, flags)?;
-            Ok(Self(watched(Timer(timer))?))
+            Ok(Self { timer: watched(Timer(timer))?, armed: None })
         }
 
         /// Waits until `at`, or forever if there is none.
         ///
         /// # Cancel safety
-        /// Nothing is lost when the future is dropped: the next call sets the alarm again.
-        pub(crate) async fn wait_until(&self, at: Option<BootTime>) -> io::Result<()> {
+        /// Nothing is lost when the future is dropped.
+        pub(crate) async fn wait_until(&mut self, at: Option<BootTime>) -> io::Result<()> {
             let Some(at) = at else { return std::future::pending().await };
+            loop {
+                // Each request moves the time on. Waking early once is cheaper than a system call
+                // for each of them.
+                if self.armed.is_none_or(|armed| at < armed) {
+                    self.arm(at)?;
+                    self.armed = Some(at);
+                }
+                self.expired().await?;
+                if self.armed.take() == Some(at) {
+                    return Ok(());
+                }
+            }
+        }
+
+        fn arm(&self, at: BootTime) -> io::Result<()> {
             // A time of zero would disarm it (timerfd_settime(2)). The upper limit is too far away
             // to matter.
             let at = at.since_boot().clamp(Duration::from_nanos(1), Duration::from_secs(u32::MAX.into()));
-            let timer = &self.0.get_ref().0;
+            let timer = &self.timer.get_ref().0;
             timer.set(Expiration::OneShot(TimeSpec::from_duration(at)), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
+            Ok(())
+        }
+
+        async fn expired(&self) -> io::Result<()> {
             loop {
-                let mut ready = self.0.readable().await?;
-                match self.0.get_ref().0.wait() {
+                let mut ready = self.timer.readable().await?;
+                match self.timer.get_ref().0.wait() {
                     Ok(()) => return Ok(()),
                     // The previous alarm made it readable.
                     Err(nix::Error::EAGAIN) => ready.clear_ready(),
@@ -82,7 +105,7 @@ mod polling {
         }
 
         /// Waits until `at`, or forever if there is none.
-        pub(crate) async fn wait_until(&self, at: Option<BootTime>) -> io::Result<()> {
+        pub(crate) async fn wait_until(&mut self, at: Option<BootTime>) -> io::Result<()> {
             let Some(at) = at else { return std::future::pending().await };
             while BootTime::now() < at {
                 tokio::time::sleep(at.saturating_since(BootTime::now()).min(SLEEP_MAX)).await;
@@ -98,6 +121,18 @@ mod tests {
 
     use super::*;
     use crate::boottime::BootTime;
+
+    /// An alarm that is moved, in either direction, rings at its last time.
+    #[tokio::test]
+    async fn a_moved_alarm_rings_at_its_last_time() {
+        let mut alarm = Alarm::new().unwrap();
+        for first in [Duration::from_millis(20), Duration::from_secs(3600)] {
+            let _ = tokio::time::timeout(Duration::ZERO, alarm.wait_until(Some(BootTime::now() + first))).await;
+            let at = BootTime::now() + Duration::from_millis(60);
+            tokio::time::timeout(Duration::from_secs(60), alarm.wait_until(Some(at))).await.unwrap().unwrap();
+            assert!(BootTime::now() >= at);
+        }
+    }
 
     /// The alarm of macOS rings, and not early, although that takes several sleeps.
     #[tokio::test]

@@ -28,6 +28,7 @@ use crate::block_on::{block_on, block_on_until};
 use crate::boottime::BootTime;
 use crate::connect::Builder;
 use crate::error::{AcquireError, ConnectError, DisconnectedError, LostError, RequestError};
+use crate::first_acquire::FirstAcquire;
 use crate::grant::HeldLock;
 use crate::kick::KickOutcome;
 use crate::run_record::RunRecord;
@@ -97,6 +98,31 @@ impl Builder {
         };
         thread::Builder::new().name("distrilock".into()).spawn(move || runtime.block_on(life))?;
         block_on(opened).expect("the thread sends before it ends").map(Client)
+    }
+
+    /// [`connect_and_acquire`](Self::connect_and_acquire) without `async`.
+    ///
+    /// # Errors
+    /// The outer error says why no server was reached, the inner one why the locks were refused.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use distrilock_client::{FirstAcquire, blocking::Client};
+    ///
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let first = FirstAcquire::new(["nightly"]).wait_at_most(Duration::from_secs(60));
+    /// let held = Client::builder().connect_and_acquire_blocking(&servers, first)??;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn connect_and_acquire_blocking(
+        self,
+        servers: &[Server],
+        first: FirstAcquire,
+    ) -> Result<Result<Held, AcquireError>, ConnectError> {
+        let began = Instant::now();
+        let Client(client) = self.pipelining(&first).connect_blocking(servers)?;
+        Ok(block_on(first.acquire(&client, began.elapsed())).map(Held))
     }
 }
 
@@ -437,6 +463,12 @@ impl Acquire {
     /// Says how new the work is; see [`crate::Acquire::sequence`].
     pub fn sequence(self, number: u64) -> Self {
         Self(self.0.sequence(number))
+    }
+
+    /// Says that the client's other locks belong to other threads. See
+    /// [`Acquire::independent`](crate::Acquire::independent) for an example.
+    pub fn independent(self) -> Self {
+        Self(self.0.independent())
     }
 
     /// Acquires the locks, all or none; see [`Acquire`] for an example.

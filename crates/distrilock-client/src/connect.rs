@@ -8,11 +8,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 #[cfg(feature = "tls")]
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::socket::{SockaddrStorage, getpeername, getsockname};
 use nix::unistd::Uid;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::address::Server;
@@ -26,10 +27,11 @@ use crate::job::{HoldsUntil, OwnKey, enclosing_keys};
 use crate::link::Link;
 use crate::names;
 use crate::redial::Redial;
-use crate::shared::{Handle, Shared};
+use crate::shared::{Handle, Pipelined, Shared};
 use crate::timing::{DaemonTimes, HEARTBEAT_MIN, SILENCE_MIN, StopTime, Timing};
 #[cfg(feature = "tls")]
 use crate::tls::TlsFiles;
+use crate::wanted::Asked;
 use distrilock_protocol::limits::{
     FRAME_BYTES_MAX, HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_USER_BYTES_MAX,
 };
@@ -89,6 +91,8 @@ pub struct Builder {
     asks_for_lock_delay: bool,
     checks_waits: bool,
     holds_until: Option<HoldsUntil>,
+    /// The acquire that goes out with the hello, and when its wait began.
+    pub(crate) first_acquire: Option<(Asked, Instant)>,
     #[cfg(feature = "tls")]
     tls: TlsFiles,
 }
@@ -106,6 +110,7 @@ impl Default for Builder {
             asks_for_lock_delay: true,
             checks_waits: true,
             holds_until: None,
+            first_acquire: None,
             #[cfg(feature = "tls")]
             tls: TlsFiles::default(),
         }
@@ -474,9 +479,17 @@ impl Builder {
             knows_jobs: false,
             is_enclosed: false,
             has_settings: false,
+            pipelined: Mutex::default(),
         };
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
-        let hello = shared.with(|session, now| session.ask(now, &self.hello()));
+        let hello = shared.with(|session, now| session.hello(now, &self.hello()));
+        // A daemon that does not know one of these requests refuses the acquire too.
+        let pipelined_key = self.first_acquire.as_ref().filter(|_| self.asks_for_lock_delay).map(|(asked, began)| {
+            self.announce_host(&shared);
+            let key = self.join_job(&mut handle);
+            handle.pipelined = Mutex::new(self.pipeline(server, &shared, asked.after(began.elapsed())));
+            key
+        });
         // The answer is polled first: the driver may end right after delivering it.
         let answer = tokio::select! {
             biased;
@@ -498,31 +511,45 @@ impl Builder {
         if welcome.version != VERSION {
             return Err(ServerError::Version { version: welcome.version });
         }
-        let dead_after = Duration::from_millis(welcome.dead_after_ms);
-        let daemon = DaemonTimes {
-            dead_after,
-            stop: welcome.stop_ms.map(Duration::from_millis),
-            valid_min: welcome.valid_ms_min.map(Duration::from_millis),
-        };
-        let stop_within = self.timing.stop_within();
+        let daemon = DaemonTimes::from(&welcome);
+        let (dead_after, stop_within) = (daemon.dead_after, self.timing.stop_within());
         let timing = self.timing.fit(daemon).ok_or(ServerError::NoTime { dead_after, stop_within })?;
-        shared.with(|session, _| session.set_timing(timing));
         let lock_delay = lock_delay_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
         if lock_delay.is_some() && self.asks_for_lock_delay {
             let request = timing.request(own_address(server, &shared.connection, both_ends));
             shared.with(|session, _| session.ask_for_lock_delay(request));
         }
-        if host_names && let Some(names) = to_announce(self.introduction.host.as_deref()) {
-            // Nothing waits for the reply, which comes before that of any acquire.
-            drop(shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::HostNames(names)))));
+        if host_names && pipelined_key.is_none() {
+            self.announce_host(&shared);
         }
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
         handle.has_settings = settings;
-        let key = jobs.then(|| self.join_job(&mut handle)).flatten();
+        let key = jobs.then(|| pipelined_key.unwrap_or_else(|| self.join_job(&mut handle))).flatten();
+        (handle.knows_jobs, handle.is_enclosed) = (jobs, jobs && handle.is_enclosed);
         let about =
             About { server: server.clone(), welcome, lock_delay, is_token_unused, key, redial: self.redial(server) };
         Ok((Client::new(Arc::new(handle), about), driver))
+    }
+
+    /// Sends the names of this host. Nothing waits for the reply, which comes before that of any
+    /// acquire.
+    fn announce_host(&self, shared: &Arc<Shared>) {
+        if let Some(names) = to_announce(self.introduction.host.as_deref()) {
+            drop(shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::HostNames(names)))));
+        }
+    }
+
+    /// Sends the program's own times, and an acquire that counts only if the daemon agrees to them.
+    fn pipeline(&self, server: &Server, shared: &Arc<Shared>, mut asked: Asked) -> Option<Pipelined> {
+        asked.is_pipelined = true;
+        let timing = self.timing.request(own_address(server, &shared.connection, true));
+        let (to, answer) = oneshot::channel();
+        shared.with(|session, sent| {
+            session.ask_for_lock_delay(timing);
+            let id = session.acquire(sent, &asked, to).ok()?;
+            Some(Pipelined { asked, id, sent, answer })
+        })
     }
 
     fn redial(&self, server: &Server) -> Redial {
@@ -552,7 +579,7 @@ impl Builder {
     /// which comes before that of any acquire.
     fn join_job(&self, handle: &mut Handle) -> Option<OwnKey> {
         let within = Some(enclosing_keys()).filter(|keys| !keys.is_empty());
-        (handle.knows_jobs, handle.is_enclosed) = (true, within.is_some());
+        handle.is_enclosed = within.is_some();
         if within.is_none() && self.holds_until.is_none() {
             return None;
         }

@@ -23,17 +23,17 @@ impl Drop for End<'_> {
 
 /// Drives the connection until its session has ended. [`Shared`] closes the connection once the
 /// program has stopped.
-pub(crate) async fn drive(shared: Arc<Shared>, alarm: Alarm) {
+pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
     let _end = End(&shared);
-    if let Err(why) = run(&shared, &alarm).await {
+    if let Err(why) = run(&shared, &mut alarm).await {
         shared.with(|session, _| session.end(&why));
     }
-    close_after_stop_time(&shared, &alarm).await;
+    close_after_stop_time(&shared, &mut alarm).await;
 }
 
 /// The keeper of a daemon that has died waits for this end of the connection. A program that never
 /// releases its lost locks does not keep it waiting beyond the stop time.
-async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &Alarm) {
+async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     let over = BootTime::now() + shared.with(|session, _| session.stop_within());
     while shared.with(|session, _| session.is_waited_for()) {
         tokio::select! {
@@ -48,7 +48,7 @@ async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &Alarm) {
     }
 }
 
-async fn run(shared: &Arc<Shared>, alarm: &Alarm) -> Result<(), DisconnectedError> {
+async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), DisconnectedError> {
     let mut lines = Vec::new();
     loop {
         let next = shared.with(|session, now| {

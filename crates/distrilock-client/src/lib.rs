@@ -44,6 +44,7 @@ pub mod certificate;
 mod client;
 mod config;
 mod connect;
+mod cycle;
 mod delays;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
@@ -51,6 +52,7 @@ pub mod der;
 mod driver;
 mod encoding;
 mod error;
+mod first_acquire;
 mod grant;
 mod health;
 mod held;
@@ -116,6 +118,7 @@ pub use distrilock_protocol::v1::{HistoryEvent, HistoryPage, HistoryQuery, Histo
 pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
 pub use encoding::{name_of_text, shown_name};
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
+pub use first_acquire::FirstAcquire;
 pub use grant::HeldLock;
 pub use held::Held;
 pub use job_runs::{JobRuns, JobState};

@@ -10,12 +10,13 @@ use nix::sys::socket::{MsgFlags, Shutdown, recv, shutdown};
 use tokio::sync::{Notify, oneshot};
 
 use crate::boottime::BootTime;
-use crate::error::DisconnectedError;
+use crate::error::{AcquireError, DisconnectedError};
 use crate::grant::{GrantGuard, Release};
 use crate::link::Link;
 use crate::session::{ClientSession, Effect};
 use crate::timers::{TimerKey, Timers};
 use crate::timing::Timing;
+use crate::wanted::Asked;
 
 /// How much is read and discarded at the end of a connection: more than a few late replies.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
@@ -170,6 +171,23 @@ pub(crate) struct Handle {
     pub(crate) is_enclosed: bool,
     /// Whether any name had settings when the session began.
     pub(crate) has_settings: bool,
+    /// The acquire that went out with the hello, until the program asks for it.
+    pub(crate) pipelined: Mutex<Option<Pipelined>>,
+}
+
+/// An acquire that went out with the hello.
+#[derive(Debug)]
+pub(crate) struct Pipelined {
+    pub(crate) asked: Asked,
+    pub(crate) id: u64,
+    pub(crate) sent: BootTime,
+    pub(crate) answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
+}
+
+impl Handle {
+    pub(crate) fn take_pipelined(&self) -> Option<Pipelined> {
+        locked(&self.pipelined).take()
+    }
 }
 
 impl Drop for Handle {

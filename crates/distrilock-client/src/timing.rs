@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
-use distrilock_protocol::v1::{self, Op};
+use distrilock_protocol::v1::{self, Op, Welcome};
 
 /// By how much the rates of two hosts' clocks may differ: one part in this many.
 const CLOCK_RATE: u32 = 1000;
@@ -44,6 +44,16 @@ pub(crate) struct DaemonTimes {
     pub(crate) stop: Option<Duration>,
     /// For how long an answered request makes locks certain there, at least.
     pub(crate) valid_min: Option<Duration>,
+}
+
+impl From<&Welcome> for DaemonTimes {
+    fn from(welcome: &Welcome) -> Self {
+        Self {
+            dead_after: Duration::from_millis(welcome.dead_after_ms),
+            stop: welcome.stop_ms.map(Duration::from_millis),
+            valid_min: welcome.valid_ms_min.map(Duration::from_millis),
+        }
+    }
 }
 
 /// The program stops more slowly than a file server's lease allows.
@@ -231,6 +241,24 @@ mod tests {
                     let fits = Timing { stop: StopTime::Exactly(slow.stop_within_max), ..Timing::default() };
                     prop_assert!(fits.fit(times).is_some_and(|fits| fits.too_slow.is_none()), "{slow:?}");
                 }
+            }
+        }
+    }
+
+    /// A daemon agrees to exactly those times that the client leaves as they are.
+    #[test]
+    fn agreed_times_need_no_fitting() {
+        let ms = Duration::from_millis;
+        for lease in [None, Some((1666, 4445)), Some((10_000, 40_000))] {
+            let (stop, valid_min) = lease.map(|(stop, valid_min)| (ms(stop), ms(valid_min))).unzip();
+            for stop_ms in 0..50_000 {
+                let own = Timing { stop: StopTime::Between(Duration::ZERO, ms(stop_ms)), ..Timing::default() };
+                let fitted = own.fit(DaemonTimes { dead_after: ms(45_000), stop, valid_min });
+                let is_unchanged = fitted.is_some_and(|it| {
+                    (it.silence_max, it.stop_within(), it.too_slow) == (own.silence_max, own.stop_within(), None)
+                });
+                let Op::Timing(sent) = own.request(None) else { unreachable!() };
+                assert_eq!(sent.fits(45_000, lease), is_unchanged, "{stop_ms} ms at {lease:?}");
             }
         }
     }

@@ -1,5 +1,7 @@
 //! What an acquire asks for.
 
+use std::time::Duration;
+
 use crate::error::AcquireError;
 use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX, SEQUENCE_MAX};
 use distrilock_protocol::name::LockName;
@@ -133,6 +135,15 @@ impl Wanted {
     }
 }
 
+/// A wait with this limit. It is rounded up, so that a fraction of a millisecond still is a wait.
+pub(crate) fn wait_of(limit: Duration) -> Wait {
+    match u64::try_from(limit.as_nanos().div_ceil(1_000_000)) {
+        Ok(0) => Wait::No,
+        Ok(millis) => Wait::Millis(millis),
+        Err(_) => Wait::NoLimit,
+    }
+}
+
 impl<T: Into<String>> From<T> for Wanted {
     fn from(name: T) -> Self {
         Self::new(name)
@@ -148,6 +159,8 @@ pub(crate) struct Asked {
     priority: i8,
     replacing: Option<Replacing>,
     sequence: Option<u64>,
+    /// It is sent before the reply to the hello.
+    pub(crate) is_pipelined: bool,
 }
 
 impl Asked {
@@ -177,7 +190,7 @@ impl Asked {
             locks.push((name, wanted.clone()));
         }
         let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
-        Ok(Self { locks, wait, fence, priority: 0, replacing: None, sequence: None })
+        Ok(Self { locks, wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
     }
 
     /// Adds what it asks of the queue.
@@ -261,9 +274,23 @@ impl Asked {
         self.wait != Wait::No
     }
 
+    /// The same request when this much of its wait is over. A wait stays a wait.
+    pub(crate) fn after(&self, elapsed: Duration) -> Self {
+        let Wait::Millis(limit) = self.wait else { return self.clone() };
+        let left = limit.saturating_sub(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+        Self { wait: Wait::Millis(left.max(1)), ..self.clone() }
+    }
+
+    /// Whether both ask for the same, apart from the length of a limited wait.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|asked| Self { is_pipelined: false, ..asked.after(Duration::MAX) });
+        one.request() == other.request()
+    }
+
     pub(crate) fn request(&self) -> RequestObject<'_> {
         let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
-        let request = RequestObject { sequence: self.sequence, ..request };
+        let request =
+            RequestObject { sequence: self.sequence, if_agreed: self.is_pipelined.then_some(true), ..request };
         match &self.locks[..] {
             [(name, wanted)] => {
                 let LockObject { lock, mode, slots, take, labels, .. } = wanted.object(name);

@@ -16,7 +16,7 @@ use crate::cli::options::names::shown;
 use crate::cli::options::{AcquireOptions, ServerOptions};
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{Acquire, AcquireError, Builder, Client, Held, Introduction, LockName, Wanted};
+use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, Introduction, LockName, Wanted};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 
 /// The first pause before a daemon is tried again, and the longest.
@@ -86,7 +86,9 @@ impl Request<'_> {
     /// Connects and acquires. With `--retry`, a daemon that is away, or goes away during the wait,
     /// is tried again. A lock that was held is never acquired again: whoever had it has to know.
     pub(crate) async fn obtain(&self, builder: Builder) -> Result<AcquiredLock, CommandError> {
-        self.obtain_by(builder, async |client, limit| acquire(client, self.options, &limit, self.audience).await).await
+        let builder = |limit: &TimeLimit| pipelining(builder.clone(), self.options, limit);
+        self.obtain_with(&builder, async |client, limit| acquire(client, self.options, &limit, self.audience).await)
+            .await
     }
 
     /// The same with another way to acquire on each connection.
@@ -95,11 +97,19 @@ impl Request<'_> {
         builder: Builder,
         acquire: impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
+        self.obtain_with(&|_| builder.clone(), acquire).await
+    }
+
+    async fn obtain_with(
+        &self,
+        builder: &dyn Fn(&TimeLimit) -> Builder,
+        acquire: impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
+    ) -> Result<AcquiredLock, CommandError> {
         let mut limit = TimeLimit::new(self.options, self.servers);
         let mut outage = Outage::default();
         let mut last = LastDaemon::default();
         loop {
-            let attempt = self.attempt_by(&builder, &mut limit, &mut last, &acquire);
+            let attempt = self.attempt_by(builder, &mut limit, &mut last, &acquire);
             let attempted = match self.suspension {
                 // A grant would record the number of a job that may never run.
                 Some(job) if self.options.sequence.is_some() && self.options.may_be_repeated() => {
@@ -161,20 +171,21 @@ impl Request<'_> {
         last: &mut LastDaemon,
     ) -> Result<AcquiredLock, CommandError> {
         let acquire = async |client, limit| acquire(client, self.options, &limit, self.audience).await;
+        let builder = |limit: &TimeLimit| pipelining(builder.clone(), self.options, limit);
         self.attempt_by(&builder, &mut { *limit }, last, &acquire).await
     }
 
     /// A wait that SIGSTOP has taken out of the queue starts over.
     async fn attempt_by(
         &self,
-        builder: &Builder,
+        builder: &dyn Fn(&TimeLimit) -> Builder,
         limit: &mut TimeLimit,
         last: &mut LastDaemon,
         acquire: &impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
         let needs_monitor = self.suspension.is_none() && self.options.waits() && self.options.may_be_repeated();
         loop {
-            let client = self.connect(builder.clone(), limit, last).await?;
+            let client = self.connect(builder(limit), limit, last).await?;
             let copy = needs_monitor.then(|| client.connection().try_clone_to_owned().ok()).flatten();
             let Some(copy) = copy else { return acquire(client, *limit).await };
             match stop_monitor::unless_stopped(copy, Box::pin(acquire(client, *limit))).await {
@@ -330,19 +341,36 @@ async fn all_or_any(client: &Client, options: &AcquireOptions, limit: &TimeLimit
     }
 }
 
-fn all(client: &Client, options: &AcquireOptions, with: impl Fn(Acquire) -> Acquire) -> UnderAllNames {
+/// Has the request of [`acquire`] sent with the hello, unless something else has to come first, or
+/// it could do harm at a server that was given up for its silence.
+fn pipelining(builder: Builder, options: &AcquireOptions, limit: &TimeLimit) -> Builder {
+    let is_first = !options.any && options.names.all_former().next().is_none() && !nesting::may_reenter(options);
+    if !is_first || options.replace.is_some() || options.sequence.is_some() {
+        return builder;
+    }
+    let first = FirstAcquire::new(present_locks(options)).priority(options.priority.unwrap_or_default());
+    let first = first.wait_at_most(wait_left(options, limit));
+    builder.pipelining(&if options.fence { first.fence() } else { first })
+}
+
+/// All locks of the request, under their present names.
+fn present_locks(options: &AcquireOptions) -> impl Iterator<Item = Wanted> {
     let resource = |wanted: Wanted| if options.leases_are_names { wanted } else { wanted.resource() };
     let pool = options.pool_as_resource().map(|name| options.pool.of(Wanted::new(name.as_str())));
     let leased = options.leases.iter().map(SlotLease::wanted).chain(pool).map(resource);
     let named = options.names.0.iter().map(|name| wanted(name, options));
+    let markers = options.markers.iter().map(move |name| resource(wanted(name, options)));
+    // Unlike a former name, a marker is never left out: the job would run more than once.
+    named.chain(leased).chain(markers)
+}
+
+fn all(client: &Client, options: &AcquireOptions, with: impl Fn(Acquire) -> Acquire) -> UnderAllNames {
     // No release that uses former names has pools.
     let former = options.names.all_former().filter(|name| !options.pool.is(options.names.present(name)));
     let former = former.map(|name| wanted(name, options));
     // A path has one number, however it is written.
     let former = former.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted });
-    let markers = options.markers.iter().map(|name| resource(wanted(name, options)));
-    // Unlike a former name, a marker is never left out: the job would run more than once.
-    let mut request = UnderAllNames::new(client, named.chain(leased).chain(markers), former, with);
+    let mut request = UnderAllNames::new(client, present_locks(options), former, with);
     request.count -= options.markers.len();
     request
 }
@@ -416,13 +444,18 @@ fn waiting_for(acquire: Acquire, options: &AcquireOptions, limit: &TimeLimit) ->
         Some(whom) => acquire.replace(whom),
         None => acquire,
     };
+    acquire.wait_at_most(wait_left(options, limit))
+}
+
+/// How long a request may still wait: zero for a try, and `Duration::MAX` without a limit.
+fn wait_left(options: &AcquireOptions, limit: &TimeLimit) -> Duration {
     // A wait stays one even if connecting has used up its time: a try replaces nobody, and is
     // refused with the advice to wait.
     let least = Duration::from_millis(1);
     match options.wait {
-        _ if !options.waits() => acquire,
-        Some(time) => acquire.wait_at_most(time.saturating_sub(limit.elapsed()).max(least)),
-        None => acquire.wait(),
+        _ if !options.waits() => Duration::ZERO,
+        Some(time) => time.saturating_sub(limit.elapsed()).max(least),
+        None => Duration::MAX,
     }
 }
 

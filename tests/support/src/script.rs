@@ -14,7 +14,7 @@ use std::time::Duration;
 use distrilock_client::Server;
 use distrilock_protocol::v1::{Done, Id, Reply, VERSION, Welcome};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// How long a script waits for the next request. It is generous, since a loaded machine must not
 /// fail a test.
@@ -33,8 +33,20 @@ impl Peer {
         Self { stream, requests }
     }
 
-    /// The next request, or None at the end of the connection.
+    /// The next request, or None at the end of the connection. Like an earlier daemon, this refuses
+    /// all that is pipelined behind a hello, and scripts do not see it.
     pub fn request(&mut self) -> Option<Value> {
+        loop {
+            let is_pipelined = String::from_utf8_lossy(self.requests.buffer()).contains(r#""if_agreed":true"#);
+            let request = self.read()?;
+            if !is_pipelined {
+                return Some(request);
+            }
+            self.no(&request, &json!({"error": "bad_request", "message": "unknown field"}));
+        }
+    }
+
+    fn read(&mut self) -> Option<Value> {
         let mut line = String::new();
         match self.requests.read_line(&mut line) {
             Ok(1..) => Some(serde_json::from_str(&line).expect("a client sends JSON")),

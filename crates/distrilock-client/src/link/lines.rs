@@ -1,6 +1,7 @@
 //! Lines over a byte stream.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -59,8 +60,8 @@ impl Lines {
         context: &mut Context<'_>,
         take: &mut (dyn FnMut(&[u8]) + Send),
     ) -> Poll<Result<LinkState, DisconnectedError>> {
-        let mut bytes = [0; READ_BYTES_MAX];
-        let mut buffer = ReadBuf::new(&mut bytes);
+        let mut bytes = [MaybeUninit::uninit(); READ_BYTES_MAX];
+        let mut buffer = ReadBuf::uninit(&mut bytes);
         match ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)) {
             // With TLS: the daemon was killed, or the kernel has ended the connection with it.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(LinkState::Closed)),

@@ -74,6 +74,10 @@ enum Kind {
     Ping,
     /// Its answer is not needed, even if it is a refusal.
     Notice,
+    /// The first hello. Its reply sets the times, before a grant right behind it is read.
+    Hello {
+        to: oneshot::Sender<ReplyResult>,
+    },
     /// The request for a lock delay. A refusal is ignored.
     Timing,
     Acquire {
@@ -117,11 +121,8 @@ enum Use {
 /// Whether the daemon keeps this session's locks closed after its connection has broken.
 #[derive(Debug)]
 enum LockDelay {
-    /// The daemon has no lock delay, or the program wants none.
+    /// The daemon has no lock delay, the program wants none, or nothing was acquired yet.
     Off,
-    /// This request asks for it. It goes out with the first acquire: most connections that only
-    /// look at locks never have one.
-    Unasked(Op),
     Asked,
 }
 
@@ -168,6 +169,9 @@ pub(crate) struct ClientSession {
     /// Why everything that is granted counts as lost, if somebody ends the session.
     revoked: Option<Revocation>,
     lock_delay: LockDelay,
+    /// The request for a lock delay. It goes out with the next acquire: most connections that only
+    /// look at locks never have one.
+    unsent_timing: Option<Op>,
     /// The reply to `timing`, if it had a stop key.
     timing_reply: Option<KeyedTimingReply>,
     /// The latest moment that `check` was called with.
@@ -197,6 +201,7 @@ impl ClientSession {
             leaving: false,
             revoked: None,
             lock_delay: LockDelay::Off,
+            unsent_timing: None,
             timing_reply: None,
             now,
             watched: Watched::default(),
@@ -245,14 +250,21 @@ impl ClientSession {
         self.pending.is_empty() && self.held.values().all(|held| held.standing.receiver_count() > 0)
     }
 
-    /// Sets the times, once the daemon has said how long it tolerates silence.
-    pub(crate) fn set_timing(&mut self, timing: Timing) {
-        self.timing = timing;
+    /// Sends the first hello. The caller has checked its length.
+    pub(crate) fn hello(&mut self, now: BootTime, hello: &RequestObject<'_>) -> oneshot::Receiver<ReplyResult> {
+        let (to, answer) = oneshot::channel();
+        self.send(now, hello, Kind::Hello { to });
+        answer
+    }
+
+    /// The names of all grants that are held, each with its key.
+    pub(crate) fn grants(&self) -> Vec<(u64, Vec<LockName>)> {
+        self.held.iter().map(|(key, held)| (*key, held.names.clone())).collect()
     }
 
     /// Asks for the lock delay with this request, before anything is acquired.
     pub(crate) fn ask_for_lock_delay(&mut self, timing: Op) {
-        self.lock_delay = LockDelay::Unasked(timing);
+        self.unsent_timing = Some(timing);
     }
 
     /// How long the program may take to stop.
@@ -386,7 +398,11 @@ impl ClientSession {
                     let error = revoked.clone().map_or(RequestError::Disconnected(why.clone()), RequestError::Lost);
                     self.reply_to(to, Err(error));
                 }
-                Kind::Verify { to, .. } | Kind::Bye { to } | Kind::Watch { to } | Kind::Ask { to } => {
+                Kind::Hello { to }
+                | Kind::Verify { to, .. }
+                | Kind::Bye { to }
+                | Kind::Watch { to }
+                | Kind::Ask { to } => {
                     self.effects.push(Effect::Replied { to, reply: Err(RequestError::Disconnected(why.clone())) });
                 }
                 Kind::Release { to: None, .. } => {}
@@ -425,7 +441,7 @@ impl ClientSession {
         }
         self.last += 1;
         let id = self.last;
-        self.outbox.extend_from_slice(&request.line(id));
+        request.append_line(id, &mut self.outbox);
         self.pending.insert(id, Pending { sent: now, kind });
         id
     }
@@ -467,8 +483,7 @@ impl ClientSession {
             return Err(StartError::Leaving);
         }
         self.names.extend(names.iter().map(|name| (name.clone(), Use::Taken)));
-        if let LockDelay::Unasked(timing) = &self.lock_delay {
-            let timing = timing.clone();
+        if let Some(timing) = self.unsent_timing.take() {
             self.send(now, &RequestObject::from(&timing), Kind::Timing);
             self.lock_delay = LockDelay::Asked;
         }

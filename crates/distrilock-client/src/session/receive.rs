@@ -16,7 +16,10 @@ use crate::error::{AcquireError, DisconnectedError, Excerpt, LostError, Refused,
 use crate::grant;
 use crate::wanted::Asked;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ChangesWithDelays, ErrorWord, Event, Head, Id, Op, Refusal, RequestObject};
+use distrilock_protocol::v1::{
+    ChangesWithDelays, ErrorWord, Event, Head, HelloReply, Id, JOB_WAITS_FOR_ITSELF, Op, Refusal, RequestObject,
+    is_about_job,
+};
 
 /// What a reply says: yes, with these bytes, or no.
 type Verdict<'a> = Result<&'a [u8], Refused>;
@@ -38,7 +41,7 @@ impl ClientSession {
         match (head.event, head.id, head.ok) {
             (Some(_), None, None) => self.event(now, serde_json::from_slice(text)?),
             (None, Some(id), Some(ok)) => {
-                let verdict = if ok { Ok(text) } else { Err(refusal()?) };
+                let verdict = if ok { Ok(text) } else { Err(with_job_cause(refusal()?, text)) };
                 let pending = if let Id::Number(id) = id { self.pending.remove(&id) } else { None };
                 match pending {
                     Some(pending) => self.reply(now, pending, verdict, head.valid_ms),
@@ -143,9 +146,16 @@ impl ClientSession {
                 self.prove(now, valid_until);
             }
             Kind::Notice => {}
+            Kind::Hello { to } => {
+                if let Some(hello) = verdict.as_ref().ok().and_then(|text| serde_json::from_slice(text).ok()) {
+                    self.welcomed(sent, &hello);
+                }
+                self.reply_to(to, verdict.map(<[u8]>::to_vec).map_err(RequestError::from));
+            }
+            Kind::Timing if matches!(self.lock_delay, LockDelay::Off) => {}
             Kind::Timing => self.timing_reply = verdict.ok().and_then(|text| serde_json::from_slice(text).ok()),
             Kind::Acquire { asked, to } => match verdict {
-                Ok(text) => self.granted(now, &asked, valid_until, to, text),
+                Ok(text) => self.granted(now, sent, &asked, valid_until, to, text),
                 Err(refused) => {
                     self.free(&asked.names());
                     self.effects.push(Effect::NotGranted { to, error: AcquireError::refused(refused) });
@@ -181,6 +191,15 @@ impl ClientSession {
         }
     }
 
+    /// Fits the times to the daemon's. If they do not fit, connecting fails.
+    fn welcomed(&mut self, sent: BootTime, hello: &HelloReply) {
+        self.timing = self.timing.fit((&hello.welcome).into()).unwrap_or(self.timing);
+        self.next_ping = self.next_ping.min(sent + self.timing.heartbeat);
+        if hello.lock_delay_ms.unwrap_or_default() == 0 {
+            self.lock_delay = LockDelay::Off;
+        }
+    }
+
     /// A heartbeat's answer says until when the storage keeps what is held. That can only be later
     /// than what was known.
     fn prove(&mut self, now: BootTime, valid_until: Option<BootTime>) {
@@ -201,7 +220,15 @@ impl ClientSession {
     /// Takes a grant. From here on it counts as held, even before it is delivered. If the storage
     /// has a deadline, that of a grant after a long wait counts from when the request was sent,
     /// long ago. One more heartbeat renews it.
-    fn granted(&mut self, now: BootTime, asked: &Asked, valid_until: Option<BootTime>, to: GrantSender, text: &[u8]) {
+    fn granted(
+        &mut self,
+        now: BootTime,
+        sent: BootTime,
+        asked: &Asked,
+        valid_until: Option<BootTime>,
+        to: GrantSender,
+        text: &[u8],
+    ) {
         let locks = match grant::read(text, asked) {
             Ok(_) if self.leaving => {
                 let error = AcquireError::Disconnected(DisconnectedError::Bye);
@@ -216,7 +243,8 @@ impl ClientSession {
         };
         self.last += 1;
         let key = self.last;
-        let confirm = asked.waits() && valid_until.is_some();
+        let is_fresh = |until: BootTime| now.saturating_since(sent) < until.saturating_since(sent) / 4;
+        let confirm = asked.waits() && valid_until.is_some_and(|until| !(asked.is_pipelined && is_fresh(until)));
         let proven_until = valid_until.filter(|_| !confirm);
         let (names, suspects) = (asked.names(), BTreeMap::new());
         // The daemon may have granted it just before it refused what waits.
@@ -248,6 +276,16 @@ impl ClientSession {
             None => self.reply_to(to, Err(refused.into())),
         }
     }
+}
+
+/// Makes sure that the message of a `deadlock` with `"job":true` says so, since the public error
+/// has no field for that.
+fn with_job_cause(mut refused: Refused, text: &[u8]) -> Refused {
+    let has_flag = || serde_json::from_slice::<serde_json::Value>(text).is_ok_and(|reply| reply["job"] == true);
+    if refused.word == ErrorWord::Deadlock && !is_about_job(&refused.message) && has_flag() {
+        refused.message = format!("{JOB_WAITS_FOR_ITSELF}: {}", refused.message);
+    }
+    refused
 }
 
 /// A loss that a refusal reports. Its message begins with the words that [`LostError`] puts before

@@ -20,7 +20,7 @@ struct Members {
     id: Option<u64>,
     verb: Option<Verb>,
     lock: Option<LockName>,
-    wait_ms: Option<u64>,
+    wait_ms: Option<Wait>,
     fence: bool,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn decode(text: &[u8]) -> Option<Request> {
         } else if rest.take(b"\"lock\":").is_some() {
             members.lock.replace(rest.lock()?).is_none()
         } else if rest.take(b"\"wait_ms\":").is_some() {
-            members.wait_ms.replace(rest.number()?).is_none()
+            members.wait_ms.replace(rest.wait()?).is_none()
         } else {
             rest.take(b"\"fence\":")?;
             rest.take(b"true")?;
@@ -66,7 +66,7 @@ pub(super) fn decode(text: &[u8]) -> Option<Request> {
     let Members { id, verb, lock, wait_ms, fence } = members;
     let op = match (verb?, lock, wait_ms) {
         (Verb::Acquire, Some(lock), wait_ms) => {
-            let wait = wait_ms.filter(|millis| *millis > 0).map_or(Wait::No, Wait::Millis);
+            let wait = wait_ms.unwrap_or_default();
             Op::Acquire {
                 lock,
                 want: Want { fence, ..Want::PLAIN },
@@ -112,6 +112,13 @@ impl Rest<'_> {
         let (name, rest) = LockName::read(self.0.strip_prefix(b"\"")?)?;
         self.0 = rest.strip_prefix(b"\"")?;
         Some(name)
+    }
+
+    fn wait(&mut self) -> Option<Wait> {
+        if self.take(b"null").is_some() {
+            return Some(Wait::NoLimit);
+        }
+        self.number().map(|millis| if millis == 0 { Wait::No } else { Wait::Millis(millis) })
     }
 
     /// Takes a whole number.
@@ -179,6 +186,7 @@ mod tests {
             (r#"{"id":7,"op":"acquire","lock":"a.b_c-9"}"#, number(7), acquire(Wait::No)),
             (r#"{"id": 7, "op": "acquire", "lock": "a.b_c-9", "wait_ms": 0}"#, number(7), acquire(Wait::No)),
             (r#"{"lock":"a.b_c-9","wait_ms":5,"op":"acquire"}"#, None, acquire(Wait::Millis(5))),
+            (r#"{"op":"acquire","lock":"a.b_c-9","wait_ms":null}"#, None, acquire(Wait::NoLimit)),
             (r#"{"id":0,"op":"release","lock":"a.b_c-9"}"#, number(0), Op::Release(lock())),
             (
                 r#"{"op":"verify","lock":"a.b_c-9","id":999999999999999}"#,

@@ -92,6 +92,9 @@ pub struct HelloReply {
     /// Whether any name has settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settings: bool,
+    /// Whether the access rules limit the number of sessions of this identity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sessions_limited: bool,
 }
 
 impl HelloReply {
@@ -105,6 +108,7 @@ impl HelloReply {
             host_names: true,
             both_ends: true,
             settings: false,
+            sessions_limited: false,
             tokens,
         }
     }

@@ -99,6 +99,8 @@ pub enum Op {
         /// The labels that members have to have, for those pools that the request says them of.
         labels: Vec<(LockName, Labels)>,
     },
+    /// An acquire that counts only if the daemon has agreed to the session's `timing`.
+    IfAgreed(Box<Self>),
     /// Release a lock.
     Release(LockName),
     /// Release several locks, or none.
@@ -236,7 +238,7 @@ macro_rules! ops {
 
 ops! {
     "hello" Unlimited Hello,
-    "acquire" Limited Acquire | AcquireAll,
+    "acquire" Limited Acquire | AcquireAll | IfAgreed,
     "release" Unlimited Release | ReleaseAll,
     "verify" Unlimited Verify,
     "stamp" Limited Stamp | StampOfJob | PeekStamp,
@@ -399,6 +401,8 @@ pub struct RequestObject<'a> {
     pub more: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_key: Option<Token>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub if_agreed: Option<bool>,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
@@ -423,15 +427,21 @@ impl<'a> RequestObject<'a> {
     /// The request as a line, with this id.
     #[must_use]
     pub fn line(&self, id: u64) -> Vec<u8> {
+        let mut line = Vec::new();
+        self.append_line(id, &mut line);
+        line
+    }
+
+    /// Appends that line to a buffer.
+    pub fn append_line(&self, id: u64, out: &mut Vec<u8>) {
         #[derive(Serialize)]
         struct Numbered<'a> {
             id: u64,
             #[serde(flatten)]
             object: &'a RequestObject<'a>,
         }
-        let mut line = serde_json::to_vec(&Numbered { id, object: self }).expect("text and numbers are valid JSON");
-        line.push(b'\n');
-        line
+        serde_json::to_writer(&mut *out, &Numbered { id, object: self }).expect("text and numbers are valid JSON");
+        out.push(b'\n');
     }
 
     /// Checks that the members make a request.
@@ -451,7 +461,7 @@ impl<'a> RequestObject<'a> {
             "acquire" => {
                 let wait = self.wait_ms.take().unwrap_or_default();
                 let (replacing, sequence) = (self.replacing(wait)?, self.sequence()?);
-                match self.locks {
+                let acquire = match self.locks {
                     Some(_) => {
                         let (resources, labels) = (self.resources(), self.labels_of_entries());
                         Op::AcquireAll { resources, wants: self.wants()?, wait, replacing, sequence, labels }
@@ -467,7 +477,8 @@ impl<'a> RequestObject<'a> {
                             labels: self.labels.take().unwrap_or_default(),
                         }
                     }
-                }
+                };
+                if self.if_agreed.take() == Some(true) { Op::IfAgreed(Box::new(acquire)) } else { acquire }
             }
             "release" if self.locks.is_some() => Op::ReleaseAll(self.names()?),
             "release" => Op::Release(self.lock()?),
@@ -592,6 +603,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
                     ..Self::acquire_all(wants, resources, labels, *wait).queued(priority, *replacing)
                 }
             }
+            Op::IfAgreed(acquire) => Self { if_agreed: Some(true), ..Self::from(&**acquire) },
             Op::Release(lock) => Self::of_lock("release", lock),
             Op::ReleaseAll(locks) => {
                 let names = locks.iter().map(|lock| Entry::Name(lock.as_str().into()));

@@ -28,6 +28,16 @@ impl Timing {
     pub fn new(silence_ms: u32, stop_ms: u32, address: Option<String>) -> Self {
         Self { silence_ms, stop_ms, address }
     }
+
+    /// Whether a client would use these times unchanged at a daemon whose reply to `hello` has this
+    /// `dead_after_ms`, and perhaps this `stop_ms` and `valid_ms_min`.
+    #[must_use]
+    pub fn fits(&self, dead_after_ms: u64, lease: Option<(u64, u64)>) -> bool {
+        let stop_ms = u64::from(self.stop_ms);
+        // The rates of two clocks may differ by one part in a thousand.
+        u64::from(self.silence_ms) + stop_ms < dead_after_ms.saturating_mul(999) / 1001
+            && lease.is_none_or(|(assumed_ms, valid_ms_min)| stop_ms <= assumed_ms.saturating_add(valid_ms_min / 2))
+    }
 }
 
 /// The body of the reply to `timing`.
@@ -55,13 +65,16 @@ pub struct KeyedTimingReply {
     pub reply: TimingReply,
     /// The secret with which `stopped` ends this session from another connection.
     pub stop_key: Token,
+    /// Whether an acquire with `if_agreed` counts from now on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub agreed: bool,
 }
 
 impl KeyedTimingReply {
     /// A reply with these fields.
     #[must_use]
     pub fn new(direct: bool, stop_key: Token) -> Self {
-        Self { reply: TimingReply::new(direct), stop_key }
+        Self { reply: TimingReply::new(direct), stop_key, agreed: false }
     }
 }
 
