@@ -2,13 +2,14 @@
 
 import type { Connection } from "./connection.js";
 import { DeadlockError, type LostError } from "./errors.js";
-import { copyOf, type Grant, type PendingAcquire } from "./grant.js";
+import { type Acquire, copyOf, type Grant, newAcquire } from "./grant.js";
 import { isJobDeadlock, type OuterRuns } from "./job.js";
 import { WaitLimit } from "./limit.js";
-import { Lock, throwsItsLoss } from "./lock.js";
+import { grantOf, Lock } from "./lock.js";
 import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
-import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
+import { AcquireParams, type LockOptions } from "./params.js";
+import type { Session } from "./session.js";
 import { checkFinished } from "./slips.js";
 import { isObject, messageOf } from "./wire.js";
 
@@ -35,29 +36,31 @@ export interface WaitContext {
   outerRuns?: OuterRuns | undefined;
 }
 
-/** Asks the daemon, and makes the result of its grant. After a failure, nothing is held. */
+/** Asks the daemon unless that is done, and makes the result of its grant. A failure holds nothing. */
 async function obtain<T>(
   connection: Connection,
-  names: Names,
+  params: AcquireParams,
   options: LockOptions,
   { limit, outerRuns }: WaitContext,
   resultOf: (grant: Grant) => T,
+  asked?: Acquire,
 ): Promise<T> {
-  let ticket: PendingAcquire | undefined;
+  if (!asked) options.signal?.throwIfAborted();
+  const ticket = asked ?? newAcquire(params);
   const stops: (() => void)[] = [];
-  const abandon = (why: unknown) => connection.step((session) => ticket && session.abandon(ticket, why));
+  const abandon = (why: unknown) => connection.step((session) => session.abandon(ticket, why));
   try {
-    const params = new AcquireParams(names, options, connection.session.timing.stopWithin);
-    options.signal?.throwIfAborted();
-    const granted = connection.call<Grant>((session, outcome) => {
-      ticket = { params, ...outcome };
-      session.acquire(ticket);
-    });
+    if (!asked) connection.step((session) => session.acquire(ticket));
     stops.push(onAbort(options.signal, abandon), limit.watch(connection, params.names[0], abandon));
+    if (asked?.lagMs && params.waits) {
+      const expire = (session: Session) =>
+        asked.grant || session.abandon(asked, limit.timeout(session.server, params.names[0]));
+      stops.push(limit.enforce(asked.lagMs, () => connection.step(expire)));
+    }
     if (outerRuns && limit.waitMs === Infinity && !(connection.hasJobs && outerRuns.allHaveKeys)) {
       stops.push(watchOuterRuns(connection, params, outerRuns, abandon));
     }
-    const grant = await granted;
+    const grant = await connection.during(ticket.granted);
     // Other code has run since the grant. It may have aborted the wait, which releases the lock.
     connection.step();
     if (grant.lost) throw grant.lost;
@@ -74,11 +77,11 @@ async function obtain<T>(
 /** Acquires locks on a connection that may have others. */
 export function acquire(
   connection: Connection,
-  names: Names,
+  params: AcquireParams,
   options: LockOptions,
   context: WaitContext = { limit: new WaitLimit(options.waitMs) },
 ): Promise<Lock> {
-  return obtain(connection, names, options, context, (grant) => new Lock(connection, grant));
+  return obtain(connection, params, options, context, (grant) => new Lock(connection, grant));
 }
 
 /** Whether the daemon has found a cycle of sessions. Their programs may still be able to go on. */
@@ -89,18 +92,22 @@ export function isCycle(error: unknown): boolean {
 /** Asks on a connection that has no other locks. After a failure, drop it unless it is clean. */
 export async function obtainDedicated(
   connection: Connection,
-  wanted: readonly Wanted[],
+  params: AcquireParams,
   options: LockOptions,
   context: WaitContext,
+  asked?: Acquire,
 ): Promise<Grant> {
-  for (let { waitMs } = options; ; waitMs = Math.max(context.limit.leftMs, 1)) {
+  const { wanted } = params;
+  for (;;) {
     try {
-      return await obtain(connection, wanted, { ...options, waitMs }, context, (grant) => grant);
+      return await obtain(connection, params, options, context, (grant) => grant, asked);
     } catch (error) {
       // A request for several names holds some while it waits. Its refusal has freed them, which
       // ends the cycle. One with `replace` cannot ask again: it might replace a newer one.
       if (!isCycle(error) || wanted.length === 1 || options.replace) throw error;
     }
+    params = new AcquireParams(wanted, { ...options, waitMs: Math.max(context.limit.leftMs, 1) }, 0);
+    asked = undefined;
   }
 }
 
@@ -117,14 +124,14 @@ export async function workUnder<T>(
   outer: AbortSignal | undefined,
   work: Work<T>,
 ): Promise<T> {
-  const controller = new AbortController();
+  const grant = grantOf(lock);
+  const controller = connection.controllerOf(grant);
   const { signal } = controller;
-  connection.keepCurrent(signal);
-  throwsItsLoss.add(lock);
-  const listeners = [lock.signal, outer].map((each) => onAbort(each, (reason) => controller.abort(reason)));
+  grant.throwsItsLoss = true;
+  const stopListening = onAbort(outer, (reason) => controller.abort(reason));
   let result: T;
   try {
-    signal.throwIfAborted();
+    if (lock.lost || outer?.aborted) throw signal.reason;
     result = await connection.during(work(signal, lock));
     checkFinished(result);
   } catch (error) {
@@ -133,10 +140,11 @@ export async function workUnder<T>(
     await lock.release().catch(() => {});
     throw lock.lost && lock.lost !== why ? together(lock.lost, why) : why;
   } finally {
-    for (const stopListening of listeners) stopListening();
+    stopListening();
+    grant.controllers = grant.controllers.filter((each) => each !== controller);
   }
   await lock.release();
   // Work that returns early because its lock is revoked must not pass for complete.
-  lock.signal.throwIfAborted();
+  if (grant.lost) throw grant.lost;
   return result;
 }

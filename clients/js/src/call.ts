@@ -7,6 +7,7 @@ import { BusyError, LockTimeoutError } from "./errors.js";
 import type { Resolvers } from "./grant.js";
 import { WaitLimit } from "./limit.js";
 import type { Lock } from "./lock.js";
+import { rememberLast } from "./memo.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
 
 /** The daemon queues a request as if it had arrived this much earlier for each step of priority. */
@@ -16,6 +17,29 @@ let events = 0;
 
 /** Numbers events in their order. A browser's clock is too coarse for that. */
 export const nextEvent = () => ++events;
+
+/** Most programs use the same route for all calls. */
+const keysOfParts = rememberLast((...parts: unknown[]) => ({
+  daemon: JSON.stringify(parts.slice(0, 3)),
+  settings: JSON.stringify(parts.slice(3, 7)),
+  connection: JSON.stringify(parts),
+}));
+
+function keysOf({ servers, certificates, identity, options }: Route) {
+  const { name, note, token, tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs } = options;
+  return keysOfParts(
+    servers,
+    token,
+    certificates,
+    tokenInClear,
+    connectTimeoutMs,
+    silenceMaxMs,
+    stopWithinMs,
+    name,
+    note,
+    identity,
+  );
+}
 
 export class Call {
   readonly params: AcquireParams;
@@ -27,8 +51,6 @@ export class Call {
   readonly settings: string;
   /** Calls with the same key can use each other's connections. */
   readonly connectionKey: string;
-  /** The request, apart from its time. */
-  readonly shape: string;
   /** The last of the names that all calls of its queue want. */
   readonly common: Wanted | undefined;
   /** The event number at which its limit expired, if it has. A try starts out expired. */
@@ -39,6 +61,7 @@ export class Call {
   connection: Connection | undefined;
   /** Stops its timer, and stops listening to its signal. */
   stop = () => {};
+  #shape: string | undefined;
   readonly #rank: number;
 
   constructor(
@@ -58,14 +81,31 @@ export class Call {
       sorted.findIndex(({ shared, slots, pool }) => !shared && !slots && !pool) + 1 || undefined,
     );
     this.common = leading.at(-1);
-    const { name, note, token, tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs } = route.options;
-    const servers = route.servers.map(({ text }) => text);
     // A call that needs a busy or paused member must not hold up those that do not.
-    const wanted = leading.map((each) => (each.pool ? [each.name, each.take ?? 1, each.where] : each.name));
-    this.queueKey = JSON.stringify([servers, token, route.certificates, wanted]);
-    this.settings = JSON.stringify([tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs]);
-    this.connectionKey = JSON.stringify([this.settings, name, note]);
-    this.shape = JSON.stringify({ ...this.params.request, wait_ms: undefined });
+    const wanted = leading.map((each) =>
+      each.pool ? JSON.stringify([each.name, each.take ?? 1, each.where]) : each.name,
+    );
+    const { daemon, settings, connection } = keysOf(route);
+    this.queueKey = daemon + wanted.join();
+    this.settings = settings;
+    this.connectionKey = connection;
+  }
+
+  /** The request, apart from its time. */
+  get shape(): string {
+    this.#shape ??= JSON.stringify({ ...this.params.request, wait_ms: undefined });
+    return this.#shape;
+  }
+
+  /** Whether it does no harm if a daemon acts on a request that the call has given up. */
+  get isRepeatable(): boolean {
+    return !this.options.replace && this.options.sequence === undefined;
+  }
+
+  /** The request with another time. */
+  paramsFor(waitMs: number, stopWithinMs: number): AcquireParams {
+    if (Math.ceil(waitMs) === Math.ceil(this.limit.waitMs) && !this.options.replace) return this.params;
+    return new AcquireParams(this.params.wanted, { ...this.options, waitMs }, stopWithinMs);
   }
 
   /**
@@ -103,7 +143,7 @@ export class Call {
       return Object.assign(new Kind(refusal.message.replace(/\(\w+\)$/, `(${code})`), name), { paused: true });
     }
     return this.params.waits
-      ? new LockTimeoutError(`${server}: the lock ${name} did not become free in time (timeout)`, name)
+      ? this.limit.timeout(server, name)
       : new BusyError(`${server}: the lock ${name} is held or waited for (busy)`, name);
   }
 }

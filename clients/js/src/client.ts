@@ -9,6 +9,7 @@ import {
 } from "./acquire.js";
 import type { Opened, Route } from "./connect.js";
 import type { Connection } from "./connection.js";
+import { outwaitCycle } from "./cycle.js";
 import { BusyError, type DisconnectedError, DistrilockError, IncompleteListError } from "./errors.js";
 import { ExtraConnections } from "./extra-connections.js";
 import { type HistoryOptions, readHistory } from "./history.js";
@@ -85,16 +86,17 @@ export class Client implements AsyncDisposable {
     const params = new AcquireParams(names, options, this.stopWithinMs);
     const context = { limit: new WaitLimit(options.waitMs), outerRuns: this.#route.outerRuns };
     const [call, hadNames] = [++this.#calls, session.hasNames];
-    // A request with `replace` cannot move after a refusal: it might replace a newer one.
+    // A request with `replace` cannot ask again after a refusal: it might replace a newer one.
     if (options.replace && hadNames && this.#enclosingLocks().length === 0)
       return this.#lockDedicated(params, options, context);
     try {
-      return await acquire(this.#connection, params.wanted, options, context);
+      return await acquire(this.#connection, params, options, context);
     } catch (error) {
       const wasAlone = !hadNames && call === this.#calls && params.names.length === 1;
-      if (!isCycle(error) || wasAlone || options.replace || (await this.#keepsOthersWaiting())) throw error;
+      if (!isCycle(error) || wasAlone || options.replace) throw error;
+      const enclosing = this.#enclosingLocks().flatMap((lock) => lock.names);
+      return outwaitCycle(this.#connection, params, options, context, { refusal: error, enclosing });
     }
-    return this.#lockDedicated(params, options, context);
   }
 
   /** The locks of this connection under which the caller works, as far as that can be known. */
@@ -103,36 +105,22 @@ export class Client implements AsyncDisposable {
     return locks.filter((lock) => connectionOf(lock) === this.#connection && lock.validForMs > 0);
   }
 
-  /**
-   * The daemon takes a session for one thread of work, so it sees cycles among unrelated tasks. In
-   * a real one, somebody waits for a lock under which the caller works.
-   */
-  async #keepsOthersWaiting(): Promise<boolean> {
-    const names = this.#enclosingLocks().flatMap((lock) => lock.names);
-    // A daemon that knows jobs also finds cycles across daemons.
-    const peeked = await Promise.all(names.map((name) => this.peek(name, { everywhere: this.#connection.hasJobs })));
-    return peeked.some(({ waiters, waitersElsewhere = 0 }) => waiters + waitersElsewhere > 0);
-  }
-
   /** Waits on a connection of its own, which the daemon does not link to the client's other locks. */
   async #lockDedicated({ names, wanted }: AcquireParams, options: LockOptions, context: WaitContext): Promise<Lock> {
     const { session } = this.#connection;
     const acquireError = session.acquireError(names);
     if (acquireError) throw acquireError;
-    for (const name of names) session.elsewhere.add(name);
+    for (const name of names) session.reserved.add(name);
     let connection: Connection | undefined;
     const end = () => {
-      for (const name of names) session.elsewhere.delete(name);
+      for (const name of names) session.reserved.delete(name);
       connection?.drop();
     };
     try {
       connection = await this.#extras.openForLocks(options.signal, context.limit.connectMs);
-      const grant = await obtainDedicated(
-        connection,
-        wanted,
-        { ...options, waitMs: Math.max(context.limit.leftMs, context.limit.minimumMs, 1) },
-        context,
-      );
+      const waitMs = Math.max(context.limit.leftMs, context.limit.minimumMs, 1);
+      const params = new AcquireParams(wanted, { ...options, waitMs }, connection.session.timing.stopWithin);
+      const grant = await obtainDedicated(connection, params, options, context);
       return new Lock(connection, grant, end);
     } catch (error) {
       end();

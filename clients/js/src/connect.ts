@@ -2,17 +2,19 @@
 
 import type { Server } from "./address.js";
 import { every, monotonic } from "./clock.js";
-import { Connection } from "./connection.js";
+import { BYE, type Connection } from "./connection.js";
 import { ConnectError, DeniedError, DistrilockError } from "./errors.js";
+import type { Acquire } from "./grant.js";
+import { Handshake } from "./handshake.js";
 import type { OuterRuns } from "./job.js";
 import type { Link, LinkEvent } from "./link.js";
 import type { Lock } from "./lock.js";
 import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options.js";
-import { Session } from "./session.js";
+import type { AcquireParams } from "./params.js";
 import { checkStopTime } from "./slips.js";
-import { SILENCE_MS_MIN, Timing } from "./timing.js";
-import { view, type Welcome } from "./views.js";
-import { decode, type Message, messageOf, refused } from "./wire.js";
+import { SILENCE_MS_MIN } from "./timing.js";
+import type { Welcome } from "./views.js";
+import { type Message, messageOf } from "./wire.js";
 
 export interface ConnectOptions {
   /** One address, or several to try in turn. Default in Node: that of the command `distrilock`. */
@@ -37,7 +39,7 @@ export interface ConnectOptions {
 
 const DAY_MS = 86_400_000;
 export const CONNECT_RULES: Rules<ConnectOptions> = {
-  server: ["a string or an array of strings", (value) => [value].flat().every(TEXT[1])],
+  server: ["a string or an array of strings", (value) => TEXT[1](value) || [value].flat().every(TEXT[1])],
   name: TEXT,
   note: TEXT,
   token: TEXT,
@@ -58,8 +60,8 @@ const TIMEOUT_PARTS = 10;
 export interface Route {
   servers: Server[];
   options: ConnectOptions;
-  /** The fields of hello that describe the process. */
-  process?: Message;
+  /** The default name, and the fields of hello that describe the process. */
+  process?: () => { name: string; fields: Message };
   /** The names of this host, its own first. */
   hostNames?: () => string[];
   dial(server: Server): Link;
@@ -67,6 +69,8 @@ export interface Route {
   triesNext?: (code: string | undefined) => boolean;
   /** The same for routes that use the same certificates. */
   certificates?: string;
+  /** Changes with whatever else decides who the daemon takes the process for. */
+  identity?: string;
   outerRuns?: OuterRuns | undefined;
   /** Follows the work of `Client.run` across its awaits, where the platform can. */
   enclosingLocks?: {
@@ -81,19 +85,10 @@ export interface Opened {
   welcome: Welcome;
   /** A route that leads to this daemon only. */
   route: Route;
-}
-
-/** Removes control characters from a text, and truncates it to a number of bytes. */
-export function truncated(text: string | undefined, bytesMax: number): string | undefined {
-  const clean = (text ?? "").replace(/[\p{Cc}\p{Cs}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, " ");
-  let [fitted, bytes] = ["", 0];
-  for (const character of clean) {
-    // Jest's jsdom has no TextEncoder. Each %XX is one byte of UTF-8.
-    bytes += encodeURIComponent(character).replace(/%../g, "%").length;
-    if (bytes > bytesMax) break;
-    fitted += character;
-  }
-  return fitted || undefined;
+  /** The acquire that went along with the hello, if the daemon has taken it. */
+  asked: Acquire | undefined;
+  /** Whether it can stay open unused, without keeping the program alive or others from connecting. */
+  mayLinger: boolean;
 }
 
 export function checkToken(token: string, source: string): string {
@@ -101,8 +96,16 @@ export function checkToken(token: string, source: string): string {
   throw new ConnectError(`${source} does not contain a token: one line of 1 to 256 visible ASCII characters`);
 }
 
-/** Connects. The servers share `withinMs`, unless the program says how long each of them has. */
-export async function open(route: Route, signal: AbortSignal | undefined, withinMs = Infinity): Promise<Opened> {
+/**
+ * Connects. The servers share `withinMs`, unless the program says how long each of them has. `first`
+ * makes an acquire to send along with the hello.
+ */
+export async function open(
+  route: Route,
+  signal: AbortSignal | undefined,
+  withinMs = Infinity,
+  first?: () => AcquireParams,
+): Promise<Opened> {
   const { token, connectTimeoutMs } = route.options;
   if (token !== undefined) checkToken(token, "the option token");
   checkStopTime(route.options.stopWithinMs);
@@ -116,7 +119,7 @@ export async function open(route: Route, signal: AbortSignal | undefined, within
     const share = Math.max((end - monotonic()) / serversLeft(index), withinMs / route.servers.length);
     const timeoutMs = connectTimeoutMs ?? Math.min(Math.round(share), TIMEOUT_MS_DEFAULT);
     try {
-      return await attempt(route, server, signal, timeoutMs);
+      return await attempt(route, server, signal, timeoutMs, first);
     } catch (error) {
       signal?.throwIfAborted();
       if (error instanceof DeniedError) Kind = DeniedError;
@@ -134,8 +137,8 @@ async function attempt(
   server: Server,
   signal: AbortSignal | undefined,
   timeoutMs: number,
+  first: (() => AcquireParams) | undefined,
 ): Promise<Opened> {
-  const { silenceMaxMs, stopWithinMs } = route.options;
   const link = route.dial(server);
   let parts = 0;
   const startedBy = monotonic() + START_MS_MAX;
@@ -162,59 +165,15 @@ async function attempt(
       });
     }
   };
+  const handshake = new Handshake({ ...route, servers: [server] }, server.text, link, next);
   try {
-    const opened = await next();
-    const { isPrivate = false, address } = opened.kind === "opened" ? opened : {};
-    const welcome = await handshake(route, link, isPrivate, next);
-    if (welcome.ok === false) throw refused(server.text, welcome);
-    if (welcome.ok !== true || welcome.id !== 1 || welcome.version !== 1) {
-      throw new Error("it does not speak version 1 of distrilock's protocol; check the address");
-    }
-    const session = new Session(server.text, new Timing(welcome, silenceMaxMs, stopWithinMs));
-    const connection = new Connection(link, session, welcome.both_ends === true ? address : address?.split(" ")[0]);
-    connection.hasJobs = welcome.jobs === true;
-    const tell = (request: Message) => connection.step(() => session.ask(request, { resolve() {}, reject() {} }));
-    const names = (welcome.host_names === true && route.hostNames?.()) || [];
-    if (names.length > 1) tell({ op: "host_names", names });
-    const within = (connection.hasJobs && route.outerRuns?.keys()) || [];
-    if (within.length > 0) tell({ op: "job", within });
-    return {
-      connection,
-      welcome: view(welcome),
-      route: { ...route, servers: [server] },
-    };
+    return await handshake.run(first);
   } catch (error) {
-    link.close();
+    // Behind a proxy, a late grant would otherwise get a lock delay.
+    link.close(handshake.hasAsked ? BYE : undefined);
     throw error;
   } finally {
     timer.cancel();
     stopListening();
   }
-}
-
-/** Sends the hello, and returns its reply. */
-async function handshake(
-  { options, process }: Route,
-  link: Link,
-  isPrivate: boolean,
-  next: () => Promise<LinkEvent>,
-): Promise<Message> {
-  const { name, note, token, tokenInClear } = options;
-  if (token && !tokenInClear && !isPrivate) {
-    throw new Error("the token would be sent in clear; use tls:// or wss://, or allow it with tokenInClear");
-  }
-  const hello = async (more?: Message) => {
-    const said = { name: truncated(name, 128), note: truncated(note, 256), token, ...more };
-    link.send([JSON.stringify({ id: 1, op: "hello", version: 1, ...said })]);
-    for (;;) {
-      const report = await next();
-      if (report.kind === "unreadable") return {};
-      if (report.kind !== "line" || !report.line.trim()) continue;
-      const message = report.line.trimStart().startsWith("{") ? decode(report.line) : {};
-      if (message.event === undefined) return message;
-    }
-  };
-  const reply = await hello(process);
-  // Daemons up to 0.2.0 refuse what describes the process.
-  return process && reply.error === "bad_request" ? hello() : reply;
 }

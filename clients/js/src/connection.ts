@@ -1,14 +1,14 @@
 // Drives a session: gives it the link's reports and the time, and carries out what it decides.
 
 import { after, every, type Timer } from "./clock.js";
-import type { Resolvers } from "./grant.js";
+import type { Grant, Resolvers } from "./grant.js";
 import type { Link } from "./link.js";
 import type { Session } from "./session.js";
 
 /** Timers stand still while the host sleeps, so the clock is read this often. */
 const WAKE_MS = 250;
 
-const BYE = '{"op":"bye"}';
+export const BYE = '{"op":"bye"}';
 
 export class Connection {
   /** Are called once, when the session has ended. */
@@ -17,21 +17,23 @@ export class Connection {
   hasJobs = false;
   readonly #link: Link;
   #timer: Timer | undefined;
+  /** When the timer fires. */
+  #timerAt = Infinity;
   #waker: Timer | undefined;
   #waits = 0;
   /** Deno reads a signal while it aborts it. A step for that would nest once for each lost lock. */
   #aborting: AbortSignal | undefined;
+  #getters: [name: string, getter: PropertyDescriptor][] | undefined;
 
   constructor(
     link: Link,
     readonly session: Session,
-    address?: string,
   ) {
     this.#link = link;
     link.onReady = () => this.step();
     link.onLeave = (mayReturn) => this.#leave(mayReturn);
     link.keepAlive?.(false);
-    this.step(() => session.announce(address));
+    this.step();
   }
 
   #leave(mayReturn: boolean): void {
@@ -66,31 +68,46 @@ export class Connection {
     session.tick();
     // The program's listeners may call back in, so they run when the session is at rest.
     for (let grant = session.losses.pop(); grant; grant = session.losses.pop()) {
-      this.#aborting = grant.controller.signal;
-      grant.controller.abort(grant.lost);
+      for (const controller of grant.controllers) {
+        this.#aborting = controller.signal;
+        controller.abort(grant.lost);
+      }
     }
     if (session.outbox.length > 0) this.#link.send(session.outbox.splice(0));
     if (session.ended) for (const ended of this.onEnded) if (this.onEnded.delete(ended)) ended();
-    this.#schedule();
+    this.#schedule(now);
     if (session.isOver) this.#link.close(session.owesBye ? BYE : undefined);
     return now;
   }
 
-  #schedule(): void {
+  #schedule(now: number): void {
     const { nextTick, isBusy, timing } = this.session;
     this.#link.setFallbackHeartbeat?.(isBusy ? timing.heartbeatWithin(timing.certainMin) : 0);
+    if (this.session.isOver) {
+      this.#timer?.cancel();
+      this.#waker?.cancel();
+    }
+    if (nextTick === undefined) return;
+    this.#waker ??= every(WAKE_MS, () => this.#wake()).unref();
+    // A timer that fires early is cheaper than a new one for each request. But hidden tabs throttle
+    // chains of timers most, so there each reply sets this one anew. It is then in no chain, provided
+    // that the waker leaves it alone until something is due.
+    if (this.#link.setFallbackHeartbeat && now < this.#timerAt && this.#timerAt <= nextTick) return;
     this.#timer?.cancel();
+    this.#timerAt = nextTick;
+    this.#timer = after(Math.max(Math.ceil(nextTick - this.#link.clock.now()), 1), () => {
+      this.#timerAt = Infinity;
+      this.step();
+    }).unref();
+  }
+
+  #wake(): void {
+    const { nextTick } = this.session;
+    this.#link.pulse?.();
     if (nextTick === undefined) {
       this.#waker?.cancel();
       this.#waker = undefined;
-      return;
-    }
-    // Hidden tabs throttle chains of timers most. Each reply sets this one anew, so it is in no
-    // chain, provided that the waker leaves it alone until something is due.
-    this.#timer = after(Math.max(Math.ceil(nextTick - this.#link.clock.now()), 1), () => this.step()).unref();
-    this.#waker ??= every(WAKE_MS, () => {
-      if (this.#link.clock.now() >= (this.session.nextTick ?? Infinity)) this.step();
-    }).unref();
+    } else if (this.#link.clock.now() >= nextTick) this.step();
   }
 
   /** Acts, and keeps the process alive until the outcome is known. */
@@ -119,17 +136,29 @@ export class Connection {
   }
 
   /**
-   * Makes a signal catch up whenever it is read. After a blocking call, the event loop has not yet
-   * delivered what the link knows.
+   * Makes a controller that aborts when the grant is lost. Its signal catches up whenever it is read:
+   * after a blocking call, the event loop has not yet delivered what the link knows.
    */
-  keepCurrent(signal: AbortSignal): void {
-    const inherited = (name: string) => Reflect.get(Object.getPrototypeOf(signal), name, signal);
-    for (const name of ["aborted", "reason", "throwIfAborted"]) {
-      const get = () => {
-        if (!inherited("aborted") && signal !== this.#aborting) this.step();
-        return inherited(name);
-      };
-      Object.defineProperty(signal, name, { get, configurable: true });
-    }
+  controllerOf(grant: Grant): AbortController {
+    const controller = new AbortController();
+    if (grant.lost) controller.abort(grant.lost);
+    grant.controllers = [...grant.controllers, controller];
+    this.#getters ??= ["aborted", "reason", "throwIfAborted"].map((name) => [name, this.#getter(name)]);
+    for (const [name, getter] of this.#getters) Object.defineProperty(controller.signal, name, getter);
+    return controller;
+  }
+
+  #getter(name: string): PropertyDescriptor {
+    const inherited = (signal: AbortSignal, name: string) => Reflect.get(Object.getPrototypeOf(signal), name, signal);
+    const read = (signal: AbortSignal) => {
+      if (!inherited(signal, "aborted") && signal !== this.#aborting) this.step();
+      return inherited(signal, name);
+    };
+    return {
+      configurable: true,
+      get(this: AbortSignal) {
+        return read(this);
+      },
+    };
   }
 }

@@ -14,14 +14,16 @@ export function entry<Options extends ConnectOptions>(
   routeOf: (options: Partial<Options>) => Route,
 ) {
   type Both = Partial<Options> & LockOptions;
+  const allRules = { ...LOCK_RULES, ...rules };
 
   async function lock(names: Names, options: Both = {}) {
     // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
     refuseWork(arguments);
-    checkOptions(options, { ...LOCK_RULES, ...rules });
+    checkOptions(options, allRules);
     checkModeApplies(names, options);
-    const forLock = Object.fromEntries(Object.entries(options).filter(([name]) => name in LOCK_RULES));
-    return acquireInTurn(routeOf(options), names, { ...forLock, signal: options.signal });
+    const forLock: Record<string, unknown> = { signal: options.signal };
+    for (const name of Object.keys(options)) if (name in LOCK_RULES) forLock[name] = options[name as keyof Both];
+    return await acquireInTurn(routeOf(options), names, forLock);
   }
 
   return {

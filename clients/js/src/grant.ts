@@ -17,6 +17,23 @@ export interface PendingAcquire extends Resolvers<Grant> {
   grant?: Grant;
 }
 
+/** An acquire under way, with its outcome. */
+export interface Acquire extends PendingAcquire {
+  readonly granted: Promise<Grant>;
+  /** How long after the request the daemon may have begun to count its limit. */
+  lagMs?: number;
+}
+
+export function newAcquire(params: AcquireParams): Acquire {
+  let resolve!: Acquire["resolve"];
+  let reject!: Acquire["reject"];
+  const granted = new Promise<Grant>((resolved, rejected) => {
+    resolve = resolved;
+    reject = rejected;
+  });
+  return { params, resolve, reject, granted, request: undefined, grant: undefined };
+}
+
 /** The same loss in an error of its own. All locks of a session may share the original. */
 export function copyOf(lost: LostError, timeLeftMs = lost.timeLeftMs): LostError {
   return lost instanceof RevokedError
@@ -35,7 +52,7 @@ class Claim {
   /** How many of them are held. */
   holders = 0;
   /** The last request for a stamp. The daemon takes one at a time. */
-  stamping: Promise<unknown> = Promise.resolve();
+  stamping: Promise<unknown> | undefined;
 
   constructor(locks: readonly HeldLock[]) {
     this.names = new Set(locks.map(({ name }) => name));
@@ -48,8 +65,10 @@ export class Grant {
   provenUntil: number | undefined;
   /** The first reason is kept. */
   lost: LostError | undefined;
-  /** Reports the loss to the program. */
-  readonly controller = new AbortController();
+  /** They report the loss to the program. Signals are slow to make, so each is made on demand. */
+  controllers: readonly AbortController[] = [];
+  /** Whether its loss reaches the program as an error, so that its release need not warn of it. */
+  throwsItsLoss = false;
 
   constructor(
     readonly locks: readonly HeldLock[],
@@ -62,6 +81,8 @@ export class Grant {
   }
 
   get until(): number {
-    return Math.min(this.provenUntil ?? Infinity, ...this.claim.suspects.values());
+    let until = this.provenUntil ?? Infinity;
+    for (const each of this.claim.suspects.values()) until = Math.min(until, each);
+    return until;
   }
 }

@@ -12,6 +12,8 @@ const STEP_MS = 200;
 const SILENCE_MS_MAX = 1800;
 /** The daemon's limit includes its work on the lock file, which is given at least this long. */
 const WAIT_MS_MIN = 100;
+/** A daemon that reads a request late may end its wait this much after the limit. */
+const LAG_MS_MAX = 400;
 /** A longer timer would fire at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1;
 
@@ -59,6 +61,7 @@ export class WaitLimit {
 
   /** Calls `giveUp` if the daemon is silent after the limit. The result stops watching. */
   watch(connection: Connection, name: string | undefined, giveUp: (why: DistrilockError) => void): () => void {
+    if (this.silenceAllowedMs === Infinity) return () => {};
     const { session } = connection;
     let [replies, silentMs] = [-1, 0];
     let timer: Timer | undefined;
@@ -75,6 +78,16 @@ export class WaitLimit {
       cancel();
       timer?.cancel();
     };
+  }
+
+  /** Calls `over` soon after the limit if the daemon's own count lags by much. The result cancels that. */
+  enforce(lagMs: number, over: () => void): () => void {
+    return lagMs > LAG_MS_MAX ? this.onOver(over, LAG_MS_MAX) : () => {};
+  }
+
+  /** The error of a wait that has run out. */
+  timeout(server: string, name: string | undefined): LockTimeoutError {
+    return new LockTimeoutError(`${server}: the lock ${name} did not become free in time (timeout)`, name);
   }
 
   /** The error of a wait whose daemon is silent. */

@@ -24,16 +24,9 @@ export interface Run {
   periodMs?: number | undefined;
 }
 
-const connections = new WeakMap<Lock, Connection>();
-
-/** For the package's own use: the connection on which a lock is held. */
-export function connectionOf(lock: Lock): Connection {
-  // The constructor has registered it.
-  return connections.get(lock) as Connection;
-}
-
-/** Locks whose loss reaches the program as an error, so that their release need not warn of it. */
-export const throwsItsLoss = new WeakSet<Lock>();
+/** For the package's own use: the connection on which a lock is held, and its grant. */
+export let connectionOf: (lock: Lock) => Connection;
+export let grantOf: (lock: Lock) => Grant;
 
 /** One or more locks that were acquired together. `await using` releases them. */
 export class Lock implements AsyncDisposable {
@@ -60,14 +53,18 @@ export class Lock implements AsyncDisposable {
   #onReleased: (() => void) | undefined;
   /** Whether the program has the signal or has seen the loss, and so may stop its work early. */
   #isTold = false;
+  #signal: AbortSignal | undefined;
+
+  static {
+    connectionOf = (lock) => lock.#connection;
+    grantOf = (lock) => lock.#grant;
+  }
 
   /** Use `lock()` or `Client.lock()` to get one. */
   constructor(connection: Connection, grant: Grant, afterRelease?: () => void) {
     this.#connection = connection;
     this.#grant = grant;
     this.#afterRelease = afterRelease;
-    connections.set(this, connection);
-    connection.keepCurrent(grant.controller.signal);
     this.locks = grant.locks;
     this.names = grant.locks.map(({ name }) => name);
     this.slots = grant.locks[0]?.slots ?? [];
@@ -82,7 +79,8 @@ export class Lock implements AsyncDisposable {
   get signal(): AbortSignal {
     this.#connection.step();
     this.#isTold = true;
-    return this.#grant.controller.signal;
+    this.#signal ??= this.#connection.controllerOf(this.#grant).signal;
+    return this.#signal;
   }
 
   /** Why the lock is lost, if it is. A lost lock stays lost. */
@@ -108,7 +106,7 @@ export class Lock implements AsyncDisposable {
   check(): void {
     const { lost } = this;
     if (lost) {
-      throwsItsLoss.add(this);
+      this.#grant.throwsItsLoss = true;
       throw lost;
     }
     if (this.#releasing) throw new NotHeldError(`the lock ${this.names.join(", ")} was released`, this.names[0]);
@@ -164,7 +162,7 @@ export class Lock implements AsyncDisposable {
   #stamp(members: Message): Promise<Message[]> {
     const { claim, resources } = this.#grant;
     const names = this.names.filter((name) => !resources.includes(name));
-    const replies = claim.stamping.then(() => this.#askEach({ op: "stamp", ...members }, names));
+    const replies = Promise.resolve(claim.stamping).then(() => this.#askEach({ op: "stamp", ...members }, names));
     claim.stamping = replies.catch(() => {});
     return replies;
   }
@@ -186,7 +184,7 @@ export class Lock implements AsyncDisposable {
    */
   async release(): Promise<void> {
     if (this.#releasing) return this.#releasing.catch(() => {});
-    const lost = this.#isTold && !throwsItsLoss.has(this) ? this.#grant.lost : undefined;
+    const lost = this.#isTold && !this.#grant.throwsItsLoss ? this.#grant.lost : undefined;
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
     this.#onReleased?.();
     try {

@@ -27,7 +27,8 @@ export function checkOptions(options: unknown, rules: Record<string, Rule>): voi
     throw new TypeError(`the options must be an object with any of: ${known()}`);
   // A promise has no members of its own, so it would select every default, even the daemon.
   if ("then" in options) throw new TypeError("an argument is a promise; await it first");
-  for (const [name, value] of Object.entries(options)) {
+  for (const name of Object.keys(options)) {
+    const value = options[name];
     const rule = Object.hasOwn(rules, name) ? rules[name] : undefined;
     if (!rule) throw new TypeError(`there is no option ${printable(name)}; use any of: ${known()}`);
     if (value !== undefined && !rule[1](value)) throw new TypeError(`${name} must be ${rule[0]}`);

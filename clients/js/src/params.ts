@@ -121,12 +121,13 @@ export class AcquireParams {
   constructor(names: Names, options: LockOptions, stopWithinMs: number) {
     checkOptions(options, LOCK_RULES);
     const { waitMs = Infinity, fence, priority, replace, sequence } = options;
-    this.wanted = [names].flat().map((each) => wantedOf(each, options));
+    this.wanted = (typeof names === "string" ? [names] : [names].flat()).map((each) => wantedOf(each, options));
     this.names = this.wanted.map(({ name }) => name);
     this.waits = waitMs > 0;
     const count = this.names.length;
     if (count < 1 || count > NAMES_MAX) throw new TypeError(`give 1 to ${NAMES_MAX} names, not ${count}`);
-    if (new Set(this.names).size < count) throw new TypeError(`a lock is named twice: ${this.names.join(", ")}`);
+    if (count > 1 && new Set(this.names).size < count)
+      throw new TypeError(`a lock is named twice: ${this.names.join(", ")}`);
     if (replace && !this.waits) throw new TypeError("replace needs a wait: leave waitMs out, or give more than 0");
     for (const mark of ["resource", "noWait"] as const) {
       if (this.wanted.every((each) => each[mark])) throw new TypeError(`${mark} is for some of the names, but not all`);
@@ -140,20 +141,22 @@ export class AcquireParams {
       take,
       where,
       // Otherwise the mark means nothing to the daemon, and an older one would refuse it.
-      ...(resource && (replace || sequence !== undefined) && { resource }),
-      ...(noWait && this.waits && { wait: false }),
+      resource: resource && (replace || sequence !== undefined) ? true : undefined,
+      wait: noWait && this.waits ? false : undefined,
     }));
-    const isPlain = (each: (typeof locks)[number]) => !each.mode && !each.slots && !each.resource && !("wait" in each);
+    const isPlain = (each: (typeof locks)[number]) =>
+      !each.mode && !each.slots && !each.resource && each.wait === undefined;
     // Defaults are left out: older daemons refuse members that they do not know.
-    this.request = {
-      op: "acquire",
-      ...(count === 1 ? locks[0] : { locks: locks.map((each) => (isPlain(each) ? each.lock : each)) }),
-      ...(this.waits && { wait_ms: waitMs >= Number.MAX_SAFE_INTEGER ? null : Math.ceil(waitMs) }),
-      ...(fence && { fence }),
-      ...(priority && { priority }),
-      ...(replace && { replace, stop_ms: Math.ceil(stopWithinMs) }),
-      ...(sequence !== undefined && { sequence }),
-    };
+    const request: Message = { op: "acquire" };
+    if (count > 1) request.locks = locks.map((each) => (isPlain(each) ? each.lock : each));
+    else if (locks.every(isPlain)) request.lock = this.names[0];
+    else Object.assign(request, locks[0]);
+    if (this.waits) request.wait_ms = waitMs >= Number.MAX_SAFE_INTEGER ? null : Math.ceil(waitMs);
+    if (fence) request.fence = fence;
+    if (priority) request.priority = priority;
+    if (replace) Object.assign(request, { replace, stop_ms: Math.ceil(stopWithinMs) });
+    if (sequence !== undefined) request.sequence = sequence;
+    this.request = request;
   }
 
   /** The error that a refusal of this request means. */
@@ -195,7 +198,9 @@ export class AcquireParams {
     const unshared = total ? "slots" : "exclusive";
     if ((grant.mode ?? unshared) !== (shared ? "shared" : unshared))
       throw new Error(`a grant of ${name} in another mode`);
-    const slots = [grant.taken ?? grant.slot ?? []].flat().map((slot) => unsigned(slot, `a slot of ${name}`));
+    const taken = grant.taken ?? grant.slot;
+    if (take === 0 && taken === undefined) return { name, slots: [], fence };
+    const slots = [taken ?? []].flat().map((slot) => unsigned(slot, `a slot of ${name}`));
     if (slots.length !== take || new Set(slots).size !== take || slots.some((slot) => slot >= total)) {
       throw new Error(`a grant of other slots of ${name} than were asked for`);
     }

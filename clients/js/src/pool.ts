@@ -2,15 +2,15 @@
 // session, as by a kick, concerns one call. Shared holders share a connection only if there are
 // many of them.
 
-import { after, monotonic, type Timer } from "./clock.js";
-import { type Opened, open, type Route } from "./connect.js";
+import type { Call } from "./call.js";
+import { monotonic } from "./clock.js";
 import type { Grant } from "./grant.js";
+import { dropIdle, keepIdle, type Pooled, takeIdle } from "./idle.js";
 import { Lock } from "./lock.js";
 import type { AcquireParams } from "./params.js";
 
-const IDLE_MAX = 3;
-/** An idle connection has no heartbeats, so it may end unnoticed. */
-const IDLE_MS_MAX = 1000;
+/** So many connections that may not linger are kept while the queue has calls. */
+const SPARE_MAX = 3;
 /** Up to this many shared holders have a connection each. */
 const SEPARATE_MAX = 8;
 /** A later holder would have too little of the time for which the access rules let it hold. */
@@ -18,62 +18,38 @@ const JOIN_MS_MAX = 1000;
 /** As many as a session has locks by default. Their listeners may call each other after a loss. */
 const JOINED_MAX = 1024;
 
-/** A connection, and the number of locks that are held on it. */
-export interface Pooled extends Opened {
-  /** Calls with the same key would open the same kind of connection. */
-  key: string;
-  holders: number;
-}
-
 export class Pool {
   /** How many connections hold locks. */
   holding = 0;
-  readonly #idle = new Map<Pooled, Timer>();
   /** The shared grant that further holders may join. */
   #joinable: { pooled: Pooled; grant: Grant; names: string; until: number } | undefined;
 
   /** `changed` is called when a connection has come back. */
   constructor(private readonly changed: () => void) {}
 
-  async take(route: Route, key: string, signal: AbortSignal | undefined, withinMs: number): Promise<Pooled> {
-    for (const pooled of this.#idle.keys()) {
-      pooled.connection.step();
-      if (pooled.key !== key || !pooled.connection.session.isClean) this.#drop(pooled);
-      else {
-        this.#remove(pooled);
-        return pooled;
-      }
-    }
-    return { ...(await open(route, signal, withinMs)), key, holders: 0 };
+  /** An idle connection may have ended unnoticed, so not every call takes that of another queue. */
+  take({ connectionKey, isRepeatable }: Call): Pooled | undefined {
+    return takeIdle(({ key, owner }) => key === connectionKey && (isRepeatable || owner === this));
   }
 
   /** Takes back a connection that no holder uses. */
   put(pooled: Pooled): void {
-    if (pooled.connection.session.isClean && this.#idle.size < IDLE_MAX) {
-      this.#idle.set(pooled, after(IDLE_MS_MAX, () => this.#drop(pooled)).unref());
-    } else pooled.connection.drop();
+    pooled.owner = this;
+    keepIdle(pooled);
+    if (!pooled.opened.mayLinger) this.dropSpare(SPARE_MAX);
     this.changed();
   }
 
   /** Releases a grant that the program has not seen, and then takes back its connection. */
   async releaseUnseen(pooled: Pooled, grant: Grant): Promise<void> {
     // A failure concerns nobody's work, and `put` drops a connection that is not clean.
-    await pooled.connection.call<void>((session, outcome) => session.release(grant, outcome)).catch(() => {});
+    await pooled.opened.connection.call<void>((session, outcome) => session.release(grant, outcome)).catch(() => {});
     this.put(pooled);
   }
 
-  dropIdle(): void {
-    for (const pooled of this.#idle.keys()) this.#drop(pooled);
-  }
-
-  #remove(pooled: Pooled): void {
-    this.#idle.get(pooled)?.cancel();
-    this.#idle.delete(pooled);
-  }
-
-  #drop(pooled: Pooled): void {
-    this.#remove(pooled);
-    pooled.connection.drop();
+  /** Closes the idle connections that may not linger, except for this many. */
+  dropSpare(kept = 0): void {
+    dropIdle(({ owner, opened }) => owner === this && !opened.mayLinger, kept);
   }
 
   /**
@@ -95,19 +71,19 @@ export class Pool {
     return joined ?? this.#lock(pooled, grant);
   }
 
-  #join({ key, welcome }: Pooled, names: string): Lock | undefined {
+  #join({ key, opened }: Pooled, names: string): Lock | undefined {
     if (this.#joinable?.names !== names) return undefined;
     const { pooled, grant, until } = this.#joinable;
-    const isAlike = pooled.key === key && pooled.welcome.directoryId === welcome.directoryId;
+    const isAlike = pooled.key === key && pooled.opened.welcome.directoryId === opened.welcome.directoryId;
     if (!isAlike || pooled.holders >= JOINED_MAX || monotonic() > until) return undefined;
-    pooled.connection.step();
-    const joined = pooled.connection.session.join(grant);
+    pooled.opened.connection.step();
+    const joined = pooled.opened.connection.session.join(grant);
     return joined && this.#lock(pooled, joined);
   }
 
   #lock(pooled: Pooled, grant: Grant): Lock {
     if (pooled.holders++ === 0) this.holding++;
-    return new Lock(pooled.connection, grant, () => {
+    return new Lock(pooled.opened.connection, grant, () => {
       if (--pooled.holders > 0) return;
       this.holding--;
       this.put(pooled);

@@ -11,14 +11,15 @@
 import { obtainDedicated } from "./acquire.js";
 import { Call, nextEvent } from "./call.js";
 import { monotonic } from "./clock.js";
-import type { Route } from "./connect.js";
-import { BusyError, ClosingError, ConnectError, DisconnectedError } from "./errors.js";
+import { open, type Route } from "./connect.js";
+import { BusyError, ClosingError, ConnectError, DeniedError, DisconnectedError, RevokedError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import { newPooled, type Pooled } from "./idle.js";
 import { isJobDeadlock } from "./job.js";
 import type { Lock } from "./lock.js";
 import { onAbort } from "./options.js";
 import { type LockOptions, type Names, withoutSelfReplace } from "./params.js";
-import { Pool, type Pooled } from "./pool.js";
+import { Pool } from "./pool.js";
 
 /**
  * An immediate call sends this many earlier calls to the daemon first, and overtakes the rest.
@@ -26,6 +27,8 @@ import { Pool, type Pooled } from "./pool.js";
 const SENT_WITH_REPLACE_MAX = 8;
 /** Connecting shortens a wait only by what it takes beyond this. */
 const CONNECT_MS_FREE = 200;
+/** What ends a reused connection this soon after a request was on its way before the request. */
+const CROSSING_MS = 250;
 
 const queues = new Map<string, Queue>();
 
@@ -38,6 +41,12 @@ export function acquireInTurn(route: Route, names: Names, options: LockOptions):
     queues.set(call.queueKey, queue);
     queue.add(call);
   });
+}
+
+/** Whether a failure may concern only the past of a reused connection, and not the call. */
+function isStale(error: unknown, afterMs: number, wasAnswered: boolean): boolean {
+  if (error instanceof DisconnectedError) return !wasAnswered;
+  return afterMs < CROSSING_MS && [RevokedError, ClosingError, DeniedError].some((kind) => error instanceof kind);
 }
 
 /** Calls that ask the daemon without waiting, one after the other. */
@@ -132,7 +141,7 @@ class Queue {
       this.#sendTry(this.#tries);
       this.#sendWaiter();
       if (this.#calls.size > 0) return;
-      this.#pool.dropIdle();
+      this.#pool.dropSpare();
       if (this.#pool.holding === 0 && queues.get(this.key) === this) queues.delete(this.key);
     });
   }
@@ -161,31 +170,52 @@ class Queue {
         if (this.#sending === sending) this.#sending = undefined;
         this.#schedule();
       };
-      sending.call.connection.step((session) => session.ask({ op: "ping" }, { resolve, reject: resolve }));
+      sending.call.connection.step((session) => session.ask({ op: "ping" }, { resolve, reject() {} }));
     }
   }
 
   async #send(call: Call): Promise<void> {
-    const { route, params, options, limit } = call;
+    const { route, options, limit } = call;
     const tries = this.#triesOf(call);
     this.#urgent.delete(call);
     tries.unsent.delete(call);
     call.sent = nextEvent();
     const [began, leftMs] = [monotonic(), limit.leftMs];
-    let pooled: Pooled | undefined;
-    try {
-      pooled = await this.#pool.take(route, call.connectionKey, options.signal, limit.connectMs);
-      const { connection } = pooled;
+    const paramsNow = (stopWithinMs = 0) => {
       const usedMs = Math.max(monotonic() - began - CONNECT_MS_FREE, 0);
       // A try replaces nobody.
       const waitMs = call.expired ? Number(Boolean(options.replace)) : Math.max(leftMs - usedMs, limit.minimumMs);
-      call.connection = connection;
-      this.#schedule();
-      const context = { limit, outerRuns: route.outerRuns };
-      this.#granted(call, pooled, await obtainDedicated(connection, params.wanted, { ...options, waitMs }, context));
-    } catch (error) {
-      this.#failed(call, error, pooled);
-      if (pooled) this.#pool.put(pooled);
+      return call.paramsFor(waitMs, stopWithinMs);
+    };
+    const context = { limit, outerRuns: route.outerRuns };
+    for (let pooled = this.#pool.take(call); ; pooled = undefined) {
+      const reused = pooled?.opened.connection.session;
+      const replies = reused?.replies;
+      try {
+        pooled ??= newPooled(
+          await open(route, options.signal, limit.connectMs, call.isRepeatable ? paramsNow : undefined),
+          call.connectionKey,
+        );
+        // A replacement that is on its way would revoke the connection under its next user.
+        if (options.replace) pooled.reusableUntil = -Infinity;
+        const { connection } = pooled.opened;
+        const asked = reused ? undefined : pooled.opened.asked;
+        const params = asked?.params ?? paramsNow(connection.session.timing.stopWithin);
+        call.connection = connection;
+        if (this.#calls.size > 1) this.#schedule();
+        this.#granted(call, pooled, await obtainDedicated(connection, params, options, context, asked));
+      } catch (error) {
+        if (reused && call.isRepeatable && isStale(error, monotonic() - began, reused.replies !== replies)) {
+          call.connection?.drop();
+          call.connection = undefined;
+          if (this.#sending?.call === call) this.#sending = { call, isPinged: false };
+          continue;
+        }
+        this.#failed(call, error, pooled);
+        if (error instanceof ClosingError || error instanceof DeniedError) call.connection?.drop();
+        if (pooled) this.#pool.put(pooled);
+      }
+      break;
     }
     call.connection = undefined;
     if (this.#sending?.call === call) this.#sending = undefined;
@@ -204,13 +234,13 @@ class Queue {
     }
     void this.#pool.releaseUnseen(pooled, grant);
     call.sent = undefined;
-    if (call.limit.leftMs === 0 || call.expired) this.#refuse(call, call.busy(pooled.connection.session.server));
+    if (call.limit.leftMs === 0 || call.expired) this.#refuse(call, call.busy(pooled.opened.connection.session.server));
   }
 
   /** Refuses a call, and those that would otherwise find out the same, one after the other. */
   #failed(call: Call, error: unknown, pooled: Pooled | undefined): void {
     const { sent = 0, limit, options } = call;
-    const server = pooled?.connection.session.server ?? "";
+    const server = pooled?.opened.connection.session.server ?? "";
     const isBusy = error instanceof BusyError && !limit.foundSilence;
     const isLastTry = isBusy && call.expired && !options.replace;
     this.#refuse(call, isLastTry && call.params.waits ? call.busy(server, error) : error);

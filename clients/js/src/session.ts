@@ -13,7 +13,7 @@ import {
   TooSlowError,
 } from "./errors.js";
 import { copyOf, Grant, type PendingAcquire, type Resolvers } from "./grant.js";
-import type { Timing } from "./timing.js";
+import { type Timing, timingRequest } from "./timing.js";
 import { decode, type Message, messageOf, printable, refused, unsigned } from "./wire.js";
 
 /** Called with a reply, and until when that guarantees the locks. */
@@ -40,12 +40,11 @@ export class Session {
 
   /** How many replies have come. */
   replies = 0;
-  /** Names that the client holds or waits for on its other connections. */
-  readonly elsewhere = new Set<string>();
+  /** Names that the client holds or waits for on its other connections, or will ask for again. */
+  readonly reserved = new Set<string>();
 
   #now = -Infinity;
-  /** The hello had id 1. */
-  #lastId = 1;
+  #lastId: number;
   readonly #pending = new Map<unknown, Pending>();
   readonly #held = new Set<Grant>();
   /** A name is in use until the daemon has confirmed its release, or the end of its wait. */
@@ -65,10 +64,21 @@ export class Session {
   /** The daemon sees no proxy, so it knows what the end of the connection means. */
   #isDirect = false;
 
+  /** The daemon has reported or suspected a loss. */
+  #hadTrouble = false;
+
+  /** `lastId` is that of the last request of the handshake. */
   constructor(
     readonly server: string,
     readonly timing: Timing,
-  ) {}
+    lastId = 1,
+  ) {
+    this.#lastId = lastId;
+  }
+
+  get held(): ReadonlySet<Grant> {
+    return this.#held;
+  }
 
   /** Whether it holds, awaits or watches anything. An idle session needs no heartbeats. */
   get isBusy(): boolean {
@@ -82,7 +92,7 @@ export class Session {
 
   /** Whether it is as good as a new one. */
   get isClean(): boolean {
-    return !this.hasNames && !this.#unusable() && !this.#revoked;
+    return !this.hasNames && !this.isBusy && !this.#unusable() && !this.#revoked && !this.#hadTrouble;
   }
 
   /**
@@ -118,12 +128,9 @@ export class Session {
   announce(address: string | undefined): void {
     const { hasLockDelay, silenceMax, stopWithin } = this.timing;
     if (!hasLockDelay || this.ended) return;
-    this.#send(
-      { op: "timing", silence_ms: Math.ceil(silenceMax), stop_ms: Math.ceil(stopWithin), address },
-      (reply) => {
-        this.#isDirect = reply.direct === true;
-      },
-    );
+    this.#send(timingRequest(silenceMax, stopWithin, address), (reply) => {
+      this.#isDirect = reply.direct === true;
+    });
   }
 
   /** How much of a time to stop is left if it began at this moment. */
@@ -282,7 +289,7 @@ export class Session {
   #send(request: Message, replied?: Replied, ended?: Pending["ended"]): number {
     const id = ++this.#lastId;
     this.#expect(id, { sent: this.#now, replied, ended });
-    this.outbox.push(JSON.stringify({ id, ...request }));
+    this.outbox.push(`{"id":${id},${JSON.stringify(request).slice(1)}`);
     return id;
   }
 
@@ -319,8 +326,27 @@ export class Session {
     else {
       this.#deferred.delete(ticket);
       for (const name of names) this.#names.set(name, "acquiring");
-      ticket.request = this.#send(request, (reply, validUntil) => this.#acquired(ticket, reply, validUntil));
+      ticket.request = this.#send(request, (reply, validUntil) =>
+        this.#acquired(ticket, reply, validUntil, ticket.params.waits && validUntil !== undefined),
+      );
     }
+  }
+
+  /** Takes over the acquire that was the last request of the handshake. */
+  adopt(ticket: PendingAcquire, sent: number, isDirect: boolean): void {
+    this.#isDirect = isDirect;
+    this.#tickets.add(ticket);
+    for (const name of ticket.params.names) this.#names.set(name, "acquiring");
+    ticket.request = this.#lastId;
+    // A handshake has no heartbeats. After a slow one the silence counts from now, which is safe
+    // because the program then gets the grant only after the answer to a later request.
+    const isLate = this.#now - sent > this.timing.heartbeatWithin(this.timing.certainMin);
+    const replied: Replied = (reply, until) => {
+      const isOld = until !== undefined && this.#now - sent > this.timing.heartbeatWithin(until - sent);
+      this.#acquired(ticket, reply, until, isLate || isOld);
+    };
+    this.#expect(ticket.request, { sent, replied });
+    if (isLate) this.deadline = this.#now + this.timing.silenceMax;
   }
 
   /** Why the client cannot ask for these names. */
@@ -332,7 +358,7 @@ export class Session {
       const text = `this program needs ${stopWithin} ms to stop, and the file server's lease allows ${stopMax} ms`;
       return new TooSlowError(`${this.server}: ${text}; lower stopWithinMs, or raise the server's lease time`);
     }
-    const taken = names.find((name) => this.elsewhere.has(name) || (this.#names.get(name) ?? "leaving") !== "leaving");
+    const taken = names.find((name) => this.reserved.has(name) || (this.#names.get(name) ?? "leaving") !== "leaving");
     if (taken === undefined) return undefined;
     const remedy = "to make tasks wait for each other, use the package's lock() or run()";
     return new AlreadyHeldError(`this client already holds the lock ${taken}, or is acquiring it; ${remedy}`, taken);
@@ -344,7 +370,7 @@ export class Session {
     ticket.reject(why);
   }
 
-  #acquired(ticket: PendingAcquire, reply: Message, validUntil: number | undefined): void {
+  #acquired(ticket: PendingAcquire, reply: Message, validUntil: number | undefined, renews: boolean): void {
     const { params } = ticket;
     if (!reply.ok) {
       this.#refuse(ticket, params.refusal(this.server, reply));
@@ -356,7 +382,7 @@ export class Session {
     this.#held.add(grant);
     for (const name of params.names) this.#names.set(name, grant);
     if (!this.#tickets.has(ticket)) this.release(grant);
-    else if (params.waits && validUntil !== undefined) {
+    else if (renews) {
       // It counts from when the request was sent, perhaps long ago. One more heartbeat renews it.
       this.#send({ op: "ping" }, (_, renewed) => this.#deliver(ticket, grant, renewed ?? validUntil));
     } else this.#deliver(ticket, grant, validUntil);
@@ -434,13 +460,18 @@ export class Session {
         if (reply.ok || names.length === 1) this.#free(names);
         else for (const lock of names) this.#send({ op: "release", lock }, () => this.#free([lock]));
       };
-      this.#send({ op: "release", ...(names.length === 1 ? { lock: names[0] } : { locks: names }) }, replied, ended);
+      this.#send(
+        names.length === 1 ? { op: "release", lock: names[0] } : { op: "release", locks: names },
+        replied,
+        ended,
+      );
     }
     this.#held.delete(grant);
   }
 
   #free(names: string[]): void {
     for (const name of names) this.#names.delete(name);
+    if (this.#deferred.size === 0) return;
     for (const ticket of [...this.#deferred]) {
       if (ticket.params.names.some((name) => names.includes(name))) this.acquire(ticket);
     }
@@ -483,6 +514,7 @@ export class Session {
   #event(message: Message): void {
     const { event } = message;
     if (event === "revoke") this.#revoke(message);
+    if (event === "lost" || event === "suspect") this.#hadTrouble = true;
     if (event === "locks") this.watcher?.(message);
     const lock = printable(message.lock);
     const grant = this.#names.get(lock);

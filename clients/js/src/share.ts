@@ -19,7 +19,8 @@ export const WHERE: Rule = [
 ];
 
 /** A copy in which equal labels look the same, or nothing if there are none. */
-export function sorted(where: Labels = {}): Labels | undefined {
+export function sorted(where: Labels | undefined): Labels | undefined {
+  if (!where) return undefined;
   const entries = Object.entries(where).sort(([a], [b]) => (a < b ? -1 : 1));
   return entries.length > 0 ? Object.fromEntries(entries) : undefined;
 }

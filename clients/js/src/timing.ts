@@ -12,7 +12,12 @@ const HEARTBEAT_MS_MIN = 100;
 const HEARTBEATS = 4;
 /** A lease has to leave this much for a heartbeat and a slow answer, or half of itself. */
 const CERTAIN_MS_MIN = 2000;
-const STOP_MS_DEFAULT = 10_000;
+export const STOP_MS_DEFAULT = 10_000;
+export const SILENCE_MS_DEFAULT = 20_000;
+
+export function timingRequest(silenceMs: number, stopMs: number, address: string | undefined): Message {
+  return { op: "timing", silence_ms: Math.ceil(silenceMs), stop_ms: Math.ceil(stopMs), address };
+}
 
 /** The program's times, fitted to those in the daemon's reply to hello. */
 export class Timing {
@@ -28,7 +33,7 @@ export class Timing {
   /** How much longer the program takes to stop than the daemon assumes. */
   readonly #extraStopTime: number;
 
-  constructor(welcome: Message, silenceMax = 20_000, stopWithin?: number) {
+  constructor(welcome: Message, silenceMax = SILENCE_MS_DEFAULT, stopWithin?: number) {
     const optional = (name: string) => (welcome[name] === undefined ? Infinity : unsigned(welcome[name], name));
     const deadAfter = unsigned(welcome.dead_after_ms, "dead_after_ms");
     const [stop, validMin] = [optional("stop_ms"), optional("valid_ms_min")];

@@ -37,7 +37,8 @@ export function isObject(value: unknown): value is Message {
 export function decode(line: string): Message {
   try {
     // Inside a string, the quote before the colon would be escaped, so this finds only members.
-    const message: unknown = JSON.parse(line.replace(/"fence"\s*:\s*(\d+)(?=\s*[,}])/g, '"fence":"$1"'));
+    const exact = line.includes('"fence"') ? line.replace(/"fence"\s*:\s*(\d+)(?=\s*[,}])/g, '"fence":"$1"') : line;
+    const message: unknown = JSON.parse(exact);
     if (isObject(message)) return message;
   } catch {
     // The parser's message quotes the line, in which a server may have repeated the token.
@@ -54,6 +55,19 @@ export function unsigned(value: unknown, what: string): number {
 /** Untrusted text, made safe for a message: shortened, and without control characters. */
 export function printable(text: unknown, otherwise = ""): string {
   return typeof text === "string" && text ? text.slice(0, TEXT_CHARS_MAX).replace(/\p{C}/gu, "\ufffd") : otherwise;
+}
+
+/** Removes control characters from a text, and truncates it to a number of bytes. */
+export function truncated(text: string | undefined, bytesMax: number): string | undefined {
+  const clean = (text ?? "").replace(/[\p{Cc}\p{Cs}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, " ");
+  let [fitted, bytes] = ["", 0];
+  for (const character of clean) {
+    // Jest's jsdom has no TextEncoder. Each %XX is one byte of UTF-8.
+    bytes += encodeURIComponent(character).replace(/%../g, "%").length;
+    if (bytes > bytesMax) break;
+    fitted += character;
+  }
+  return fitted || undefined;
 }
 
 export function messageOf(error: unknown): string {

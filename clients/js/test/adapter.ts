@@ -6,6 +6,7 @@ import {
   BusyError,
   type Client,
   connect,
+  lock as connectAndLock,
   type History,
   IncompleteHistoryError,
   type Lock,
@@ -39,7 +40,7 @@ interface Command extends LockOptions {
 
 const CAN =
   "cancel close exit fence job limit many names priority queue replace roles run sequence several shared slots " +
-  "spawn tasks token verify watch history pool settings";
+  "spawn tasks token verify watch history pool settings pipeline cycles detached";
 
 let client: Client;
 let held: Lock;
@@ -79,7 +80,11 @@ const commands = {
     const names = isPool ? all.map(withPool) : (lock ?? (resources || no_wait ? locks.map(withRole) : locks));
     waiting = new AbortController();
     const options = { shared: mode === "shared", waitMs: wait_ms ?? Infinity, slots, take, fence, priority, replace };
-    held = await client.lock(names, { ...options, sequence, signal: waiting.signal });
+    const forLock = { ...options, sequence, signal: waiting.signal };
+    const { server, token, timeout_ms: connectTimeoutMs } = command;
+    held = await (command.do === "acquire"
+      ? client.lock(names, forLock)
+      : connectAndLock(names, { ...forLock, server, token, connectTimeoutMs }));
     say({
       result: "held",
       slots: held.slots,
@@ -91,6 +96,7 @@ const commands = {
     if (signal.aborted) say({ event: "lost" });
     else signal.addEventListener("abort", () => say({ event: "lost" }));
   },
+  connect_and_acquire: (command: Command): Promise<void> => commands.acquire(command),
   async release() {
     await held.release();
     say({ result: "released" });

@@ -18,9 +18,10 @@ test("a connection to itself counts as refused", async (t) => {
     await once(listener, "listening");
     const { port } = listener.address() as AddressInfo;
     await once(listener.close(), "close");
-    const { port1, port2: channel } = new MessageChannel();
+    const { port1, port2: reports } = new MessageChannel();
+    const { port2: channel } = new MessageChannel();
     const address = { host, port, localAddress: host, localPort: port };
-    thread.postMessage({ channel, address, tls, lineBytesMax: 100 }, [channel]);
+    thread.postMessage({ channel, reports, address, tls, lineBytesMax: 100 }, [channel, reports]);
     const [event] = await once(port1, "message");
     assert.equal(event.code, "ECONNREFUSED");
   }

@@ -111,7 +111,7 @@ function staged({ hasUptime = true, timing = new Timing(WELCOME) } = {}) {
   };
   const connection = new Connection(link, new Session("db1", timing));
   const granted = (options = {}, members = "") => {
-    const held = acquire(connection, "a", { waitMs: 0, ...options });
+    const held = acquire(connection, new AcquireParams("a", { waitMs: 0, ...options }, 0), options);
     reports.push({ kind: "line", line: `{"id":2,"ok":true,"lock":"a"${members}}`, at: 0 });
     link.onReady();
     return held;

@@ -44,16 +44,14 @@ test("a blocked event loop does not pass for a silent daemon", async (t) => {
   assert.equal(await script(t, server, text).line(), "2");
 });
 
-/** Each client has a task that holds a lock, and one that waits for the other's. One has moved. */
+/** Each client has a task that holds a lock, and one that waits for the other's. One is refused. */
 async function crossed(a: Client, b: Client) {
   const [x, y] = [await a.lock("x"), await b.lock("y")];
   const forY = a.lock("y");
   await queued(a, "y", 1);
   const forX = b.lock("x");
-  await eventually(async () => {
-    const waiters = (await a.list()).flatMap((each) => each.waiters);
-    return waiters.some(({ session }) => session !== a.welcome.session && session !== b.welcome.session);
-  });
+  await b.ping();
+  await new Promise(setImmediate);
   return { x, y, forX, forY };
 }
 
@@ -67,7 +65,7 @@ test("tasks that hold one lock each are no deadlock, and their client still has 
   await Promise.all([b.lock("x"), a.lock("y")]);
 });
 
-test("closing a client ends the waits and locks of its further connections", async (t) => {
+test("closing a client ends the waits and locks of its tasks", async (t) => {
   for (const isGranted of [false, true]) {
     const { a, b, server } = await daemon(t);
     const { x, y, forX, forY } = await crossed(a, b);
@@ -79,6 +77,24 @@ test("closing a client ends the waits and locks of its further connections", asy
     for (const { code } of await ends) assert(codes.includes(code), code);
     await lock(["x", "y"], { server });
   }
+});
+
+test("a cycle that lasts is reported, unless a limit or a signal ends the wait before", async (t) => {
+  const { a, b } = await daemon(t);
+  const { y, forX, forY } = await crossed(a, b);
+  await assert.rejects(forX, DeadlockError);
+  await assert.rejects(b.lock("x", { waitMs: 100 }), { code: "timeout" });
+  await assert.rejects(b.lock("x", { signal: AbortSignal.timeout(100) }), { name: "TimeoutError" });
+  await Promise.all([y.release(), forY]);
+});
+
+test("closing a client ends the waits and locks of its further connections", async (t) => {
+  const { a, b } = await daemon(t);
+  await Promise.all([a.lock("first"), b.lock("y")]);
+  const x = await a.lock("x", { replace: "waiting" });
+  const forY = assert.rejects(a.lock("y", { replace: "waiting" }), { code: "disconnected" });
+  await queued(b, "y", 1);
+  await Promise.all([a.close(), forY, x.waitLost(), b.lock("x")]);
 });
 
 test("work under one lock that waits for another in a cycle is refused", async (t) => {

@@ -5,6 +5,7 @@ import { statSync } from "node:fs";
 import { userInfo } from "node:os";
 import { dirname, join, posix, resolve, win32 } from "node:path";
 import { parseServers, type Server } from "../address.js";
+import { rememberLast } from "../memo.js";
 import { printable } from "../wire.js";
 import { lineAt, orNothing, readText, within } from "./files.js";
 import { parse, TomlError } from "./toml.js";
@@ -30,16 +31,27 @@ export function placesOf(env: Variables, platform: string = process.platform): {
   return { user: chosen.length > 0 ? chosen : user, host };
 }
 
+const placesUnder = rememberLast((XDG_CONFIG_HOME?: string, HOME?: string) => placesOf({ XDG_CONFIG_HOME, HOME }));
+
+/** Makes a function that reads the first file of a list on each call, and parses it if it has changed. */
+function reader(): (paths: string[], env: Variables) => Config | undefined {
+  const parsed = rememberLast((text: string, path: string, HOME?: string, USERPROFILE?: string) =>
+    settingsOf(text, dirname(path), { HOME, USERPROFILE }),
+  );
+  return (paths, env) => {
+    const path = paths.find((each) => within(each, () => exists(each)));
+    return path ? within(path, () => parsed(readText(path), path, env.HOME, env.USERPROFILE)) : undefined;
+  };
+}
+
+const [readOfUser, readOfHost] = [reader(), reader()];
+
 /** The user's file counts where both say something. */
 export function readConfig(env: Variables, ofHost?: string): Config {
-  const read = (paths: string[]): Config => {
-    const path = paths.find((each) => within(each, () => exists(each)));
-    return path ? within(path, () => settingsOf(readText(path), dirname(path), env)) : {};
-  };
-  const places = placesOf(env);
-  const user = read(places.user);
-  const host = read(ofHost ? [ofHost] : places.host);
-  return { ...host, ...user, key: user.cert ? user.key : host.key };
+  const places = process.platform === "win32" ? placesOf(env) : placesUnder(env.XDG_CONFIG_HOME, env.HOME);
+  const user = readOfUser(places.user, env);
+  const host = readOfHost(ofHost ? [ofHost] : places.host, env);
+  return user ? { ...host, ...user, key: user.cert ? user.key : host?.key } : (host ?? {});
 }
 
 function exists(path: string): boolean {

@@ -28,7 +28,7 @@ export function within<T>(place: string, read: () => T): T {
 export function readBytes(path: string, bytesMax: number): Buffer {
   const file = openSync(path, "r");
   try {
-    const bytes = Buffer.alloc(bytesMax + 1);
+    const bytes = Buffer.allocUnsafe(bytesMax + 1);
     for (let length = 0; length <= bytesMax; ) {
       const count = readSync(file, bytes, length, bytes.length - length, null);
       if (count === 0) return bytes.subarray(0, length);

@@ -9,8 +9,10 @@ import { orNothing } from "./files.js";
 const ANCESTORS_MAX = 4096;
 /** The daemon takes this many keys. */
 const KEYS_MAX = 32;
+const SIGINT_MASK = 2n;
 
 export function outerRuns(env: Variables): OuterRuns | undefined {
+  if (!env.DISTRILOCK_OUTER && !env.DISTRILOCK_HELD && !env.DISTRILOCK_JOB) return undefined;
   // Each of the runs further out is NAMES/SESSION/WITNESS.
   const texts = (env.DISTRILOCK_OUTER ?? "").split(" ").filter(Boolean);
   const parts: (string | undefined)[][] = texts.map((text) => text.split("/"));
@@ -23,33 +25,61 @@ export function outerRuns(env: Variables): OuterRuns | undefined {
     allHaveKeys: entries.length >= runs.length,
     names: runs.flatMap(({ names }) => names),
     include: (name, { session, pid }) =>
-      runs.some((run) => run.session === session && run.names.includes(name)) && ancestorPids().includes(pid ?? 0),
+      runs.some((run) => run.session === session && run.names.includes(name)) &&
+      ancestry().some((each) => each.pid === pid),
   };
 }
 
-/** Processes that a run does not wait for inherit the variable too, so only ancestors count. */
+/** A process. Without /proc, only its id is known. */
+interface Process {
+  pid: number;
+  parent?: number;
+  group?: number;
+  session?: number;
+  ignoresInterrupt?: boolean;
+}
+
+/** Processes that a run does not wait for inherit the variable too. */
 function keysOf(entries: string[]): string[] {
-  const ancestors = entries.length > 0 ? ancestorPids() : [];
+  const line = entries.length > 0 ? ancestry() : [];
   const keys = entries.flatMap((entry) => {
     const [, key, pid] = /^([0-9a-f]{32}):(\d{1,10})(:|$)/.exec(entry) ?? [];
-    return key && ancestors.includes(Number(pid)) ? [key] : [];
+    const place = line.findIndex((each) => each.pid === Number(pid));
+    if (!key || place < 0) return [];
+    return !entry.split(":").includes("close") || isInForeground(line.slice(0, place)) ? [key] : [];
   });
   return keys.slice(0, KEYS_MAX);
 }
 
-/** This process, which the run has become under `run -F`, and those above it. */
-function ancestorPids(): number[] {
-  const found = [process.pid];
-  // There may be no /proc, or that of another PID namespace (pid_namespaces(7)).
-  const hasProc = orNothing(() => readlinkSync("/proc/self")) === String(process.pid);
-  for (let pid = process.ppid; pid > 0 && found.length < ANCESTORS_MAX; pid = hasProc ? parentOf(pid) : 0) {
-    found.push(pid);
-  }
-  return found;
+/**
+ * Whether the command of a `run --close` waits for the first of these processes, which lead up to the
+ * run. A shell makes its background commands ignore SIGINT, and a daemon starts a session.
+ */
+function isInForeground(below: Process[]): boolean {
+  return below.every((child, index) => {
+    const parent = below[index + 1];
+    if (!parent) return child.group === child.pid;
+    return child.session === parent.session && (!child.ignoresInterrupt || parent.ignoresInterrupt);
+  });
 }
 
-function parentOf(pid: number): number {
-  const stat = orNothing(() => readFileSync(`/proc/${pid}/stat`, "latin1")) ?? "";
+/** This process, which the run has become under `run -F`, and those above it. */
+function ancestry(): Process[] {
+  // There may be no /proc, or that of another PID namespace (pid_namespaces(7)).
+  const hasProc = orNothing(() => readlinkSync("/proc/self")) === String(process.pid);
+  if (!hasProc) return [process.pid, process.ppid].filter(Boolean).map((pid) => ({ pid }));
+  const line: Process[] = [];
+  for (let pid = process.pid; pid > 0 && line.length < ANCESTORS_MAX; pid = line.at(-1)?.parent ?? 0) {
+    line.push(processOf(pid));
+  }
+  return line;
+}
+
+function processOf(pid: number): Process {
+  const stat = orNothing(() => readFileSync(`/proc/${pid}/stat`, "latin1"));
+  if (!stat) return { pid };
   // The name of the process can contain anything (proc_pid_stat(5)).
-  return Number(stat.slice(stat.lastIndexOf(")")).split(" ")[2] ?? 0);
+  const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
+  const [, parent, group, session] = fields.slice(0, 4).map(Number);
+  return { pid, parent, group, session, ignoresInterrupt: (BigInt(fields[30] ?? 0) & SIGINT_MASK) !== 0n };
 }

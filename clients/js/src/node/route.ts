@@ -5,11 +5,14 @@ import { lstatSync, statSync } from "node:fs";
 import { hostname, userInfo } from "node:os";
 import { basename, isAbsolute, join } from "node:path";
 import { parseServer, parseServers, type Server, unquoted } from "../address.js";
-import { CONNECT_RULES, checkToken, type ConnectOptions as Portable, type Route, truncated } from "../connect.js";
+import { CONNECT_RULES, checkToken, type ConnectOptions as Portable, type Route } from "../connect.js";
 import type { Lock } from "../lock.js";
+import { rememberLast } from "../memo.js";
 import { type Rules, TEXT } from "../options.js";
+import { truncated } from "../wire.js";
 import { tlsOptions } from "./certificates.js";
 import { type Config, readConfig, type Variables } from "./config.js";
+import { canLinkDirectly, DirectLink } from "./direct.js";
 import { orNothing, readText, within } from "./files.js";
 import { hostNames } from "./host-names.js";
 import { outerRuns } from "./outer-runs.js";
@@ -36,42 +39,67 @@ const UNUSABLE = ["EACCES", "ECONNREFUSED", "ELOOP", "ENAMETOOLONG", "ENOENT", "
 
 const enclosingLocks = new AsyncLocalStorage<readonly Lock[]>();
 
+const serversOf = rememberLast((...texts: string[]) => parseServers(texts));
+const localServers = rememberLast((...sockets: string[]) =>
+  [...sockets.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer),
+);
+const serversOfVariable = rememberLast((text: string) =>
+  unquoted(text) ? within("$DISTRILOCK_SERVER", () => parseServers(unquoted(text))) : undefined,
+);
+
 /** Merges the options, the variables and the files. */
 export function settingsOf(options: ConnectOptions, env: Variables, config: Config) {
-  const variable = unquoted(env.DISTRILOCK_SERVER ?? "");
-  let servers = config.servers;
-  if (options.server !== undefined) servers = parseServers(options.server);
-  else if (variable) servers = within("$DISTRILOCK_SERVER", () => parseServers(variable));
+  const { server } = options;
+  const servers =
+    server === undefined
+      ? (serversOfVariable(env.DISTRILOCK_SERVER ?? "") ?? config.servers)
+      : serversOf(...(typeof server === "string" ? [server] : server));
   if (options.key && !options.cert) throw new TypeError("key needs cert");
   const ca = options.ca || env.DISTRILOCK_CA || config.ca;
   // A key belongs to its certificate.
-  const own = [options, { cert: env.DISTRILOCK_CERT, key: env.DISTRILOCK_KEY }, config].find(({ cert }) => cert);
+  const cert = env.DISTRILOCK_CERT;
+  const own = [options, { cert, key: cert && env.DISTRILOCK_KEY }, config].find(({ cert }) => cert);
   return { servers, ca, cert: own?.cert, key: own?.key || own?.cert, token: tokenOf(options, env, config) };
 }
 
 export function routeOf(options: ConnectOptions, env: Variables = process.env): Route {
   const { servers, ca, cert, key, token } = settingsOf(options, env, readConfig(env));
-  const user = orNothing(() => userInfo().username);
+  const runs = outerRuns(env);
+  const hasTls = servers?.some(({ transport }) => transport === "tls");
   return {
     servers: servers ?? ofThisHost(env),
     triesNext: (code) => servers !== undefined || UNUSABLE.includes(code ?? ""),
-    options: {
-      ...options,
-      name: options.name || `${user ?? "somebody"}@${hostname()}`,
-      token,
-    },
-    process: {
-      host: truncated(hostname(), 64),
-      user: truncated(user, 64),
-      command: truncated(command(), 256),
-      pid: process.pid,
-    },
+    options: Object.assign({}, options, { token }),
+    process: describeProcess,
     hostNames,
-    certificates: JSON.stringify([ca, cert, key]),
-    outerRuns: outerRuns(env),
+    certificates: ca || cert ? JSON.stringify([ca, cert, key]) : "",
+    identity: `${process.geteuid?.()} ${runs?.keys()} ${hasTls && [ca, cert, key].map(versionOf)}`,
+    outerRuns: runs,
     enclosingLocks,
-    dial: (server) => new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, cert, key) : undefined),
+    dial: (server) =>
+      canLinkDirectly(server)
+        ? new DirectLink(server)
+        : new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, cert, key) : undefined),
   };
+}
+
+const statOf = (path: string) => orNothing(() => statSync(path, { throwIfNoEntry: false }));
+
+/** Changes when a file is written or replaced. */
+function versionOf(path: string | undefined): string {
+  const found = path && statOf(path);
+  return found ? `${found.ino}:${found.ctimeMs}` : "";
+}
+
+function describeProcess() {
+  const [user, host] = [orNothing(() => userInfo().username), hostname()];
+  const fields = {
+    host: truncated(host, 64),
+    user: truncated(user, 64),
+    command: truncated(command(), 256),
+    pid: process.pid,
+  };
+  return { name: `${user ?? "somebody"}@${host}`, fields };
 }
 
 /** The script's name. Arguments may be secrets, and with `node -e` the first takes its place. */
@@ -84,7 +112,8 @@ function tokenOf({ token, tokenFile }: ConnectOptions, env: Variables, config: C
   if (token !== undefined && tokenFile !== undefined) throw new TypeError("give either token or tokenFile");
   if (token !== undefined) return token.trim();
   // `distrilock run --fence` sets the variable to the fence, as release 0.2 did.
-  const variable = env.DISTRILOCK_TOKEN === env.DISTRILOCK_FENCE ? "" : unquoted(env.DISTRILOCK_TOKEN ?? "");
+  const text = env.DISTRILOCK_TOKEN;
+  const variable = text && text !== env.DISTRILOCK_FENCE && unquoted(text);
   if (variable && !tokenFile) return checkToken(variable, "$DISTRILOCK_TOKEN");
   const path = tokenFile || env.DISTRILOCK_TOKEN_FILE || config.token_file;
   return path ? checkToken(unquoted(within(path, () => readText(path))), path) : undefined;
@@ -93,8 +122,7 @@ function tokenOf({ token, tokenFile }: ConnectOptions, env: Variables, config: C
 /** The addresses to try if nothing names a server. */
 export function ofThisHost(env: Variables): Server[] {
   const sockets = ["/run/distrilock/distrilock.sock", ownSocket(env.XDG_RUNTIME_DIR ?? "")];
-  const present = sockets.filter((path) => path && orNothing(() => statSync(path)));
-  return [...present.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer);
+  return localServers(...sockets.filter((path): path is string => Boolean(path && statOf(path))));
 }
 
 /** The socket of a daemon that this user started by hand, if nobody else can write its folder. */
@@ -103,7 +131,7 @@ function ownSocket(runtime: string): string | undefined {
   // After su, the variable may still be that of the previous user.
   const hasRuntime = isAbsolute(runtime) && orNothing(() => statSync(runtime).uid) === user;
   const folder = hasRuntime ? join(runtime, "distrilock") : `/tmp/distrilock-${user}`;
-  const found = orNothing(() => lstatSync(folder));
+  const found = orNothing(() => lstatSync(folder, { throwIfNoEntry: false }));
   if (!found?.isDirectory() || found.uid !== user || found.mode & 0o077) return undefined;
   return join(folder, `distrilock-${orNothing(() => statSync("/proc/self/ns/net").ino) ?? 0}.sock`);
 }

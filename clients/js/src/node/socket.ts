@@ -1,5 +1,6 @@
-// The link of Node: the program's end of a socket that thread.cts owns. Its reports can be taken
-// without the event loop, so even code that never awaits learns of a loss.
+// The link for TLS, Bun and Deno, and wherever direct.ts does not apply: the program's end of a
+// socket that thread.cts owns. Its reports can be taken without the event loop, so even code that
+// never awaits learns of a loss.
 
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { isLoopback, type Server } from "../address.js";
@@ -8,6 +9,7 @@ import type { Link, LinkEvent } from "../link.js";
 import { LINE_BYTES_MAX, printable } from "../wire.js";
 import type { TlsOptions } from "./certificates.js";
 import { atExit, listenForExit, writtenFlag } from "./exit.js";
+import type { Standby } from "./standby.cjs";
 import type { Dial, ThreadCommand, ThreadEvent } from "./thread.cjs";
 import { source } from "./thread-source.js";
 import { hostClock, ThreadClock } from "./time.js";
@@ -47,13 +49,29 @@ function startThread(): Worker {
   return worker;
 }
 
+export function orderThread(order: Dial | Standby): void {
+  thread ??= startThread();
+  thread.postMessage(order, "reports" in order ? [order.channel, order.reports] : [order.channel]);
+}
+
+export const isThreadStarting = () => !isOnline;
+export const threadEnded = () => `the connection's thread ended: ${threadFailure}`;
+
+/** Reports the end of a link, with a remedy if its code has one. */
+export function closedEvent(why: string, code: string | undefined): LinkEvent {
+  const remedy = REMEDIES.find(([codes]) => codes.test(code ?? ""));
+  return { kind: "closed", why: printable(why.trim()) + (remedy ? `; ${remedy[1]}` : ""), code };
+}
+
 export class SocketLink implements Link {
   readonly clock = hostClock();
   onReady = () => {};
   onLeave = (_mayReturn: boolean) => {};
   readonly #exited = () => this.onLeave(false);
   readonly #channel: MessagePort;
-  readonly #notices: ThreadEvent[] = [];
+  readonly #reports: MessagePort;
+  /** Follows the last report of a thread that has ended. */
+  readonly #last: ThreadEvent[] = [];
   readonly #isTcp: boolean;
   readonly #threadClock = new ThreadClock();
   #heartbeatMs = 0;
@@ -63,28 +81,29 @@ export class SocketLink implements Link {
   constructor({ transport, host, port }: Server, tls: TlsOptions | undefined) {
     if (transport.startsWith("ws")) throw new Error("WebSocket is for browsers; in Node, use tcp://, tls:// or unix:");
     this.#isTcp = transport === "tcp";
-    thread ??= startThread();
     const { port1, port2: channel } = new MessageChannel();
     const address = transport === "unix" ? { path: host } : { host, port };
-    thread.postMessage({ channel, address, tls, lineBytesMax: LINE_BYTES_MAX } satisfies Dial, [channel]);
-    const note = (notice: ThreadEvent) => {
-      this.#notices.push(notice);
-      this.onReady();
-    };
+    const { port1: received, port2: reports } = new MessageChannel();
+    orderThread({ channel, reports, address, tls, lineBytesMax: LINE_BYTES_MAX });
     this.#channel = port1;
-    port1.on("message", note);
-    port1.on("close", () => note({ kind: "closed", why: `the connection's thread ended: ${threadFailure}` }));
+    this.#reports = received;
+    port1.on("message", () => this.onReady());
+    port1.on("close", () => {
+      this.#last.push({ kind: "closed", why: threadEnded() });
+      this.onReady();
+    });
     listenForExit();
     atExit.add(this.#exited);
   }
 
   get isStarting(): boolean {
-    return !isOnline;
+    return isThreadStarting();
   }
 
   take(): LinkEvent | undefined {
     this.clock.now();
-    const notice: ThreadEvent | undefined = this.#notices.shift() ?? receiveMessageOnPort(this.#channel)?.message;
+    const notice: ThreadEvent | undefined =
+      (atExit.has(this.#exited) ? receiveMessageOnPort(this.#reports)?.message : undefined) ?? this.#last.shift();
     // The thread's clock does not count sleep. If the host slept meanwhile, a heartbeat counts as
     // sent before that, and a line as received after it.
     switch (notice?.kind) {
@@ -97,10 +116,8 @@ export class SocketLink implements Link {
         return notice;
       case "opened":
         return { kind: "opened", isPrivate: !this.#isTcp || isLoopback(notice.peer), address: notice.address };
-      case "closed": {
-        const remedy = REMEDIES.find(([code]) => code.test(notice.code ?? ""));
-        return { ...notice, why: printable(notice.why.trim()) + (remedy ? `; ${remedy[1]}` : "") };
-      }
+      case "closed":
+        return closedEvent(notice.why, notice.code);
       default:
         this.#sleptBefore = this.clock.slept;
         return undefined;
@@ -125,5 +142,6 @@ export class SocketLink implements Link {
     if (!atExit.delete(this.#exited)) return;
     if (lastLine) this.#channel.postMessage({ last: `${lastLine}\n`, written: writtenFlag() } satisfies ThreadCommand);
     this.#channel.close();
+    this.#reports.close();
   }
 }

@@ -1,13 +1,16 @@
-// The thread that owns all sockets, so that heartbeats go on while the program's event loop is
-// blocked. It decides nothing: it reports what it sent and received, and when. It runs from a
-// string, so it can import only Node's modules.
+// The thread that owns the sockets of socket.ts, so that heartbeats go on while the program's event
+// loop is blocked. It decides nothing: it reports what it sent and received, and when. It runs from
+// a string, so it can import only Node's modules and what build.mjs puts into that string.
 
-import { statSync } from "node:fs";
 import { connect, isIP, type Socket } from "node:net";
 import { type MessagePort, parentPort } from "node:worker_threads";
+import { isSelfConnected, ownAddress } from "./endpoints.js";
 
 export interface Dial {
+  /** Takes commands, and wakes the program. */
   channel: MessagePort;
+  /** Nobody listens to this one: in Deno, `receiveMessageOnPort` can overtake a listener. */
+  reports: MessagePort;
   address: { path: string } | { host: string; port: number };
   tls: { ca?: string[]; cert?: string; key?: string } | undefined;
   lineBytesMax: number;
@@ -56,37 +59,19 @@ function dial({ address, tls }: Dial): Socket {
   return secure.connect({ ...options, ...tls, servername, rejectUnauthorized: true, minVersion: "TLSv1.2" });
 }
 
-function endpoint(ip: string | undefined, port: number | undefined): string | undefined {
-  const host = ip?.split("%")[0];
-  return host ? `${isIP(host) === 6 ? `[${host}]` : host}:${port}` : undefined;
-}
-
-/** Shows the daemon that no proxy is in between (docs/reference/protocol.md, the request `timing`). */
-function ownAddress(socket: Socket, { address }: Dial): string | undefined {
-  if ("host" in address) {
-    const ends = [endpoint(socket.localAddress, socket.localPort), endpoint(socket.remoteAddress, socket.remotePort)];
-    return ends.every(Boolean) ? ends.join(" ") : undefined;
-  }
-  try {
-    const { ino, mtimeMs } = statSync(address.path, { bigint: true });
-    return `unix:${ino}:${mtimeMs / 1000n}`;
-  } catch {
-    return undefined; // An abstract socket has no file.
-  }
-}
-
-/** If nothing listens on a port of this host, the kernel may choose that port as the source. */
-function isSelfConnected(socket: Socket): boolean {
-  return !!socket.localPort && socket.localPort === socket.remotePort && socket.localAddress === socket.remoteAddress;
-}
-
 function failure(error: NodeJS.ErrnoException & { reason?: string }): ThreadEvent {
   return { kind: "closed", why: error.reason || error.message || String(error.code), code: error.code };
 }
 
+function report({ channel, reports }: Dial, notice: ThreadEvent): void {
+  reports.postMessage(notice);
+  channel.postMessage(null);
+}
+
 function serve(socket: Socket, dialed: Dial): void {
   const { channel, tls, lineBytesMax } = dialed;
-  const tell = (notice: ThreadEvent) => channel.postMessage(notice);
+  const path = "path" in dialed.address ? dialed.address.path : undefined;
+  const tell = (notice: ThreadEvent) => report(dialed, notice);
   let input: Buffer = Buffer.alloc(0);
   let heartbeat: NodeJS.Timeout | undefined;
   let pings = 0;
@@ -99,11 +84,11 @@ function serve(socket: Socket, dialed: Dial): void {
     socket.write(`${JSON.stringify({ id, op: "ping" })}\n`);
   };
   socket.setNoDelay(true);
-  const opened = () => tell({ kind: "opened", peer: socket.remoteAddress ?? "", address: ownAddress(socket, dialed) });
+  const opened = () => tell({ kind: "opened", peer: socket.remoteAddress ?? "", address: ownAddress(socket, path) });
   socket.on("secureConnect", opened);
   socket.on("connect", () => {
     if (isSelfConnected(socket)) {
-      const why = `connect ECONNREFUSED ${ownAddress(socket, dialed)}`;
+      const why = `connect ECONNREFUSED ${ownAddress(socket, path)}`;
       // Closing with unread bytes is a reset. It leaves no TIME_WAIT, which would keep the daemon
       // from its port for a minute. TLS has sent its hello already, and has no resetAndDestroy().
       if (!tls) socket.write("\n");
@@ -141,6 +126,7 @@ function serve(socket: Socket, dialed: Dial): void {
     }
   });
   channel.on("close", () => {
+    dialed.reports.close();
     clearInterval(heartbeat);
     // Closing with unread bytes would reset the connection, which may overtake the last text.
     if (isClosing) setTimeout(() => socket.destroy(), DRAIN_MS);
@@ -149,9 +135,10 @@ function serve(socket: Socket, dialed: Dial): void {
 }
 
 parentPort?.on("message", (order: Dial) => {
+  if (!("address" in order)) return;
   try {
     serve(dial(order), order);
   } catch (error) {
-    order.channel.postMessage(failure(error as Error));
+    report(order, failure(error as Error));
   }
 });
