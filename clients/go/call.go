@@ -120,6 +120,9 @@ func (k *call) serve(t *queueEntry) (*Lock, error) {
 // awaitTurn returns when the call may ask the daemon, or its limit is over. The daemon ends only
 // the cycles that it sees, so a call that may be part of one asks before its turn.
 func (k *call) awaitTurn(limit context.Context, t *queueEntry) error {
+	if t.admitted.settled() {
+		return k.ctx.Err()
+	}
 	for pause := cycleCheckFirst; ; pause = minOf(2*pause, cycleCheckMax) {
 		check := time.NewTimer(pause)
 		select {
@@ -168,22 +171,44 @@ func (k *call) lastTry() (*Lock, error) {
 // request asks on the client's first connection if it can, and otherwise on another one.
 func (k *call) request(t *queueEntry) (*Lock, error) {
 	c, a := k.client, t.params
-	if a.sameConnection || !a.isImmediate() && c.Err() == nil {
-		lock, err := k.requestOn(c.main, t)
+	if a.sameConnection {
+		return k.requestOn(c.main, t)
+	}
+	if !a.isImmediate() && c.Err() == nil {
+		lock, err := k.requestOnFirst(t)
+		if k.falseDeadlock(err) {
+			lock, err = k.outwaitCycle(t)
+		}
 		// The connection may have been cut unnoticed while the call was queued.
 		cut := t.queued && errors.Is(err, ErrDisconnected)
-		if a.sameConnection || !cut && !errors.Is(err, ErrAlreadyHeld) && !k.falseDeadlock(err) {
+		if !cut && !errors.Is(err, ErrAlreadyHeld) {
+			return lock, err
+		}
+	}
+	var extra *connection
+	if a.isRepeatable() || t.queued {
+		extra = c.takeIdle()
+	}
+	if extra != nil {
+		replies, began := extra.replies(), time.Now()
+		lock, err := k.requestOnExtra(extra, t)
+		if !a.isRepeatable() || !isStale(err, time.Since(began), extra.replies() != replies) {
 			return lock, err
 		}
 	}
 	k.use(c.main)
-	extra, err := c.extra(k.ctx)
+	extra, err := c.openExtra(k.ctx)
 	if err != nil {
 		if err != k.ctx.Err() && c.Err() != nil {
 			c.queues.leave(t, err, func(*queueEntry) bool { return true }) // The daemon is gone.
 		}
 		return nil, err
 	}
+	return k.requestOnExtra(extra, t)
+}
+
+func (k *call) requestOnExtra(extra *connection, t *queueEntry) (*Lock, error) {
+	c, a := k.client, t.params
 	lock, err := k.requestOn(extra, t)
 	// This connection holds only what a request for several names has gathered. One with Replace is
 	// not repeated: it might replace a newer one.
@@ -194,7 +219,7 @@ func (k *call) request(t *queueEntry) (*Lock, error) {
 		err = closed // It may have been granted what Close has just released.
 	}
 	if err != nil {
-		if !c.keepIdle(extra, a) {
+		if !errors.Is(err, ErrBusy) || !c.keepIdle(extra, a) {
 			extra.end(ErrClosed)
 		}
 		return nil, err
@@ -242,25 +267,4 @@ func (k *call) share(lock *Lock) *Lock {
 		}
 	}
 	return lock
-}
-
-// falseDeadlock reports whether err is about a cycle that the work is not part of. The daemon takes
-// a connection for one thread of work, so it sees cycles among unrelated goroutines. In a real one,
-// somebody waits for a lock from whose context the call's descends.
-func (k *call) falseDeadlock(err error) bool {
-	if !errors.Is(err, ErrDeadlock) || errors.Is(err, errJobDeadlock) {
-		return false
-	}
-	var scope Scope
-	if k.client.main.hasJobs {
-		scope = Everywhere() // Such a daemon also finds cycles across daemons.
-	}
-	for lock := FromContext(k.ctx); lock != nil; lock = FromContext(lock.ctx) {
-		for _, name := range lock.claim.params.names {
-			if info, err := k.client.Peek(k.ctx, name, scope); err != nil || info.WaitersTotal > 0 {
-				return k.ctx.Err() != nil // The next attempt then returns that.
-			}
-		}
-	}
-	return true
 }

@@ -104,7 +104,7 @@ func (s *session) loseUnconfirmed(c *claim) {
 
 func (s *session) acquire(a *acquireParams, cancel func(error)) *claim {
 	c := &claim{
-		params: a, cancel: cancel, proven: never, suspects: map[string]instant{},
+		params: a, cancel: cancel, proven: never,
 		acquired: newResult(), released: newResult(),
 	}
 	s.start(c)
@@ -241,13 +241,15 @@ func (s *session) sendRelease(c *claim) {
 			names = append(names, name)
 		}
 	}
-	request := object{"op": "release", "locks": names}
+	request := object{"op": "release"}
 	switch len(names) {
 	case 0:
 		c.released.settle(c.lost)
 		return
 	case 1:
-		request = object{"op": "release", "lock": names[0]}
+		request["lock"] = names[0]
+	default:
+		request["locks"] = names
 	}
 	s.send(request, func(reply *message, _ instant) {
 		if reply == nil {

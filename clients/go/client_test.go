@@ -74,17 +74,14 @@ func TestWorkThatWouldWaitForItselfIsRefused(t *testing.T) {
 	is(t, errorOf(client.Lock(background, "gpu", Slots(3))), ErrMismatch)
 }
 
-func TestACycleOfConnectionsIsADeadlockOnlyForNestedWork(t *testing.T) {
+func TestACycleOfConnectionsIsRefusedAtOnceOnlyForNestedWork(t *testing.T) {
 	d := daemonFor(t)
 	a, b := d.client(t), d.client(t)
 	x, y := must(a.Lock(background, "x")), must(b.Lock(background, "y"))
 	forY := queue(a, "y")
 	is(t, errorOf(b.Lock(y.Context(), "x")), ErrDeadlock)
-	forX := queue(b, "x", Wait(patience))
-	eventually("the wait moves to another connection", func() bool {
-		waiters := must(a.List(background))[0].Waiters
-		return len(waiters) == 1 && waiters[0].Session != b.Daemon().Session
-	})
+	is(t, errorOf(b.Lock(background, "x", Wait(100*time.Millisecond))), ErrTimeout)
+	forX := askingAgain(b, func() (*Lock, error) { return b.Lock(background, "x", Wait(patience)) })
 	check(x.Release())
 	must(forX())
 	check(y.Release())
@@ -239,14 +236,9 @@ func TestACycleBesideTheLocksOfTheWorkIsNoDeadlock(t *testing.T) {
 	x, y := must(a.Lock(background, "x")), must(b.Lock(background, "y"))
 	forY := queue(a, "y")
 	outer := must(b.Lock(background, "outer"))
-	forX := later(func() (*Lock, error) {
+	forX := askingAgain(b, func() (*Lock, error) {
 		defer outer.Release()
 		return b.Lock(outer.Context(), "x")
-	})
-	eventually("the wait ends, or moves to another connection", func() bool {
-		b.mutex.Lock()
-		defer b.mutex.Unlock()
-		return len(b.extras) > 0 || outer.Err() != nil
 	})
 	check(x.Release())
 	is(t, errorOf(forX()), nil)

@@ -1,7 +1,6 @@
 package distrilock
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"io"
@@ -19,33 +18,46 @@ const (
 	byeWithin = 2 * time.Second
 )
 
-// connection drives a session: one goroutine reads, one writes, and a timer keeps the deadlines. No
-// I/O happens under the mutex, so a daemon that does not read cannot delay the report of a loss.
+// connection drives a session: one goroutine reads, one writes, and a timer keeps the deadlines. A
+// lone caller writes and reads by itself. Nothing blocks under the mutex, so a daemon that does not
+// read cannot delay the report of a loss.
 type connection struct {
-	daemon  Daemon
-	hasJobs bool     // the daemon knows the request job
-	socket  net.Conn // beneath TLS, whose own Close may block
-	stream  io.Writer
-	wake    chan struct{} // there is something to write
-	ended   *result       // no more locks can be acquired
-	closed  *result       // nothing more is sent, and the socket is closed or about to be
-	unread  *result       // nothing more is read
+	daemon    Daemon
+	hasJobs   bool // the daemon knows the request job
+	isLimited bool // the identity may have only so many sessions
+	opened    instant
+	socket    net.Conn // beneath TLS, whose own Close may block
+	stream    io.Writer
+	writeNow  func([]byte) int // writes what fits without blocking; nil where that is not possible
+	lines     *lineReader
+	loan      chan struct{} // whoever takes its element may read, and puts it back
+	wake      chan struct{} // there is something to write
+	ended     *result       // no more locks can be acquired
+	closed    *result       // nothing more is sent, and the socket is closed or about to be
+	unread    *result       // nothing more is read
 
 	mutex     sync.Mutex
 	session   *session
 	clock     func() instant
 	timer     *time.Timer
-	broken    bool // reading or writing has failed
-	isClosing bool // the session is over, and the socket is being closed
+	timerAt   instant // when it fires
+	isWriting bool    // the writer has taken bytes from the outbox
+	broken    bool    // reading or writing has failed
+	isClosing bool    // the session is over, and the socket is being closed
 }
 
-func newConnection(socket net.Conn, stream io.Writer, lines *bufio.Scanner, daemon Daemon, t timing) *connection {
+func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon Daemon, t timing) *connection {
 	c := &connection{
 		daemon: daemon, socket: socket, wake: make(chan struct{}, 1), ended: newResult(), closed: newResult(),
 		stream: stream, unread: newResult(), session: newSession(daemon.Server, t), clock: newClock(),
+		lines: lines, loan: make(chan struct{}, 1),
 	}
-	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) {}) })
-	go c.read(lines)
+	c.opened = c.clock()
+	if stream == socket {
+		c.writeNow = immediateWriter(socket)
+	}
+	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) { c.timerAt = never }) })
+	go c.read()
 	go c.write()
 	return c
 }
@@ -63,6 +75,10 @@ func (c *connection) with(act func(*session)) {
 	s.advance(now)
 	act(s)
 	s.tick()
+	// The requests of several callers are cheaper in one write.
+	if len(s.outbox) > 0 && len(s.pending) == 1 && c.writeNow != nil && !c.isWriting {
+		s.outbox = append(s.outbox[:0], s.outbox[c.writeNow(s.outbox):]...)
+	}
 	if len(s.outbox) > 0 {
 		notify(c.wake)
 	}
@@ -81,7 +97,10 @@ func (c *connection) with(act func(*session)) {
 			c.closed.settle(nil)
 		}
 	case s.busy() || s.ended != nil:
-		c.timer.Reset(minOf(s.nextTick()-s.now, timerMax))
+		if at := minOf(s.nextTick(), now+timerMax); at < c.timerAt || c.timerAt <= now {
+			c.timerAt = at
+			c.timer.Reset(at - now)
+		}
 	}
 }
 
@@ -106,10 +125,25 @@ func (c *connection) awaitBye() {
 	}
 }
 
-// idle reports whether the connection is as good as a new one.
-func (c *connection) idle() (idle bool) {
-	c.with(func(s *session) { idle = s.cannotAcquire() == nil && !s.busy() && len(s.names) == 0 })
-	return idle
+// reusableFor returns how much longer the connection is as good as a new one.
+func (c *connection) reusableFor() (left time.Duration) {
+	c.with(func(s *session) {
+		if s.cannotAcquire() == nil && !s.busy() && len(s.names) == 0 {
+			left = c.opened + reuseTime - s.now
+		}
+	})
+	return left
+}
+
+// mayLinger reports whether the connection certainly keeps no other process from connecting.
+func (c *connection) mayLinger() (may bool) {
+	c.with(func(s *session) { may = !c.isLimited && (s.agreed || c.daemon.Identity == "") })
+	return may
+}
+
+func (c *connection) replies() (count uint64) {
+	c.with(func(s *session) { count = s.replies })
+	return count
 }
 
 func notify(channel chan<- struct{}) {
@@ -129,18 +163,6 @@ func (c *connection) fail(why error) {
 	})
 }
 
-func (c *connection) read(lines *bufio.Scanner) {
-	defer c.unread.settle(nil)
-	for {
-		m, err := readMessage(lines)
-		if err != nil {
-			c.fail(err)
-			return
-		}
-		c.with(func(s *session) { s.receive(m) })
-	}
-}
-
 func (c *connection) write() {
 	for {
 		select {
@@ -149,11 +171,12 @@ func (c *connection) write() {
 		case <-c.wake:
 		}
 		var lines []byte
-		c.with(func(s *session) { lines, s.outbox = s.outbox, nil })
+		c.with(func(s *session) { lines, s.outbox, c.isWriting = s.outbox, nil, true })
 		if _, err := c.stream.Write(lines); err != nil {
 			c.fail(err)
 			return
 		}
+		c.with(func(*session) { c.isWriting = false })
 	}
 }
 
@@ -187,15 +210,13 @@ func ask[T any](ctx context.Context, c *connection, about *claim, request object
 			answer.settle(err)
 		})
 	})
-	select {
-	case <-answer.done:
-		if answer.err != nil {
-			return none, answer.err
-		}
-		return value, nil
-	case <-ctx.Done():
+	if !c.await(answer, ctx.Done()) {
 		return none, ctx.Err()
 	}
+	if answer.err != nil {
+		return none, answer.err
+	}
+	return value, nil
 }
 
 // closeAll returns when the daemon has released the locks of these connections, or had time to.
@@ -210,6 +231,6 @@ func closeAll(connections ...*connection) {
 	})
 	defer patience.Stop()
 	for _, c := range connections {
-		<-c.closed.done
+		c.await(c.closed, nil)
 	}
 }

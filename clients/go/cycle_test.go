@@ -5,6 +5,24 @@ import (
 	"testing"
 )
 
+// askingAgain returns once the daemon has refused a call several times.
+func askingAgain(client *Client, call func() (*Lock, error)) func() (*Lock, error) {
+	before, waiter := client.main.replies(), later(call)
+	eventually("it asks again", func() bool { return client.main.replies() >= before+3 })
+	return waiter
+}
+
+func TestACycleThatLastsIsReportedWithAnyContext(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	must(a.Lock(background, "x"))
+	y := must(b.Lock(background, "y"))
+	forY := queue(a, "y")
+	is(t, errorOf(b.Lock(background, "x")), ErrDeadlock)
+	check(y.Release())
+	must(forY())
+}
+
 // LockAll has a and waits for b, whose holder asks for a.
 func TestARealCycleIsFoundBehindSeveralNames(t *testing.T) {
 	client := daemonFor(t).client(t)

@@ -1,7 +1,6 @@
 package distrilock
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -155,6 +154,7 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 		return nil, err
 	}
 	c := newConnection(socket, stream, lines, daemon, t)
+	c.isLimited = member[bool](welcome, "sessions_limited")
 	if t.lockDelay {
 		address := ownAddress(socket, daemon.Server, member[bool](welcome, "both_ends"))
 		c.with(func(s *session) { s.announce(address) })
@@ -185,7 +185,7 @@ func ownAddress(socket net.Conn, server string, bothEnds bool) string {
 	return socketFileAddress(strings.TrimPrefix(server, "unix:"))
 }
 
-func exchange(stream io.Writer, lines *bufio.Scanner, request object) (*message, error) {
+func exchange(stream io.Writer, lines *lineReader, request object) (*message, error) {
 	// A daemon that turns a client away may have said why before it closed, so reading decides.
 	_, _ = stream.Write(encode(request))
 	for {

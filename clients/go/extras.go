@@ -2,31 +2,38 @@ package distrilock
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
 const (
-	// While calls queue, this many connections that hold nothing are kept for them, for this long.
-	// A daemon that is short of sessions closes those that are idle for 3 seconds.
-	idleMax     = 2
-	idleTimeout = time.Second
+	// This many further connections that hold nothing are kept. Those that may not linger are fewer,
+	// and are kept only while there are calls.
+	idleMax, spareMax = 16, 2
+	spareTime         = time.Second
+	// A further connection takes new calls for this long after it was opened. That bounds how long a
+	// withdrawn credential, or a session id that somebody has read, can matter.
+	reuseTime = 2 * time.Second
+	// What ends a reused connection this soon after a request was on its way before the request.
+	crossingTime = 250 * time.Millisecond
 	// With more extra connections than this, shared holders of a name share one.
 	sharingThreshold = 8
 )
 
-// extra returns a connection that holds nothing.
-func (c *Client) extra(ctx context.Context) (*connection, error) {
-	if candidate := c.takeIdle(); candidate != nil {
-		return candidate, nil
+// isStale reports whether a failure may concern only the past of a reused connection, and not the call.
+func isStale(err error, after time.Duration, wasAnswered bool) bool {
+	if errors.Is(err, ErrDisconnected) {
+		return !wasAnswered
 	}
-	return c.openExtra(ctx)
+	return after < crossingTime && (errors.Is(err, ErrRevoked) || errors.Is(err, ErrClosing) || errors.Is(err, ErrDenied))
 }
 
+// takeIdle returns a connection that holds nothing, or nil. It may have ended unnoticed.
 func (c *Client) takeIdle() *connection {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	for candidate, expiry := range c.idle {
-		if c.cannotConnect() == nil && candidate.idle() && expiry.Stop() {
+		if c.cannotConnect() == nil && candidate.reusableFor() > 0 && expiry.Stop() {
 			delete(c.idle, candidate)
 			return candidate
 		}
@@ -38,11 +45,17 @@ func (c *Client) takeIdle() *connection {
 func (c *Client) keepIdle(extra *connection, a *acquireParams) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+	left := extra.reusableFor()
+	if !extra.mayLinger() {
+		if left = minOf(left, spareTime); len(c.idle) >= spareMax || c.queues.empty() {
+			return false
+		}
+	}
 	// A replacement that is on its way would revoke the connection under its next user.
-	if a.replace != "" || len(c.idle) >= idleMax || c.queues.empty() || !extra.idle() {
+	if a.replace != "" || len(c.idle) >= idleMax || left <= 0 {
 		return false
 	}
-	c.idle[extra] = time.AfterFunc(idleTimeout, func() {
+	c.idle[extra] = time.AfterFunc(left, func() {
 		c.mutex.Lock()
 		delete(c.idle, extra)
 		c.mutex.Unlock()

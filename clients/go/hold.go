@@ -41,6 +41,7 @@ func (h *hold) join(parent context.Context) *Lock {
 	})
 	if !joined {
 		lock.cancel(errReleased)
+		lock.unlink()
 		return nil
 	}
 	return lock

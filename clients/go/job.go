@@ -25,16 +25,18 @@ var jobEntry = regexp.MustCompile(`^([0-9a-f]{32}):([0-9]{1,10})(:|$)`)
 var errJobDeadlock = errors.New("the wait is part of a cycle through an enclosing run")
 
 // jobKeys returns the keys of the runs that wait for this process. Other processes inherit the
-// variable too, so only ancestors count.
+// variable too.
 func jobKeys() (keys []string) {
 	entries := strings.Fields(os.Getenv("DISTRILOCK_JOB"))
 	if len(entries) == 0 {
 		return nil
 	}
-	ancestors := ancestorPIDs()
+	line := ancestry()
 	for _, entry := range entries {
 		if found := jobEntry.FindStringSubmatch(entry); found != nil && len(keys) < jobKeysMax {
-			if pid, err := strconv.Atoi(found[2]); err == nil && ancestors[pid] {
+			pid, _ := strconv.Atoi(found[2]) // One that is too large matches no process.
+			place := placeOf(pid, line)
+			if place >= 0 && (!contains(strings.Split(entry, ":"), "close") || isInForeground(line[:place])) {
 				keys = append(keys, found[1])
 			}
 		}
@@ -86,23 +88,60 @@ func (a *acquireParams) jobDeadlock(refused *RefusedError) error {
 	return &failure{refused.Message, []error{errJobDeadlock, refused}}
 }
 
-// ancestorPIDs returns this process, which under run -F is the run itself, and those above it as
-// far as /proc shows them.
-func ancestorPIDs() map[int]bool {
-	process := os.Getpid()
-	found := map[int]bool{process: true}
-	if self, err := os.Readlink("/proc/self"); err != nil || self != strconv.Itoa(process) {
-		return found // It is the /proc of another PID namespace (pid_namespaces(7)).
-	}
-	for i := 0; i < ancestorsMax; i++ {
-		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process)) // It may be hidden.
-		// The name of the process can contain anything (proc_pid_stat(5)).
-		var state string
-		after := string(stat[strings.LastIndex(string(stat), ")")+1:])
-		if _, err := fmt.Sscan(after, &state, &process); err != nil || process == 0 {
-			break
+// process is what /proc shows of a process; without it, only the id.
+type process struct {
+	pid, parent, group, session int
+	ignoresInterrupt            bool
+}
+
+// isInForeground reports whether the command of a run --close waits for the first of these processes,
+// which lead up to the run. A shell makes its background commands ignore SIGINT, and a daemon starts
+// a session.
+func isInForeground(below []process) bool {
+	for i, child := range below {
+		if i == len(below)-1 {
+			return child.group == child.pid
 		}
-		found[process] = true
+		if parent := below[i+1]; child.session != parent.session || child.ignoresInterrupt && !parent.ignoresInterrupt {
+			return false
+		}
 	}
-	return found
+	return true
+}
+
+func placeOf(pid int, line []process) int {
+	for i, each := range line {
+		if each.pid == pid {
+			return i
+		}
+	}
+	return -1
+}
+
+// ancestry returns this process, which under run -F is the run itself, and those above it as far as
+// /proc shows them.
+func ancestry() (line []process) {
+	pid := os.Getpid()
+	if self, err := os.Readlink("/proc/self"); err != nil || self != strconv.Itoa(pid) {
+		return []process{{pid: pid}} // It is the /proc of another PID namespace (pid_namespaces(7)).
+	}
+	for ; pid > 0 && len(line) < ancestorsMax; pid = line[len(line)-1].parent {
+		line = append(line, readProcess(pid))
+	}
+	return line
+}
+
+func readProcess(pid int) process {
+	const ignoredField, interruptMask = 30, 2
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // It may be hidden.
+	// The name of the process can contain anything (proc_pid_stat(5)).
+	fields := strings.Fields(string(stat[strings.LastIndex(string(stat), ")")+1:]))
+	if len(fields) <= ignoredField {
+		return process{pid: pid}
+	}
+	number := func(field int) int {
+		value, _ := strconv.ParseUint(fields[field], 10, 64) // The kernel writes numbers there.
+		return int(value)
+	}
+	return process{pid, number(1), number(2), number(3), number(ignoredField)&interruptMask != 0}
 }

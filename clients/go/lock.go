@@ -11,6 +11,7 @@ type Lock struct {
 	*hold
 	ctx    context.Context
 	cancel func(cause error)
+	unlink func()  // from the parent context, after a release and without the mutex
 	gone   *result // it is lost or released
 
 	// Set if it is released while other locks of its hold remain; guarded by the connection.
@@ -21,31 +22,35 @@ type Lock struct {
 func newLock(parent context.Context, h *hold) *Lock {
 	// Cancelling a context calls into its parent, which may be the program's own type, under the
 	// connection's mutex. One of the standard library in between keeps that from happening.
-	between, detach := context.WithCancel(parent)
+	between, unlink := parent, func() {}
+	if _, isOurs := parent.(valuesOnly); !isOurs {
+		between, unlink = context.WithCancel(parent)
+	}
 	held, cancel := withCancelCause(between)
-	l := &Lock{hold: h, ctx: held, gone: newResult()}
+	l := &Lock{hold: h, ctx: held, unlink: unlink, gone: newResult()}
 	l.cancel = func(cause error) {
 		cancel(cause)
 		l.gone.settle(cause)
-		go detach()
+		if cause != errReleased {
+			go unlink()
+		}
 	}
 	return l
 }
 
 // await waits for the grant. After an error, nothing stays behind.
 func (l *Lock) await(ctx context.Context) (err error) {
-	select {
-	case <-l.claim.acquired.done:
+	if l.connection.await(l.claim.acquired, ctx.Done()) {
 		if err = l.claim.acquired.err; err == nil {
 			err = l.Err()
 		}
-	case <-ctx.Done():
 	}
 	if err == nil {
 		err = ctx.Err()
 	}
 	if err != nil {
 		l.connection.with(func(s *session) { s.release(l.claim) })
+		l.unlink()
 	}
 	return err
 }
@@ -93,13 +98,14 @@ func (l *Lock) Release() error {
 		l.drop(s, l)
 		released = l.detached
 	})
+	l.unlink()
 	if released == nil {
 		released = l.claim.released
-		<-released.done
+		l.connection.await(released, nil)
 		l.retiring.Do(func() { l.client.retire(l.hold) })
 		l.connection.awaitBye()
 	}
-	<-released.done
+	l.connection.await(released, nil)
 	return released.err
 }
 

@@ -1,7 +1,6 @@
 package distrilock
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/json"
 	"errors"
@@ -31,33 +30,58 @@ var errProtocol = errors.New("what the server sent is not the protocol of distri
 
 func protocolError(what string) error { return fmt.Errorf("%w: %s", errProtocol, what) }
 
-func newLines(stream io.Reader) *bufio.Scanner {
-	lines := bufio.NewScanner(stream)
-	lines.Buffer(nil, lineBytesMax+len("\r\n"))
-	// What is cut off by the end of the connection is not a line.
-	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
-	return lines
+// lineReader splits a stream into lines. Unlike a bufio.Scanner, it goes on after a timeout.
+type lineReader struct {
+	stream io.Reader
+	buffer []byte
+	unread []byte // a part of buffer
+}
+
+func newLines(stream io.Reader) *lineReader {
+	return &lineReader{stream: stream, buffer: make([]byte, 4096)}
+}
+
+func (r *lineReader) hasLine() bool { return bytes.IndexByte(r.unread, '\n') >= 0 }
+
+// next returns a line that is valid until the next call. What is cut off by the end of the connection
+// is not a line.
+func (r *lineReader) next() ([]byte, error) {
+	const bufferMax = lineBytesMax + len("\r\n")
+	for !r.hasLine() {
+		if len(r.unread) == bufferMax {
+			return nil, protocolError("a line has no end")
+		}
+		if len(r.unread) == len(r.buffer) {
+			r.buffer = make([]byte, bufferMax)
+		}
+		kept := copy(r.buffer, r.unread)
+		count, err := r.stream.Read(r.buffer[kept:])
+		if r.unread = r.buffer[:kept+count]; count == 0 && err != nil {
+			return nil, err
+		}
+	}
+	line, rest, _ := bytes.Cut(r.unread, []byte("\n"))
+	r.unread = rest
+	return line, nil
 }
 
 // readMessage quotes nothing in its errors: a server may echo the token.
-func readMessage(lines *bufio.Scanner) (*message, error) {
-	for lines.Scan() {
-		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
+func readMessage(lines *lineReader) (*message, error) {
+	for {
+		line, err := lines.next()
+		switch {
+		case err == io.EOF:
+			return nil, failf(io.EOF, "the daemon closed the connection")
+		case err != nil:
+			return nil, err
+		case len(bytes.TrimSpace(line)) == 0:
 			continue
 		}
-		m := &message{}
-		if json.Unmarshal(lines.Bytes(), &m.members) != nil {
+		m := &message{members: flatMembers(line)}
+		if m.members == nil && json.Unmarshal(line, &m.members) != nil {
 			return nil, protocolError("a line is not a JSON object")
 		}
 		return m, nil
-	}
-	switch err := lines.Err(); {
-	case err == nil:
-		return nil, failf(io.EOF, "the daemon closed the connection")
-	case errors.Is(err, bufio.ErrTooLong):
-		return nil, protocolError("a line has no end")
-	default:
-		return nil, err
 	}
 }
 
@@ -68,10 +92,15 @@ func (m *message) has(name string) bool {
 
 // member returns a member, or the zero value if it is absent.
 func member[T any](m *message, name string) (value T) {
-	if m.has(name) && json.Unmarshal(m.members[name], &value) != nil {
+	raw := m.members[name]
+	if len(raw) == 0 || string(raw) == "null" || decodePlain(raw, &value) {
+		return value
+	}
+	var decoded T // Only this one has to be on the heap.
+	if json.Unmarshal(raw, &decoded) != nil {
 		m.err = protocolError(name + " has the wrong type")
 	}
-	return value
+	return decoded
 }
 
 // each decodes a member that is a list of objects.

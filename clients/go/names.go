@@ -21,14 +21,24 @@ const (
 )
 
 var (
-	lockName       = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 	pathName       = regexp.MustCompile(`^(` + pathPattern + `)$`)
 	encodedName    = regexp.MustCompile(`^(_t-.*|` + pathPattern + `|_sha256-[0-9a-f]{64})$`)
 	digestedName   = regexp.MustCompile(`^_t-(.+)_-([0-9a-f]{8})[0-9a-f]{24}$`)
 	escapeSequence = regexp.MustCompile(`__|_[0-9a-f]{2}`)
 )
 
-func isLockName(name string) bool { return len(name) <= nameBytesMax && lockName.MatchString(name) }
+func isNameByte(b byte) bool {
+	return 'a' <= b && b <= 'z' || 'A' <= b && b <= 'Z' || '0' <= b && b <= '9' || b == '.' || b == '_' || b == '-'
+}
+
+func isLockName(name string) bool {
+	for i := 0; i < len(name); i++ {
+		if !isNameByte(name[i]) {
+			return false
+		}
+	}
+	return name != "" && len(name) <= nameBytesMax
+}
 
 func checkName(name string) error {
 	if !isLockName(name) {
@@ -92,7 +102,7 @@ func escapeName(text string) string {
 		switch {
 		case b == '/':
 			escaped.WriteString("__")
-		case b != '_' && lockName.Match([]byte{b}):
+		case b != '_' && isNameByte(b):
 			escaped.WriteByte(b)
 		default:
 			fmt.Fprintf(&escaped, "_%02x", b)

@@ -83,9 +83,9 @@ func (peeks *ancestorPeeks) holding(ctx context.Context, c *Client, name string)
 		peeks.byName[name] = peek
 		go func() {
 			info, err := c.Peek(context.Background(), name, Everywhere())
-			ancestors := ancestorPIDs()
+			ancestors := ancestry()
 			for _, holder := range info.Holders {
-				if ancestors[int(holder.PID)] {
+				if placeOf(int(holder.PID), ancestors) >= 0 {
 					peek.holders = append(peek.holders, holder)
 				}
 			}

@@ -143,12 +143,16 @@ func (a *acquireParams) waits() bool { return a.wait == nil || *a.wait > 0 }
 // turn: to replace the calls before it, or to learn that a name is busy.
 func (a *acquireParams) isImmediate() bool { return a.replace != "" || a.noWait != nil && a.waits() }
 
+// isRepeatable reports whether it does no harm if a daemon acts on a request that was given up.
+func (a *acquireParams) isRepeatable() bool { return a.replace == "" && a.sequence == nil }
+
 // after returns the same request with what is left of its wait.
 func (a *acquireParams) after(waited time.Duration) *acquireParams {
-	again := *a
-	if a.wait != nil && a.waits() {
-		Wait(maxOf(*a.wait-waited, time.Millisecond))(&again)
+	if a.wait == nil || !a.waits() {
+		return a
 	}
+	again := *a
+	Wait(maxOf(*a.wait-waited, time.Millisecond))(&again)
 	return &again
 }
 

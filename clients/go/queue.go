@@ -72,8 +72,12 @@ func (w want) exclusive() bool { return !w.Shared && w.Slots == 0 && w.pool == n
 // their bytes, so two calls certainly stand in line only if they agree up to an exclusive name.
 // Queueing them for a later name could make a deadlock that the daemon would not have.
 func (a *acquireParams) queueNames() (names string, last want) {
-	sorted := append([]want(nil), a.wanted...)
-	sort.Slice(sorted, func(i, j int) bool { return sorted[i].Name < sorted[j].Name })
+	sorted := a.wanted
+	if len(sorted) > 1 {
+		copied := append([]want(nil), sorted...)
+		sort.Slice(copied, func(i, j int) bool { return copied[i].Name < copied[j].Name })
+		sorted = copied
+	}
 	for _, last = range sorted {
 		if names += last.Name + " "; last.exclusive() {
 			break

@@ -32,6 +32,8 @@ type session struct {
 
 	pausedAt, resumedAt instant // the last time during which the process did not run
 
+	agreed bool // the daemon has said so of the times, and so is one that reports a limit on sessions
+
 	revoked *LostError
 	closed  error // set once bye is sent
 	ended   error
@@ -69,7 +71,7 @@ func (s *session) announce(address string) {
 	if address != "" {
 		request["address"] = address
 	}
-	s.send(request, func(*message, instant) {})
+	s.send(request, func(reply *message, _ instant) { s.agreed = reply != nil && member[bool](reply, "agreed") })
 }
 
 // advance expires the session and its locks if their deadlines have passed. It precedes every other
@@ -208,8 +210,7 @@ func (s *session) send(request object, answered func(*message, instant)) uint64 
 		s.deadline, s.nextPing = s.now+s.timing.silenceMax, s.now+s.timing.heartbeat
 	}
 	s.lastID++
-	request["id"] = s.lastID
-	s.outbox = append(s.outbox, encode(request)...)
+	s.outbox = appendRequest(s.outbox, s.lastID, request)
 	s.pending[s.lastID] = pending{s.now, answered}
 	return s.lastID
 }
@@ -276,6 +277,9 @@ func (s *session) event(m *message) {
 			m.err = protocolError("an event names no lock")
 		case !s.held[c]:
 		case event == "suspect":
+			if c.suspects == nil {
+				c.suspects = map[string]instant{}
+			}
 			c.suspects[name] = s.now + m.duration("valid_ms") - s.timing.extraStopTime
 			s.expire(c)
 		case event == "held":

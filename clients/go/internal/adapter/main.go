@@ -304,7 +304,7 @@ func main() {
 	say(answer{"can": []string{
 		"cancel", "close", "exit", "fence", "job", "limit", "many", "names", "priority", "queue", "replace", "roles",
 		"run", "sequence", "several", "shared", "slots", "spawn", "tasks", "token", "verify", "watch",
-		"history", "pool", "settings",
+		"history", "pool", "settings", "cycles", "detached",
 	}})
 	var a adapter
 	var turn sync.Mutex

@@ -1,0 +1,70 @@
+package distrilock
+
+// This file decides which goroutine reads a connection. Waking another one for each reply takes as
+// long as the daemon's answer. So the connection's own reader lends the socket out for a moment when
+// all requests are answered, and a caller that comes meanwhile reads its reply itself.
+
+import (
+	"errors"
+	"os"
+	"time"
+)
+
+// loanTime bounds how much later an event or a cancellation is noticed.
+const loanTime = 4 * time.Millisecond
+
+func (c *connection) read() {
+	defer c.unread.settle(nil)
+	for {
+		isQuiet, err := c.receive()
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		// TLS may keep decrypted bytes, and may write while it reads.
+		if isQuiet && c.stream == c.socket && c.socket.SetReadDeadline(time.Now().Add(loanTime)) == nil {
+			c.loan <- struct{}{}
+			time.Sleep(loanTime)
+			<-c.loan
+			_ = c.socket.SetReadDeadline(time.Time{}) // It fails only if the next read does.
+		}
+	}
+}
+
+// receive waits for a message, and handles all that have come with it. It reports whether no more
+// are expected.
+func (c *connection) receive() (isQuiet bool, err error) {
+	for more := true; more; more = c.lines.hasLine() {
+		m, err := readMessage(c.lines)
+		if err != nil {
+			return false, err
+		}
+		c.with(func(s *session) {
+			s.receive(m)
+			isQuiet = len(s.pending) == 0 && !m.has("event")
+		})
+	}
+	return isQuiet, nil
+}
+
+// await waits for a result that a reply settles, or until cancelled is closed. It reports whether the
+// result is there.
+func (c *connection) await(r *result, cancelled <-chan struct{}) bool {
+	for loan := c.loan; !r.settled(); loan = nil {
+		select {
+		case <-r.done:
+		case <-cancelled:
+			return false
+		case <-loan:
+			var err error
+			for err == nil && !r.settled() {
+				_, err = c.receive()
+			}
+			if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+				c.fail(err)
+			}
+			c.loan <- struct{}{}
+		}
+	}
+	return true
+}
