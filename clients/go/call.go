@@ -18,9 +18,9 @@ type call struct {
 	client *Client
 	params *acquireParams
 	began  time.Time
-	parent context.Context // of the lock
-	ctx    context.Context // of the wait; abort ends it too
-	cancel context.CancelFunc
+	parent context.Context    // of the lock
+	ctx    context.Context    // of the wait; abort ends it too
+	cancel context.CancelFunc // set if something may call abort
 
 	mutex      sync.Mutex
 	connection *connection // the one that is asked, or else the client's first
@@ -45,16 +45,21 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 	if a.replace != "" && outerRuns(a) != nil && jobKeys() != nil {
 		a.replace = "" // A job never replaces itself.
 	}
-	k := &call{client: c, params: a, began: time.Now(), parent: parent, connection: c.main}
+	k := &call{client: c, params: a, began: time.Now(), parent: parent, ctx: ctx, connection: c.main}
 	t := c.queues.join(a, FromContext(ctx) != nil, c.server.String())
-	k.ctx, k.cancel = context.WithCancel(ctx)
-	defer k.cancel()
+	var watch func()
+	watchAfter := grantedWithin
 	if a.wait == nil {
 		if runs := outerRuns(a); runs != nil && !c.main.knowsAllRuns() {
-			defer time.AfterFunc(grantedWithin, func() { k.watchRuns(runs) }).Stop()
+			watch = func() { k.watchRuns(runs) }
 		}
 	} else if a.waits() {
-		defer time.AfterFunc(minOf(*a.wait, durationMax)+probeInterval, k.watchSilence).Stop()
+		watch, watchAfter = k.watchSilence, minOf(*a.wait, durationMax)+probeInterval
+	}
+	if watch != nil {
+		k.ctx, k.cancel = context.WithCancel(ctx)
+		defer k.cancel()
+		defer time.AfterFunc(watchAfter, watch).Stop()
 	}
 	lock, err := k.serve(t)
 	a.warnIfNotWaited(err)

@@ -146,7 +146,9 @@ func (s *session) start(c *claim) {
 		for _, name := range c.params.names {
 			s.names[name] = c
 		}
-		c.request = s.send(c.params.request(s.timing.stopWithin), func(reply *message, validUntil instant) {
+		request := object{}
+		c.params.describe(request, s.timing.stopWithin)
+		c.request = s.send(request, func(reply *message, validUntil instant) {
 			s.decided(c, reply, validUntil)
 		})
 	}

@@ -46,10 +46,12 @@ func appendValue(line []byte, value any) []byte {
 	return append(line, encoded...)
 }
 
-// flatMembers splits a flat object without white space. It returns nil for anything else.
-func flatMembers(line []byte) map[string]json.RawMessage {
-	text, line := string(line), append([]byte(nil), line...)
-	members := map[string]json.RawMessage{}
+// flatMember is a name and its plain value, as they stand in a line.
+type flatMember struct{ name, value []byte }
+
+// flatMembers appends the members of a flat object without white space. It returns nil for anything
+// else.
+func flatMembers(members []flatMember, line []byte) []flatMember {
 	for at, lead := 0, byte('{'); at+1 < len(line) && line[at] == lead && line[at+1] == '"'; lead = ',' {
 		colon := at + 1 + plainLength(line[at+1:])
 		if colon >= len(line) || line[colon] != ':' {
@@ -59,8 +61,8 @@ func flatMembers(line []byte) map[string]json.RawMessage {
 		if end == colon+1 {
 			break
 		}
-		members[text[at+2:colon-1]] = line[colon+1 : end]
-		if at = end; text[at:] == "}" {
+		members = append(members, flatMember{line[at+2 : colon-1], line[colon+1 : end]})
+		if at = end; string(line[at:]) == "}" {
 			return members
 		}
 	}

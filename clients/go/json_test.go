@@ -18,7 +18,7 @@ func decodesAlike[T any](t *testing.T, raw []byte) {
 // Every line that differs from a reply in one byte, or is cut short.
 func TestFlatObjectsAreReadAsEncodingJSONReadsThem(t *testing.T) {
 	const reply = `{"id":10,"ok":true,"lock":"a,b","":"","slot":0,"ok":false,"fence":18446744073709551615}`
-	equal(t, len(flatMembers([]byte(reply))), 6)
+	equal(t, len(flatMembers(nil, []byte(reply))), 7)
 	for at := range reply {
 		lines := []string{reply[:at], reply[:at] + reply[at+1:]}
 		for b := 0; b < 256; b++ {
@@ -28,7 +28,11 @@ func TestFlatObjectsAreReadAsEncodingJSONReadsThem(t *testing.T) {
 		for _, line := range lines {
 			var slow map[string]json.RawMessage
 			_ = json.Unmarshal([]byte(line), &slow) // It stays nil.
-			if fast := flatMembers([]byte(line)); fast != nil {
+			if flat := flatMembers(nil, []byte(line)); flat != nil {
+				fast := map[string]json.RawMessage{}
+				for _, each := range flat {
+					fast[string(each.name)] = (&message{flat: flat}).raw(string(each.name))
+				}
 				equal(t, fast, slow)
 			}
 			for _, raw := range slow {

@@ -23,7 +23,8 @@ func encode(request object) []byte {
 // may have any type.
 type message struct {
 	members map[string]json.RawMessage
-	err     error // set once a field has failed to decode
+	flat    []flatMember // in place of members
+	err     error        // set once a field has failed to decode
 }
 
 var errProtocol = errors.New("what the server sent is not the protocol of distrilock")
@@ -77,22 +78,31 @@ func readMessage(lines *lineReader) (*message, error) {
 		case len(bytes.TrimSpace(line)) == 0:
 			continue
 		}
-		m := &message{members: flatMembers(line)}
-		if m.members == nil && json.Unmarshal(line, &m.members) != nil {
+		m := &message{flat: flatMembers(make([]flatMember, 0, 4), append([]byte(nil), line...))}
+		if m.flat == nil && json.Unmarshal(line, &m.members) != nil {
 			return nil, protocolError("a line is not a JSON object")
 		}
 		return m, nil
 	}
 }
 
+func (m *message) raw(name string) []byte {
+	for i := len(m.flat) - 1; i >= 0; i-- {
+		if string(m.flat[i].name) == name {
+			return m.flat[i].value
+		}
+	}
+	return m.members[name]
+}
+
 func (m *message) has(name string) bool {
-	raw, found := m.members[name]
-	return found && string(raw) != "null"
+	raw := m.raw(name)
+	return len(raw) > 0 && string(raw) != "null"
 }
 
 // member returns a member, or the zero value if it is absent.
 func member[T any](m *message, name string) (value T) {
-	raw := m.members[name]
+	raw := m.raw(name)
 	if len(raw) == 0 || string(raw) == "null" || decodePlain(raw, &value) {
 		return value
 	}
@@ -121,7 +131,7 @@ func optional[T any](m *message, name string, decode func(*message) T) *T {
 }
 
 func within[T any](m *message, members map[string]json.RawMessage, decode func(*message) T) T {
-	inner := &message{members, m.err}
+	inner := &message{members: members, err: m.err}
 	value := decode(inner)
 	m.err = inner.err
 	return value

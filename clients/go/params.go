@@ -156,8 +156,8 @@ func (a *acquireParams) after(waited time.Duration) *acquireParams {
 	return &again
 }
 
-func (w want) members() object {
-	members := object{"lock": w.Name}
+func (w want) describe(members object) {
+	members["lock"] = w.Name
 	if w.pool != nil {
 		if members["mode"], members["take"] = "pool", w.pool.take; w.pool.where != nil {
 			members["where"] = w.pool.where
@@ -172,16 +172,18 @@ func (w want) members() object {
 	if w.Take > 1 {
 		members["take"] = w.Take
 	}
-	return members
 }
 
-// request leaves out what is at its default: older daemons refuse members that they do not know.
-func (a *acquireParams) request(stopWithin time.Duration) object {
-	request := a.wanted[0].members()
-	if len(a.wanted) > 1 {
+// describe fills in the request. It leaves out what is at its default: older daemons refuse members
+// that they do not know.
+func (a *acquireParams) describe(request object, stopWithin time.Duration) {
+	if len(a.wanted) == 1 {
+		a.wanted[0].describe(request)
+	} else {
 		locks := make([]any, len(a.wanted))
 		for i, w := range a.wanted {
-			members := w.members()
+			members := object{}
+			w.describe(members)
 			// Otherwise the mark means nothing to the daemon, and an older one would refuse it.
 			if contains(a.resources, w.Name) && (a.replace != "" || a.sequence != nil) {
 				members["resource"] = true
@@ -193,7 +195,7 @@ func (a *acquireParams) request(stopWithin time.Duration) object {
 				locks[i] = members
 			}
 		}
-		request = object{"locks": locks}
+		request["locks"] = locks
 	}
 	request["op"], request["wait_ms"] = "acquire", nil
 	if a.wait != nil {
@@ -211,7 +213,6 @@ func (a *acquireParams) request(stopWithin time.Duration) object {
 	if a.sequence != nil {
 		request["sequence"] = *a.sequence
 	}
-	return request
 }
 
 // withoutPools matches how daemons up to 0.3 refuse a request for a pool.

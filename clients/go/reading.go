@@ -50,20 +50,33 @@ func (c *connection) receive() (isQuiet bool, err error) {
 // await waits for a result that a reply settles, or until cancelled is closed. It reports whether the
 // result is there.
 func (c *connection) await(r *result, cancelled <-chan struct{}) bool {
-	for loan := c.loan; !r.settled(); loan = nil {
+	if r.settled() {
+		return true
+	}
+	select {
+	case <-c.loan: // The usual case is cheaper without the others.
+	default:
+		select {
+		case <-r.done:
+			return true
+		case <-cancelled:
+			return false
+		case <-c.loan:
+		}
+	}
+	var err error
+	for err == nil && !r.settled() {
+		_, err = c.receive()
+	}
+	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		c.fail(err)
+	}
+	c.loan <- struct{}{}
+	if !r.settled() {
 		select {
 		case <-r.done:
 		case <-cancelled:
 			return false
-		case <-loan:
-			var err error
-			for err == nil && !r.settled() {
-				_, err = c.receive()
-			}
-			if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-				c.fail(err)
-			}
-			c.loan <- struct{}{}
 		}
 	}
 	return true

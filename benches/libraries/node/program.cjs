@@ -3,6 +3,8 @@
 const { createInterface } = require("node:readline");
 
 const TTL_MS = 30_000;
+/** V8 compiles either side for longer than the first round lasts. */
+const WARM_UP_MS = 3000;
 const [side, scenario] = process.argv.slice(2);
 
 /** @typedef {{ title: string, pair: (name: string) => Promise<unknown> }} Side */
@@ -27,16 +29,19 @@ function theirs() {
 async function main() {
   const { title, pair } = side === "redis" ? theirs() : await ours();
   let orders = 0;
-  console.log(title);
-  for await (const line of createInterface(process.stdin)) {
+  /** @param {number} ms */
+  const round = async (ms) => {
     const began = performance.now();
     let pairs = 0;
     do {
       await pair(scenario === "new" ? `order-${process.pid}-${orders++}` : "bench");
       pairs++;
-    } while (performance.now() - began < Number(line));
-    console.log(`${pairs} ${(performance.now() - began) / 1000}`);
-  }
+    } while (performance.now() - began < ms);
+    return `${pairs} ${(performance.now() - began) / 1000}`;
+  };
+  await round(WARM_UP_MS);
+  console.log(title);
+  for await (const line of createInterface(process.stdin)) console.log(await round(Number(line)));
   process.exit();
 }
 

@@ -85,12 +85,14 @@ export class Clock {
   }
 
   now(): number {
-    const jump = this.wall() - this.monotonic() - this.#wallAhead;
-    if (Math.abs(jump) > (this.uptime ? UPTIME_STEP_MS : BLUR_MS)) {
-      this.#wallAhead += jump;
-      const slept = this.uptime ? this.uptime() - this.monotonic() - this.#uptimeAhead : this.slept + jump;
-      this.slept = Math.max(this.slept, slept);
-    }
+    const awake = this.monotonic();
+    const jump = this.wall() - awake - this.#wallAhead;
+    if (Math.abs(jump) <= (this.uptime ? UPTIME_STEP_MS : BLUR_MS)) return awake + this.slept;
+    // A pause between those two readings is no sleep, so they are taken again in the other order.
+    const certain = this.wall() - this.monotonic() - this.#wallAhead;
+    this.#wallAhead += certain;
+    const slept = this.uptime ? this.uptime() - this.monotonic() - this.#uptimeAhead : this.slept + certain;
+    this.slept = Math.max(this.slept, slept);
     return this.monotonic() + this.slept;
   }
 }

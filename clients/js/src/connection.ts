@@ -4,6 +4,7 @@ import { after, every, type Timer } from "./clock.js";
 import type { Grant, Resolvers } from "./grant.js";
 import type { Link } from "./link.js";
 import type { Session } from "./session.js";
+import { liveController } from "./signal.js";
 
 /** Timers stand still while the host sleeps, so the clock is read this often. */
 const WAKE_MS = 250;
@@ -23,7 +24,6 @@ export class Connection {
   #waits = 0;
   /** Deno reads a signal while it aborts it. A step for that would nest once for each lost lock. */
   #aborting: AbortSignal | undefined;
-  #getters: [name: string, getter: PropertyDescriptor][] | undefined;
 
   constructor(
     link: Link,
@@ -68,10 +68,7 @@ export class Connection {
     session.tick();
     // The program's listeners may call back in, so they run when the session is at rest.
     for (let grant = session.losses.pop(); grant; grant = session.losses.pop()) {
-      for (const controller of grant.controllers) {
-        this.#aborting = controller.signal;
-        controller.abort(grant.lost);
-      }
+      for (const controller of grant.controllers) this.#abort(controller, grant);
     }
     if (session.outbox.length > 0) this.#link.send(session.outbox.splice(0));
     if (session.ended) for (const ended of this.onEnded) if (this.onEnded.delete(ended)) ended();
@@ -135,30 +132,16 @@ export class Connection {
     this.step((session) => session.drop());
   }
 
-  /**
-   * Makes a controller that aborts when the grant is lost. Its signal catches up whenever it is read:
-   * after a blocking call, the event loop has not yet delivered what the link knows.
-   */
+  /** Makes a controller that aborts when the grant is lost. */
   controllerOf(grant: Grant): AbortController {
-    const controller = new AbortController();
-    if (grant.lost) controller.abort(grant.lost);
+    const controller = liveController((signal) => signal === this.#aborting || this.step());
     grant.controllers = [...grant.controllers, controller];
-    this.#getters ??= ["aborted", "reason", "throwIfAborted"].map((name) => [name, this.#getter(name)]);
-    for (const [name, getter] of this.#getters) Object.defineProperty(controller.signal, name, getter);
+    if (grant.lost) this.#abort(controller, grant);
     return controller;
   }
 
-  #getter(name: string): PropertyDescriptor {
-    const inherited = (signal: AbortSignal, name: string) => Reflect.get(Object.getPrototypeOf(signal), name, signal);
-    const read = (signal: AbortSignal) => {
-      if (!inherited(signal, "aborted") && signal !== this.#aborting) this.step();
-      return inherited(signal, name);
-    };
-    return {
-      configurable: true,
-      get(this: AbortSignal) {
-        return read(this);
-      },
-    };
+  #abort(controller: AbortController, { lost }: Grant): void {
+    this.#aborting = controller.signal;
+    controller.abort(lost);
   }
 }

@@ -170,7 +170,9 @@ class Queue {
         if (this.#sending === sending) this.#sending = undefined;
         this.#schedule();
       };
-      sending.call.connection.step((session) => session.ask({ op: "ping" }, { resolve, reject() {} }));
+      // After the end of its connection, the call fails or is sent again.
+      const reject = (why: unknown) => why instanceof DisconnectedError || resolve();
+      sending.call.connection.step((session) => session.ask({ op: "ping" }, { resolve, reject }));
     }
   }
 
@@ -188,6 +190,8 @@ class Queue {
       return call.paramsFor(waitMs, stopWithinMs);
     };
     const context = { limit, outerRuns: route.outerRuns };
+    /** What has ended a wait that was probably under way. It counts if the daemon is gone. */
+    let broken: unknown;
     for (let pooled = this.#pool.take(call); ; pooled = undefined) {
       const reused = pooled?.opened.connection.session;
       const replies = reused?.replies;
@@ -209,9 +213,10 @@ class Queue {
           call.connection?.drop();
           call.connection = undefined;
           if (this.#sending?.call === call) this.#sending = { call, isPinged: false };
+          if (monotonic() - began >= CROSSING_MS) broken = error;
           continue;
         }
-        this.#failed(call, error, pooled);
+        this.#failed(call, error instanceof ConnectError ? (broken ?? error) : error, pooled);
         if (error instanceof ClosingError || error instanceof DeniedError) call.connection?.drop();
         if (pooled) this.#pool.put(pooled);
       }

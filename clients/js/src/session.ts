@@ -14,7 +14,7 @@ import {
 } from "./errors.js";
 import { copyOf, Grant, type PendingAcquire, type Resolvers } from "./grant.js";
 import { type Timing, timingRequest } from "./timing.js";
-import { decode, type Message, messageOf, printable, refused, unsigned } from "./wire.js";
+import { decode, encode, type Message, messageOf, printable, refused, unsigned } from "./wire.js";
 
 /** Called with a reply, and until when that guarantees the locks. */
 type Replied = (reply: Message, validUntil: number | undefined) => void;
@@ -289,7 +289,7 @@ export class Session {
   #send(request: Message, replied?: Replied, ended?: Pending["ended"]): number {
     const id = ++this.#lastId;
     this.#expect(id, { sent: this.#now, replied, ended });
-    this.outbox.push(`{"id":${id},${JSON.stringify(request).slice(1)}`);
+    this.outbox.push(encode(id, request));
     return id;
   }
 

@@ -33,6 +33,11 @@ export function isObject(value: unknown): value is Message {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
+/** Writes a request, which has at least an `op`. */
+export function encode(id: number, request: Message): string {
+  return `{"id":${id},${JSON.stringify(request).slice(1)}`;
+}
+
 /** Reads a message. Fences become decimal strings, since JSON.parse rounds beyond 2^53. */
 export function decode(line: string): Message {
   try {

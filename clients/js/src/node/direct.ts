@@ -38,7 +38,7 @@ const NOTHING = Buffer.alloc(0);
 const buffer = Buffer.alloc(65_536);
 
 /** For how long the event loop has been doing anything other than waiting. */
-const activeMs = () => monotonic() - performance.nodeTiming.idleTime;
+const activeMs = (now = monotonic()) => now - performance.nodeTiming.idleTime;
 
 export function canLinkDirectly({ transport }: Server): boolean {
   const { node, bun, deno, electron } = process.versions;
@@ -159,7 +159,7 @@ export class DirectLink implements Link {
 
   #readable(): void {
     if (this.#state === "open") {
-      this.#locked(this.#read);
+      this.#locked((shared) => this.#read(shared));
       this.#readAt = this.clock.now();
       this.onReady();
     } else if (this.#state !== "closed") this.#socket.pause();
@@ -167,14 +167,15 @@ export class DirectLink implements Link {
   }
 
   /** Catches up with the thread, and then with the socket. */
-  readonly #read = (shared: Shared): void => {
+  #read(shared: Shared): void {
     while (this.#reports < shared.reports[0]) {
       const report = receiveMessageOnPort(this.#channel);
       if (!report) break;
       this.#note(report.message);
     }
     const since = shared.emptyAt[0];
-    shared.emptyAt[0] = monotonic();
+    const now = monotonic();
+    shared.emptyAt[0] = now;
     try {
       const count = readSync(this.#descriptor, buffer, 0, buffer.length, null);
       this.#received(buffer, count, since, monotonic());
@@ -184,8 +185,8 @@ export class DirectLink implements Link {
       else this.#end(`read ${code}`, code);
     }
     this.#sleptBefore = this.clock.slept;
-    this.#activeBefore = activeMs();
-  };
+    this.#activeBefore = activeMs(now);
+  }
 
   #note(report: StandbyEvent): void {
     if (report.kind === "ready") {
@@ -229,7 +230,7 @@ export class DirectLink implements Link {
 
   take(): LinkEvent | undefined {
     if (this.#events.length === 0 && this.#state === "open" && this.clock.now() - this.#readAt > FRESH_MS) {
-      this.#locked(this.#read);
+      this.#locked((shared) => this.#read(shared));
     }
     return this.#events.shift();
   }
