@@ -1,7 +1,8 @@
 package distrilock
 
 // The daemon takes a connection for one thread of work, so it also sees cycles among unrelated
-// goroutines. Those end by themselves, so a call asks again, and only a cycle that lasts is reported.
+// goroutines. Those end by themselves, so a call asks again, and only a cycle that lasts is
+// reported.
 
 import (
 	"errors"
@@ -16,8 +17,8 @@ const (
 
 func isCycle(err error) bool { return errors.Is(err, ErrDeadlock) && !errors.Is(err, errJobDeadlock) }
 
-// falseDeadlock reports whether err is about a cycle that the work is not known to be part of: nobody
-// waits for a lock from whose context the call's descends.
+// falseDeadlock reports whether err is about a cycle that the work is not known to be part of:
+// nobody waits for a lock from whose context the call's descends.
 func (k *call) falseDeadlock(err error) bool {
 	if !isCycle(err) {
 		return false
@@ -43,8 +44,9 @@ func (k *call) isWaitedFor(names []string) bool {
 	return false
 }
 
-// requestOnFirst asks on the client's first connection, where the daemon can see a cycle. If another
-// call is asking for a name there, that one may be about to be refused, which frees the name.
+// requestOnFirst asks on the client's first connection, where the daemon can see a cycle. If
+// another call is asking for a name there, that one may be about to be refused, which frees the
+// name.
 func (k *call) requestOnFirst(t *queueEntry) (*Lock, error) {
 	main, isAsking := k.client.main, false
 	lock, err := k.requestOn(main, t)

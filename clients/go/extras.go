@@ -20,7 +20,8 @@ const (
 	sharingThreshold = 8
 )
 
-// isStale reports whether a failure may concern only the past of a reused connection, and not the call.
+// isStale reports whether a failure may concern only the past of a reused connection, and not the
+// call.
 func isStale(err error, after time.Duration, wasAnswered bool) bool {
 	if errors.Is(err, ErrDisconnected) {
 		return !wasAnswered

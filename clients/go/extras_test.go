@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// withIdle returns a client that shares x, and a further connection that stays idle for a whole test.
+// withIdle returns a client that shares x, and a further connection that stays idle for a whole
+// test.
 func withIdle(t *testing.T, d *testDaemon) (client *Client, first *Lock, idle *connection) {
 	client = d.client(t)
 	first, second := must(client.Lock(background, "x", Shared())), must(client.Lock(background, "x", Shared()))

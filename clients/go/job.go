@@ -94,9 +94,9 @@ type process struct {
 	ignoresInterrupt            bool
 }
 
-// isInForeground reports whether the command of a run --close waits for the first of these processes,
-// which lead up to the run. A shell makes its background commands ignore SIGINT, and a daemon starts
-// a session.
+// isInForeground reports whether the command of a run --close waits for the first of these
+// processes, which lead up to the run. A shell makes its background commands ignore SIGINT, and a
+// daemon starts a session.
 func isInForeground(below []process) bool {
 	for i, child := range below {
 		if i == len(below)-1 {

@@ -75,8 +75,8 @@ func resetOnClose(socket uintptr) {
 	_ = syscall.SetsockoptLinger(int(socket), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
 }
 
-// immediateWriter returns a function that writes what fits into the socket, and says how much that was.
-// It leaves errors to an ordinary write, and is not for concurrent use.
+// immediateWriter returns a function that writes what fits into the socket, and says how much that
+// was. It leaves errors to an ordinary write, and is not for concurrent use.
 func immediateWriter(socket net.Conn) func([]byte) int {
 	raw, err := socket.(syscall.Conn).SyscallConn()
 	if err != nil {

@@ -44,8 +44,8 @@ func newLines(stream io.Reader) *lineReader {
 
 func (r *lineReader) hasLine() bool { return bytes.IndexByte(r.unread, '\n') >= 0 }
 
-// next returns a line that is valid until the next call. What is cut off by the end of the connection
-// is not a line.
+// next returns a line that is valid until the next call. What is cut off by the end of the
+// connection is not a line.
 func (r *lineReader) next() ([]byte, error) {
 	const bufferMax = lineBytesMax + len("\r\n")
 	for !r.hasLine() {

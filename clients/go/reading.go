@@ -1,8 +1,8 @@
 package distrilock
 
 // This file decides which goroutine reads a connection. Waking another one for each reply takes as
-// long as the daemon's answer. So the connection's own reader lends the socket out for a moment when
-// all requests are answered, and a caller that comes meanwhile reads its reply itself.
+// long as the daemon's answer. So the connection's own reader lends the socket out for a moment
+// when all requests are answered, and a caller that comes meanwhile reads its reply itself.
 
 import (
 	"errors"
@@ -47,8 +47,8 @@ func (c *connection) receive() (isQuiet bool, err error) {
 	return isQuiet, nil
 }
 
-// await waits for a result that a reply settles, or until cancelled is closed. It reports whether the
-// result is there.
+// await waits for a result that a reply settles, or until cancelled is closed. It reports whether
+// the result is there.
 func (c *connection) await(r *result, cancelled <-chan struct{}) bool {
 	if r.settled() {
 		return true

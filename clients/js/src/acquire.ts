@@ -37,7 +37,9 @@ export interface WaitContext {
   outerRuns?: OuterRuns | undefined;
 }
 
-/** Asks the daemon unless that is done, and makes the result of its grant. A failure holds nothing. */
+/**
+ * Asks the daemon unless that is done, and makes the result of its grant. A failure holds nothing.
+ */
 async function obtain<T>(
   connection: Connection,
   params: AcquireParams,

@@ -1,4 +1,5 @@
-// A call of the package's `lock` or `run`, from when it is made until it has its lock or has failed.
+// A call of the package's `lock` or `run`, from when it is made until it has its lock or has
+// failed.
 
 import { monotonic } from "./clock.js";
 import type { Route } from "./connect.js";

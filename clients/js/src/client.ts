@@ -105,7 +105,9 @@ export class Client implements AsyncDisposable {
     return locks.filter((lock) => connectionOf(lock) === this.#connection && lock.validForMs > 0);
   }
 
-  /** Waits on a connection of its own, which the daemon does not link to the client's other locks. */
+  /**
+   * Waits on a connection of its own, which the daemon does not link to the client's other locks.
+   */
   async #lockDedicated({ names, wanted }: AcquireParams, options: LockOptions, context: WaitContext): Promise<Lock> {
     const { session } = this.#connection;
     const acquireError = session.acquireError(names);

@@ -27,7 +27,9 @@ export interface ConnectOptions {
   token?: string | undefined;
   /** Allows sending the token to another host without TLS. */
   tokenInClear?: boolean | undefined;
-  /** How long each server has to answer. Default: 10,000, or less in a call with a short `waitMs`. */
+  /**
+   * How long each server has to answer. Default: 10,000, or less in a call with a short `waitMs`.
+   */
   connectTimeoutMs?: number | undefined;
   /** After this much silence of the daemon, the locks count as lost. Default: 20,000. */
   silenceMaxMs?: number | undefined;
@@ -87,7 +89,9 @@ export interface Opened {
   route: Route;
   /** The acquire that went along with the hello, if the daemon has taken it. */
   asked: Acquire | undefined;
-  /** Whether it can stay open unused, without keeping the program alive or others from connecting. */
+  /**
+   * Whether it can stay open unused, without keeping the program alive or others from connecting.
+   */
   mayLinger: boolean;
 }
 
@@ -97,8 +101,8 @@ export function checkToken(token: string, source: string): string {
 }
 
 /**
- * Connects. The servers share `withinMs`, unless the program says how long each of them has. `first`
- * makes an acquire to send along with the hello.
+ * Connects. The servers share `withinMs`, unless the program says how long each of them has.
+ * `first` makes an acquire to send along with the hello.
  */
 export async function open(
   route: Route,

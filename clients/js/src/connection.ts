@@ -87,8 +87,8 @@ export class Connection {
     if (nextTick === undefined) return;
     this.#waker ??= every(WAKE_MS, () => this.#wake()).unref();
     // A timer that fires early is cheaper than a new one for each request. But hidden tabs throttle
-    // chains of timers most, so there each reply sets this one anew. It is then in no chain, provided
-    // that the waker leaves it alone until something is due.
+    // chains of timers most, so there each reply sets this one anew. It is then in no chain,
+    // provided that the waker leaves it alone until something is due.
     if (this.#link.setFallbackHeartbeat && now < this.#timerAt && this.#timerAt <= nextTick) return;
     this.#timer?.cancel();
     this.#timerAt = nextTick;

@@ -1,6 +1,6 @@
-// What a client does when the daemon refuses a wait as a deadlock. The daemon takes a session for one
-// thread of work, so it also sees cycles among unrelated tasks. Those end by themselves, so the call
-// asks again, and only a cycle that lasts is reported.
+// What a client does when the daemon refuses a wait as a deadlock. The daemon takes a session for
+// one thread of work, so it also sees cycles among unrelated tasks. Those end by themselves, so the
+// call asks again, and only a cycle that lasts is reported.
 
 import { acquire, isCycle, type WaitContext } from "./acquire.js";
 import { after, monotonic, type Timer } from "./clock.js";

@@ -41,7 +41,9 @@ export function copyOf(lost: LostError, timeLeftMs = lost.timeLeftMs): LostError
     : new LostError(lost.message, lost.lock, timeLeftMs);
 }
 
-/** What the daemon keeps for the session after one acquire. Shared holders may have it in common. */
+/**
+ * What the daemon keeps for the session after one acquire. Shared holders may have it in common.
+ */
 class Claim {
   /** The names that the daemon still keeps. */
   readonly names: Set<string>;

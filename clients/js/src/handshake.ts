@@ -1,5 +1,5 @@
-// The first requests of a connection. A call that connects in order to acquire sends them all in one
-// write, and the daemon takes the acquire only if it agrees to the rest (`if_agreed` in
+// The first requests of a connection. A call that connects in order to acquire sends them all in
+// one write, and the daemon takes the acquire only if it agrees to the rest (`if_agreed` in
 // docs/reference/protocol.md).
 
 import type { Opened, Route } from "./connect.js";
@@ -73,7 +73,9 @@ export class Handshake {
     ];
   }
 
-  /** Sends the hello and these requests. With an agreement, the last of them is still unanswered. */
+  /**
+   * Sends the hello and these requests. With an agreement, the last of them is still unanswered.
+   */
   async #greet(along: Message[]): Promise<{ welcome: Message; agreement?: Message | undefined }> {
     const { name, note, token } = this.route.options;
     const process = this.route.process?.();

@@ -1,6 +1,6 @@
 // The limit of a wait. The daemon enforces it, so this matters when the daemon is silent. One that
-// answers heartbeats is only slow, perhaps because of its file server, and has all the time it needs.
-// A try is bounded only by the limits of its connection.
+// answers heartbeats is only slow, perhaps because of its file server, and has all the time it
+// needs. A try is bounded only by the limits of its connection.
 
 import { after, monotonic, type Timer } from "./clock.js";
 import type { Connection } from "./connection.js";
@@ -80,7 +80,10 @@ export class WaitLimit {
     };
   }
 
-  /** Calls `over` soon after the limit if the daemon's own count lags by much. The result cancels that. */
+  /**
+   * Calls `over` soon after the limit if the daemon's own count lags by much. The result cancels
+   * that.
+   */
   enforce(lagMs: number, over: () => void): () => void {
     return lagMs > LAG_MS_MAX ? this.onOver(over, LAG_MS_MAX) : () => {};
   }

@@ -33,7 +33,10 @@ export function placesOf(env: Variables, platform: string = process.platform): {
 
 const placesUnder = rememberLast((XDG_CONFIG_HOME?: string, HOME?: string) => placesOf({ XDG_CONFIG_HOME, HOME }));
 
-/** Makes a function that reads the first file of a list on each call, and parses it if it has changed. */
+/**
+ * Makes a function that reads the first file of a list on each call, and parses it if it has
+ * changed.
+ */
 function reader(): (paths: string[], env: Variables) => Config | undefined {
   const parsed = rememberLast((text: string, path: string, HOME?: string, USERPROFILE?: string) =>
     settingsOf(text, dirname(path), { HOME, USERPROFILE }),

@@ -1,5 +1,6 @@
-// The fast link of Node: the program reads and writes the socket itself, since a hop to a thread and
-// back takes as long as the daemon's answer. While its event loop is blocked, standby.cts takes over.
+// The fast link of Node: the program reads and writes the socket itself, since a hop to a thread
+// and back takes as long as the daemon's answer. While its event loop is blocked, standby.cts takes
+// over.
 //
 // Both threads use the descriptor, under a mutex, so the event loop must only say that there is
 // something to read. It does that for an empty buffer (UV_ENOBUFS). The descriptor and the callback
@@ -24,7 +25,9 @@ const NODE_MAJOR_MAX = 26;
 const FRESH_MS = 1;
 /** How long the daemon has to close the connection after the last line. */
 const DRAIN_MS = 1000;
-/** A thread that keeps the mutex for this many seconds has died. A paused process uses up only one. */
+/**
+ * A thread that keeps the mutex for this many seconds has died. A paused process uses up only one.
+ */
 const MUTEX_WAITS_MAX = 30;
 /** Events that grant a time from their arrival. */
 const TIMED_EVENT = /"event"\s*:\s*"(revoke|suspect)"/;
@@ -211,8 +214,9 @@ export class DirectLink implements Link {
       this.#input = bytes.subarray(count);
     }
     const text = bytes.toString("utf8", 0, count);
-    // No doubt may make a lock last longer. If the host has slept, a heartbeat counts as sent before
-    // that, and a line as received after it. Bytes lie unread only while the event loop is active.
+    // No doubt may make a lock last longer. If the host has slept, a heartbeat counts as sent
+    // before that, and a line as received after it. Bytes lie unread only while the event loop is
+    // active.
     const unreadMs = TIMED_EVENT.test(text) ? Math.min(until - since, activeMs() - this.#activeBefore) : 0;
     this.clock.now();
     const at = until - unreadMs + this.clock.slept;

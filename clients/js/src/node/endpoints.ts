@@ -8,7 +8,9 @@ function endpoint(ip: string | undefined, port: number | undefined): string | un
   return host ? `${isIP(host) === 6 ? `[${host}]` : host}:${port}` : undefined;
 }
 
-/** Shows the daemon that no proxy is in between (docs/reference/protocol.md, the request `timing`). */
+/**
+ * Shows the daemon that no proxy is in between (docs/reference/protocol.md, the request `timing`).
+ */
 export function ownAddress(socket: Socket, path: string | undefined): string | undefined {
   if (path === undefined) {
     const ends = [endpoint(socket.localAddress, socket.localPort), endpoint(socket.remoteAddress, socket.remotePort)];

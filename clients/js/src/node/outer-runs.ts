@@ -52,8 +52,8 @@ function keysOf(entries: string[]): string[] {
 }
 
 /**
- * Whether the command of a `run --close` waits for the first of these processes, which lead up to the
- * run. A shell makes its background commands ignore SIGINT, and a daemon starts a session.
+ * Whether the command of a `run --close` waits for the first of these processes, which lead up to
+ * the run. A shell makes its background commands ignore SIGINT, and a daemon starts a session.
  */
 function isInForeground(below: Process[]): boolean {
   return below.every((child, index) => {

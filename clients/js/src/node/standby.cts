@@ -8,7 +8,9 @@ import { type MessagePort, parentPort } from "node:worker_threads";
 /** A number in shared memory. */
 export type Cell = Float64Array & { 0: number };
 
-/** What both threads know of a socket. The mutex guards the cells and every use of the descriptor. */
+/**
+ * What both threads know of a socket. The mutex guards the cells and every use of the descriptor.
+ */
 export interface Shared {
   mutex: Int32Array;
   /** -1 unless the socket is open. A closed one's number may belong to another file. */
@@ -41,7 +43,9 @@ export type StandbyEvent =
   | { kind: "pinged"; id: string; at: number }
   | { kind: "failed"; syscall: string | undefined; code: string | undefined };
 
-/** The program's own heartbeat may be this much of its interval late before the thread sends one. */
+/**
+ * The program's own heartbeat may be this much of its interval late before the thread sends one.
+ */
 const GRACE = 1.25;
 /** An event loop that runs shows it more often than this (`WAKE_MS` in connection.ts). */
 const BLOCKED_MS = 300;
