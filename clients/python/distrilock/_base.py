@@ -5,21 +5,24 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 import warnings
 import weakref
 from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _config, _host_names, _job, _slips
+from . import _config, _slips
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
-from ._connect import Attempt, Credentials, Path, Servers, connect, client_info, servers_of
+from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
 from ._connection import Connection
 from ._errors import DistrilockError, LostError
+from ._futures import Outcome
 from ._pages import Pages
 from ._pools import Member
-from ._session import Grant, Reply
+from ._reuse import Reuse
+from ._session import Grant, PendingAcquire, Reply
 from ._timing import Timing, clock
 
 
@@ -57,6 +60,10 @@ class BaseClient:
 
     #: Lets another thread give up the attempt to connect.
     _attempt: Optional[Attempt] = None
+    #: The acquire that was sent with the hello, until its call takes it.
+    _pipelined: Optional[PendingAcquire] = None
+    #: What decides whether another call may reuse the connection.
+    _reuse: Optional[Reuse] = None
 
     def __init__(
         self,
@@ -95,11 +102,32 @@ class BaseClient:
             if not stop_within >= 0:
                 raise ValueError(f"stop_within={stop_within!r}: give a number of seconds, or None for the default")
             timing = timing._replace(stop_min=stop_within, stop_max=stop_within)
+        began = time.time()
         config = _config.read()
         credentials = Credentials(token, token_file, token_in_clear, ca, cert, key, config)
-        attempt = self._attempt or Attempt()
+        attempt, self._attempt = self._attempt or Attempt(), None
         info = client_info(name, note)
-        opened = connect(servers_of(server, config), info, credentials, timing, connect_timeout, attempt)
+        servers = servers_of(server, config)
+        self._connect_timeout, self._server_count = connect_timeout, len(servers)
+        if attempt.on_expiry:
+            user, host = _config.places(sys.platform)
+            sockets = [each.host for each in servers if each.transport == "unix"]
+            self._reuse = Reuse([*user, *host, *credentials.files, *sockets], began, attempt.on_expiry)
+        try:
+            opened = connect(servers, info, credentials, timing, connect_timeout, attempt)
+            self._pipelined = opened.ticket
+            self._connection = Connection(opened)
+            attempt.succeed(self._end)
+            self._start(opened)
+        except BaseException:
+            if hasattr(self, "_connection"):
+                self._end()
+                self._connection.cancel_start()
+            else:
+                attempt.close()
+            raise
+
+    def _start(self, opened: Opened) -> None:
         #: The server that answered.
         self.server = str(opened.server)
         #: What the daemon said of itself and of this session (docs/reference/protocol.md, chapter
@@ -113,17 +141,12 @@ class BaseClient:
         self._is_dedicated = False
         #: Takes the connection back after that, so that another call can reuse it.
         self._recycle: Optional[Callable[[BaseClient], None]] = None
-        self._note = note
-        self._connection = Connection(opened)
-        try:
-            if self.welcome.get("host_names") is True and len(names := _host_names.of_this_host()) > 1:
-                self._ask("host_names", names=names)
-            if _job.has_jobs(self.welcome) and (keys := _job.keys()):
-                self._ask("job", within=keys)
-            self._connection.start()
-        except BaseException:
-            self._end()
-            raise
+        if self._reuse:
+            self._reuse.begin(self._connection, self.welcome)
+        if not opened.ticket:
+            for request in introductions(self.welcome):
+                self._request(request)
+        self._connection.start()
 
     @classmethod
     def _open(cls, attempt: Attempt, options: Dict[str, Any]) -> BaseClient:
@@ -143,12 +166,14 @@ class BaseClient:
 
     def _end(self, *_: object) -> None:
         """Ends the session without waiting for the daemon."""
-        session = self._connection.session
+        session, ticket = self._connection.session, self._pipelined
+        if ticket:
+            self._connection.post(lambda now: session.abandon(now, ticket))
         self._connection.post(lambda _: session.end("this client was dropped"))
 
     def _recycle_or_end(self, release: Future[None]) -> None:
         """Recycles a dedicated connection after a clean release, and otherwise closes it."""
-        if self._recycle is None or sys.is_finalizing() or release.cancelled() or release.exception():
+        if self._recycle is None or sys.is_finalizing() or release.exception():
             self._end()
         else:
             self._recycle(self)
@@ -166,7 +191,7 @@ class BaseClient:
         return self._request({"op": op, **{name: value for name, value in members.items() if value is not None}})
 
     def _request(self, request: Dict[str, object]) -> Future[Reply]:
-        future: Future[Reply] = Future()
+        future: Future[Reply] = Outcome()
         self._connection.post(lambda now: self._connection.session.ask(now, request, future))
         return future
 
@@ -179,7 +204,7 @@ class BaseClient:
         return self._ask("list", after=after, all=everywhere or runs or None, runs=runs or None)
 
     def _bye(self) -> Future[None]:
-        future: Future[None] = Future()
+        future: Future[None] = Outcome()
         if self._connection.is_forked():
             future.set_result(None)
         else:
@@ -260,9 +285,12 @@ class BaseHeld:
             session, now = connection.session, clock()
             if connection.is_forked():
                 connection.forget()
-            elif now >= session.deadline or now >= grant.until:
+                grant.lose(session.fork_error())
+            elif now >= session.deadline and now >= grant.first_deadline or now >= grant.until:
                 grant.lose(
-                    session.storage_timeout_error(now, grant) if now >= grant.until else session.silence_error(now)
+                    session.storage_timeout_error(now, grant)
+                    if now >= grant.until
+                    else session.silence_error(now, grant)
                 )
                 connection.post(session.check)
                 connection.post(lambda _: session.report(grant))
@@ -279,7 +307,8 @@ class BaseHeld:
         are lost."""
         if self._released or self.lost:
             return 0.0
-        return max(min(self._connection.session.deadline, self._grant.until) - clock(), 0.0)
+        deadline = max(self._connection.session.deadline, self._grant.first_deadline)
+        return max(min(deadline, self._grant.until) - clock(), 0.0)
 
     def pairs(self) -> Iterator[Tuple[Claim, HeldLock]]:
         """What was asked for, and what is held."""
@@ -324,8 +353,8 @@ class BaseHeld:
             text = f"the work under the lock {', '.join(self.names)} may have been cut short"
             _slips.warn(f"{text}; call check() before the release to raise this: {self._grant.lost}")
 
-    def _release(self) -> Future[None]:
-        future: Future[None] = Future()
+    def _release(self, is_awaited: bool = False) -> Future[None]:
+        future: Outcome[None] = Outcome()
         self._block = None
         if self._release_posted or self._connection.is_forked():
             future.set_result(None)
@@ -333,16 +362,16 @@ class BaseHeld:
             if self._client._is_dedicated and not self._is_recycled:
                 # Only once: by the second time, the connection may have another holder.
                 self._is_recycled = True
-                future.add_done_callback(self._client._recycle_or_end)
+                future.add_done_callback(self._client._recycle_or_end if is_awaited else self._client._end)
             self._released = True
-            self._connection.post(lambda now: self._connection.session.release(now, self._grant, future))
+            self._connection.release(self._grant, future, is_awaited)
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True
             _registry.pop(id(self), None)
         return future
 
     def _verify(self) -> Future[None]:
-        future: Future[None] = Future()
+        future: Future[None] = Outcome()
         self._connection.post(lambda now: self._connection.session.verify(now, self._grant, future))
         return future
 

@@ -8,14 +8,15 @@ import copy
 import math
 import time
 from concurrent.futures import Future
-from typing import Any, Callable, Generator, Optional
+from typing import Any, Callable, Generator, List, Optional
 
 from . import _job, _nesting
 from ._params import AcquireParams
 from ._base import BaseClient, BaseHeld
-from ._errors import DeadlockError, LockTimeoutError
+from ._errors import BusyError, ConnectError, DeadlockError, DisconnectedError, LockTimeoutError
+from ._futures import Outcome
 from ._nesting import Step, Steps
-from ._session import Grant, Notify, PendingAcquire
+from ._session import Grant, Notify, PendingAcquire, settle
 from ._timing import DAY
 
 #: The daemon is asked to wait for this much longer than the limit has left. So connecting takes
@@ -34,6 +35,9 @@ READ_WITHIN = 0.05
 #: The pauses before a request is repeated that the daemon took for a part of a cycle.
 PAUSE_MIN, PAUSE_MAX = 0.02, 0.5
 
+#: A cycle that lasts for this many seconds is reported, whichever thread or task holds its locks.
+CYCLE_MAX = 10.0
+
 
 def until(future: Future[Any], end: float) -> Steps:
     """Waits for an outcome until a time of the monotonic clock. A step may be cut short."""
@@ -43,6 +47,9 @@ def until(future: Future[Any], end: float) -> Steps:
 
 class Call:
     """See the module. The caller must call `abandon` if a step raises."""
+
+    #: Its connection was idle, and may have died before the call.
+    may_be_stale = False
 
     def __init__(
         self,
@@ -78,6 +85,11 @@ class Call:
         assert self._ticket
         return self._ticket.future.result()
 
+    def is_refused_as_busy(self) -> bool:
+        """Whether the daemon has answered `busy` or `timeout`, so that nothing is left there."""
+        future = self._ticket.future if self._ticket else None
+        return future is not None and future.done() and isinstance(future.exception(), BusyError)
+
     def abandon(self) -> None:
         """Whatever interrupted the wait, no lock is left behind."""
         client, ticket = self.client, self._ticket
@@ -94,15 +106,22 @@ class Call:
         name = self.params.names[0]
         return LockTimeoutError(f"the lock {name} was not granted within {self.params.wait:g} s: {why} (timeout)", name)
 
-    def steps(self, client: BaseClient, is_try: bool = False, sent: Optional[Callable[[], None]] = None) -> Steps:
+    def steps(
+        self, client: BaseClient, is_try: bool = False, sent: Optional[Callable[[BaseClient], None]] = None
+    ) -> Steps:
         """Acquires the locks. `sent` is called when the request is on its way."""
         self.client, pause = client, PAUSE_MIN
+        cycle_end = math.inf
+        suspects: List[Grant] = []
         while True:
-            wait = 0.0 if is_try else min(self.params.wait, self.left() + WAIT_EXTRA)
-            ticket = self._send(client, wait)
+            ticket = self._send(client, is_try)
             if sent:
-                sent()
-            yield from self._answer(client, ticket)
+                sent(client)
+            yield ticket.future, _nesting.GRANTED_WITHIN
+            if not ticket.future.done():
+                if self.may_be_stale:
+                    yield from self._confirm_connection(client, ticket)
+                yield from self._answer(client, ticket)
             error = ticket.future.exception()
             if error is None:
                 return
@@ -110,27 +129,57 @@ class Call:
                 # A wait with a limit could only have timed out, which is what its caller handles.
                 raise (DeadlockError if self.is_unlimited else LockTimeoutError)(str(error), error.lock)
             # A request with `replace` is not repeated: it might replace a newer one.
-            may_repeat = ticket.had_other_names and wait > 0 and not self.params.queueing.replace
-            if not (may_repeat and isinstance(error, DeadlockError)) or (yield from self._is_waited_for(client)):
+            may_repeat = ticket.had_other_names and ticket.params.waits and not self.params.queueing.replace
+            if cycle_end == math.inf:
+                # Later grants cannot be the caller's, since it waits.
+                cycle_end, suspects = time.monotonic() + CYCLE_MAX, client._connection.session.held[:]
+            lasting = suspects if time.monotonic() >= cycle_end else []
+            if not (may_repeat and isinstance(error, DeadlockError)) or (
+                yield from self._is_waited_for(client, lasting)
+            ):
                 # The error itself would refer to the program's frames, and these to it. Locks in
                 # them that nobody keeps would stay held until the next garbage collection.
                 raise copy.copy(error)
-            yield from until(Future(), min(time.monotonic() + pause, self.end))
+            yield from until(Outcome(), min(time.monotonic() + pause, self.end))
             if not self.left():
                 raise self.timeout(f"{client.server} has granted it to others")
             pause = min(2 * pause, PAUSE_MAX)
 
-    def _send(self, client: BaseClient, wait: float) -> PendingAcquire:
-        params, session = self.params, client._connection.session
-        self._ticket = ticket = PendingAcquire(
-            AcquireParams(params.wanted, wait, params.fence, params.queueing, client.stop_within), self._notify
-        )
-        client._connection.post(lambda now: session.acquire(now, ticket))
+    def make_ticket(self, is_try: bool, stop_within: float = 0.0) -> PendingAcquire:
+        """An acquire for the time that is left. Only `replace` needs the stop time."""
+        params = self.params
+        wait = 0.0 if is_try else max(self.end - time.monotonic(), 0.0) + WAIT_EXTRA
+        if wait < params.wait or params.queueing.replace:
+            params = AcquireParams(params.wanted, min(wait, params.wait), params.fence, params.queueing, stop_within)
+        return PendingAcquire(params, self._notify)
+
+    def _send(self, client: BaseClient, is_try: bool) -> PendingAcquire:
+        self._ticket = ticket = client._pipelined or self.make_ticket(is_try, client.stop_within)
+        if client._pipelined:
+            client._pipelined = None
+        else:
+            client._connection.acquire(ticket)
         return ticket
+
+    def _confirm_connection(self, client: BaseClient, ticket: PendingAcquire) -> Steps:
+        """Finds out whether a reused connection works. Its server gets as long as for a hello."""
+        answered: Outcome[None] = Outcome()
+        pong = client._ask("ping")
+        for each in pong, ticket.future:
+            each.add_done_callback(lambda _: settle(answered, None))
+        share = (self.silence_allowed() + OVERDUE_AFTER + ANSWER_WITHIN) / client._server_count
+        for within in min(client._connect_timeout, share), READ_WITHIN:
+            yield from until(answered, time.monotonic() + within)
+        if not answered.done():
+            kind = DisconnectedError if client._server_count > 1 else ConnectError
+            raise kind(f"{client.server}: no answer within {min(client._connect_timeout, round(share, 2)):g} s")
+        self.may_be_stale = ticket.future.done() or pong.exception() is not None
 
     def _answer(self, client: BaseClient, ticket: PendingAcquire) -> Steps:
         """Waits for the answer. Beyond its limit, a wait does so only while the daemon shows signs
         of life: its file server may be slow. A try does so as long as the connection lasts."""
+        # If the hello was answered late, the daemon's count of a pipelined wait began late too.
+        is_late = ticket.pipelined_at > -math.inf and ticket.params.wait > self.left() + ANSWER_WITHIN
         if self.is_unlimited:
             yield from _nesting.detect_deadlock(client, ticket, self.is_task)
         yield from until(ticket.future, time.monotonic() + self.silence_allowed() + OVERDUE_AFTER)
@@ -140,14 +189,14 @@ class Call:
             connection.post(connection.session.probe)
             for within in ANSWER_WITHIN, READ_WITHIN:
                 yield from until(ticket.future, time.monotonic() + within)
-            if connection.received_bytes == received and not ticket.future.done():
+            if (is_late or connection.received_bytes == received) and not ticket.future.done():
                 raise self.timeout(f"{client.server} does not answer")
 
-    def _is_waited_for(self, client: BaseClient) -> Generator[Step, None, bool]:
+    def _is_waited_for(self, client: BaseClient, lasting: List[Grant]) -> Generator[Step, None, bool]:
         """Whether this call can be a part of a cycle. The daemon takes a connection for one thread
         of work, so it sees cycles among unrelated ones. In a real cycle, somebody waits for a lock
-        that the caller holds."""
-        for name in _nesting.names_held(client, self._holds):
+        that the caller holds. It may hold the `lasting` ones in a way that cannot be seen."""
+        for name in _nesting.names_held(client, lambda held: held._grant in lasting or self._holds(held)):
             peeked = client._peek(name, _job.has_jobs(client.welcome))  # It finds cycles across daemons.
             yield from until(peeked, self.end + ANSWER_WITHIN)
             if not peeked.done() or peeked.exception():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import math
 import sys
 from concurrent.futures import Future
@@ -17,6 +16,7 @@ from ._base import BaseClient, BaseHeld, is_held_by_thread
 from ._call import Call
 from ._connect import Attempt, Servers
 from ._errors import LostError
+from ._futures import Outcome, wait_for
 from ._history import HistoryPages
 from ._session import Grant, Notify
 from ._settings import Change, Configured, SettingsPages, configure_request, configured
@@ -71,7 +71,7 @@ class Held(ReleasedByBlock, BaseHeld):
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
         held. Releasing them again does nothing."""
         is_first = not self._released
-        self._connection.result(self._release())
+        self._connection.result(self._release(is_awaited=True))
         if is_first:
             self._warn_if_cut_short()
 
@@ -231,7 +231,7 @@ def _run(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Opt
             if call.client:
                 call.client._connection.wait(future, within)
             else:
-                concurrent.futures.wait([future], within)
+                wait_for(future, within)
             if poll and not future.done():
                 poll[1]()
         client, grant = cast(BaseClient, call.client), call.grant()
@@ -255,7 +255,7 @@ def lock_dedicated(
     """Acquires locks over a connection of their own."""
 
     def connect(attempt: Attempt) -> Future[BaseClient]:
-        connected: Future[BaseClient] = Future()
+        connected: Future[BaseClient] = Outcome()
         connected.set_result(Client._open(attempt, options))
         return connected
 

@@ -1,4 +1,7 @@
-"""Connecting: one server after another, until one answers the hello."""
+"""Connecting: one server after another, until one answers the hello.
+
+A call that connects in order to acquire sends its request together with the hello. The daemon acts
+on it only if it agrees to the client's times (docs/reference/protocol.md, `if_agreed`)."""
 
 from __future__ import annotations
 
@@ -16,12 +19,13 @@ import sys
 import time
 import weakref
 from concurrent.futures import CancelledError
-from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, Union
+from contextlib import suppress
+from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, Union
 
-from . import _certificates
+from . import _certificates, _host_names, _job
 from ._config import Address, Config, token_of_environment, token_of_file, unquoted
 from ._errors import ConnectError, DeniedError, DistrilockError, SettingError, excerpt, refused, printable
-from ._session import FRAME_BYTES_MAX, decode
+from ._session import FRAME_BYTES_MAX, PendingAcquire, decode, encode
 from ._timing import Timing, clock
 
 VERSION = 1
@@ -186,6 +190,8 @@ class Credentials:
         by_variable = os.environ.get("DISTRILOCK_CERT"), os.environ.get("DISTRILOCK_KEY")
         pairs: List[Tuple[Optional[Path], Optional[Path]]] = [(cert, key), by_variable, (config.cert, config.key)]
         self._cert, self._key = next((pair for pair in pairs if pair[0]), (None, None))
+        #: The files that they come from.
+        self.files = [os.fspath(path) for path in (token_file, self._ca, self._cert, self._key) if path]
 
     def hello(self, server: Server, stream: socket.socket, client_info: Mapping[str, object]) -> bytes:
         """The hello, with the token unless somebody on the way could read it."""
@@ -248,6 +254,10 @@ class Opened(NamedTuple):
     sent: float
     #: What came after the reply.
     rest: bytes
+    #: The id of the last request that was sent.
+    last_id: int = 1
+    #: The acquire that was sent with the hello, if the daemon acts on it.
+    ticket: Optional[PendingAcquire] = None
 
     def has_lock_delay(self) -> bool:
         """Whether the daemon knows `timing` and `stopping`."""
@@ -257,16 +267,30 @@ class Opened(NamedTuple):
     def address(self) -> Optional[str]:
         """The address by which the daemon detects a proxy (docs/reference/protocol.md,
         `timing`)."""
-        try:
-            if self.server.transport == "unix":
-                file = os.stat(self.server.host)
-                return f"unix:{file.st_ino}:{file.st_mtime_ns // 10**9}"
-            ends = [self.stream.getsockname()[:2]]
-            if self.welcome.get("both_ends") is True:
-                ends.append(self.stream.getpeername()[:2])
-        except (OSError, ValueError):  # An abstract socket has no file.
-            return None
-        return " ".join(f"[{ip.partition('%')[0]}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in ends)
+        return _address(self.server, self.stream, self.welcome.get("both_ends") is True)
+
+
+def _address(server: Server, stream: socket.socket, has_both_ends: bool) -> Optional[str]:
+    try:
+        if server.transport == "unix":
+            file = os.stat(server.host)
+            return f"unix:{file.st_ino}:{file.st_mtime_ns // 10**9}"
+        ends = [stream.getsockname()[:2]]
+        if has_both_ends:
+            ends.append(stream.getpeername()[:2])
+    except (OSError, ValueError):  # An abstract socket has no file.
+        return None
+    return " ".join(f"[{ip.partition('%')[0]}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in ends)
+
+
+def introductions(welcome: Mapping[str, Any]) -> List[Dict[str, object]]:
+    """The requests that describe this process further, as far as the daemon knows them."""
+    requests: List[Dict[str, object]] = []
+    if welcome.get("host_names") is True and len(names := _host_names.of_this_host()) > 1:
+        requests.append({"op": "host_names", "names": names})
+    if _job.has_jobs(welcome) and (keys := _job.keys()):
+        requests.append({"op": "job", "within": keys})
+    return requests
 
 
 class Attempt:
@@ -279,6 +303,13 @@ class Attempt:
         self.is_given_up = False
         #: Whether `end` has left a server less than its usual time.
         self.was_shortened = False
+        #: Makes the acquire to send with the hello.
+        self.make_ticket: Optional[Callable[[], PendingAcquire]] = None
+        #: Whether the current socket may have carried an acquire.
+        self.owes_bye = False
+        #: If later calls may reuse the connection: called with its `id()` when that time is over.
+        self.on_expiry: Optional[Callable[[int], object]] = None
+        self._end_client: Optional[Callable[[], None]] = None
 
     def time_for_next(self, usual: float, servers: int) -> float:
         """How long the next of so many servers has. A silent one leaves time for the others."""
@@ -296,14 +327,33 @@ class Attempt:
         return stream
 
     def give_up(self) -> None:
-        """Interrupts whatever the thread waits for, except for the name of a host."""
+        """Interrupts whatever the thread waits for, except for the name of a host, or ends the
+        client that it has made."""
         self.is_given_up = True
-        if self._stream is not None:
+        if self._end_client:
+            self._end_client()
+        if (stream := self._stream) is not None:
             try:
                 # SSLSocket.shutdown would drop the TLS state under the connecting thread.
-                socket.socket.shutdown(self._stream, socket.SHUT_RDWR)
+                socket.socket.shutdown(stream, socket.SHUT_RD if self.owes_bye else socket.SHUT_RDWR)
             except OSError:
                 pass  # It is closed already.
+
+    def succeed(self, end_client: Callable[[], None]) -> None:
+        """Leaves the socket to a client. Raises CancelledError if the attempt was given up."""
+        self._stream, self._end_client = None, end_client
+        if self.is_given_up:
+            raise CancelledError()
+
+    def close(self) -> None:
+        """Closes the socket. Behind a proxy, a late grant would get a lock delay without `bye`."""
+        stream, self._stream = self._stream, None
+        if stream:
+            with stream, suppress(OSError):
+                if self.owes_bye:
+                    stream.setblocking(False)
+                    stream.send(b'{"op":"bye"}\n')
+        self.owes_bye = False
 
 
 def connect(
@@ -314,25 +364,20 @@ def connect(
     timeout: float,
     attempt: Attempt,
 ) -> Opened:
-    """Tries one server after another, each for `timeout` seconds at most."""
+    """Tries one server after another, each for `timeout` seconds at most. If this raises, the
+    caller must close the attempt."""
     failures: List[str] = []
     kind: Type[DistrilockError] = ConnectError
     for tried, server in enumerate(servers):
-        stream: Optional[socket.socket] = None
         within = attempt.time_for_next(timeout, len(servers) - tried)
         try:
             until = time.monotonic() + within
             stream = _open(server, credentials, within, attempt)
-            return _handshake(server, stream, info, credentials, timing, until)
+            return _handshake(server, stream, info, credentials, timing, until, attempt)
         except (OSError, ValueError, DistrilockError) as error:
             failures.append(f"{server}: {credentials.redact(_why(server, error, within))}")
             kind = DeniedError if isinstance(error, DeniedError) else kind
-            if stream:
-                stream.close()
-        except BaseException:
-            if stream:
-                stream.close()
-            raise
+            attempt.close()
     if not failures:
         raise ConnectError(f"no server was named; {FORMS}")
     raise kind("\n".join(failures))
@@ -395,6 +440,61 @@ def _is_self_connected(stream: socket.socket) -> bool:
         return False  # The peer has closed already, and may have said why.
 
 
+class _Replies:
+    """Reads the replies of a handshake."""
+
+    def __init__(self, stream: socket.socket, until: float) -> None:
+        self._stream, self._until = stream, max(until, time.monotonic() + ANSWER_MIN)
+        #: The events between them, and what has come after them.
+        self.events = self.rest = b""
+
+    def next(self, ident: int) -> Dict[str, Any]:
+        """The reply to this request. A refusal may lack the id."""
+        while True:
+            line = self._line()
+            reply = decode(line)
+            if reply.get("ok") is False or reply.get("ok") is True and reply.get("id") == ident:
+                return reply
+            if "event" not in reply:
+                raise ConnectError(f"what listens there does not speak the protocol of distrilock: {excerpt(line)}")
+            if ident > 1 and reply["event"] == "revoke":  # No other one concerns a session without locks.
+                self.events = line + b"\n"
+
+    def _line(self) -> bytes:
+        while b"\n" not in self.rest:
+            left = self._until - time.monotonic()
+            if left <= 0:
+                raise socket.timeout()
+            self._stream.settimeout(left)
+            more = self._stream.recv(FRAME_BYTES_MAX)
+            self.rest += more
+            if not more:
+                raise ConnectError("the connection ended before the first reply")
+            if len(self.rest) > 2 * FRAME_BYTES_MAX:
+                raise ConnectError("what listens there does not speak the protocol of distrilock: a line without end")
+        line, _, self.rest = self.rest.partition(b"\n")
+        return line
+
+
+def _pipelined(server: Server, stream: socket.socket, timing: Timing, ticket: PendingAcquire) -> List[bytes]:
+    """The requests that follow the hello at once."""
+    address = _address(server, stream, has_both_ends=True)
+    requests = introductions({"host_names": True, "jobs": True})
+    requests.append({"op": "timing", **timing.announced(), **({"address": address} if address else {})})
+    requests.append({**ticket.params.request, "if_agreed": True})
+    return [encode(ident, request) for ident, request in enumerate(requests, 2)]
+
+
+def _is_agreed(replies: _Replies, acquire_id: int) -> bool:
+    """Reads the replies to the pipelined requests, except that to an acquire which counts."""
+    *_, of_timing = [replies.next(ident) for ident in range(2, acquire_id)]
+    if of_timing["ok"] and of_timing.get("agreed") is True:
+        return True
+    if replies.next(acquire_id)["ok"]:
+        raise ConnectError("it grants a lock without agreeing to the client's times")
+    return False
+
+
 def _handshake(
     server: Server,
     stream: socket.socket,
@@ -402,38 +502,28 @@ def _handshake(
     credentials: Credentials,
     timing: Timing,
     until: float,
+    attempt: Attempt,
 ) -> Opened:
-    sent, received = clock(), b""
-    stream.sendall(credentials.hello(server, stream, info))
-    until = max(until, time.monotonic() + ANSWER_MIN)
-    older = {name: text for name, text in info.items() if name in ("name", "note")}
-    while True:
-        line, end, rest = received.partition(b"\n")
-        if not end:
-            left = until - time.monotonic()
-            if left <= 0:
-                raise socket.timeout()
-            stream.settimeout(left)
-            more = stream.recv(FRAME_BYTES_MAX)
-            received += more
-            if not more:
-                raise ConnectError("the connection ended before the first reply")
-            if len(received) > 2 * FRAME_BYTES_MAX:
-                raise ConnectError("what listens there does not speak the protocol of distrilock: a line without end")
-            continue
-        received = rest
-        welcome = decode(line)
-        if welcome.get("error") == "bad_request" and len(info) > len(older):
-            # Daemons up to 0.2.0 know only these fields.
-            info = older
-            stream.sendall(credentials.hello(server, stream, info))
-            continue
-        if welcome.get("ok") is False:
-            raise refused(str(server), welcome)
-        if welcome.get("ok") is True and welcome.get("id") == 1:
-            return Opened(server, stream, welcome, _fitted(welcome, timing), sent, rest)
-        if "event" not in welcome:
-            raise ConnectError(f"what listens there does not speak the protocol of distrilock: {excerpt(line)}")
+    ticket = attempt.make_ticket() if attempt.make_ticket else None
+    lines = [credentials.hello(server, stream, info), *(_pipelined(server, stream, timing, ticket) if ticket else ())]
+    sent, attempt.owes_bye = clock(), ticket is not None
+    stream.sendall(b"".join(lines))
+    replies = _Replies(stream, until)
+    welcome = replies.next(1)
+    is_older = welcome.get("error") == "bad_request"
+    if ticket and not ((welcome["ok"] or is_older) and _is_agreed(replies, len(lines))):
+        ticket, attempt.owes_bye = None, False
+    if is_older and not ticket:
+        # Daemons up to 0.2.0 know only these fields.
+        older = {name: text for name, text in info.items() if name in ("name", "note")}
+        stream.sendall(credentials.hello(server, stream, older))
+        welcome = replies.next(1)
+    if not welcome["ok"]:
+        raise refused(str(server), welcome)
+    fitted = _fitted(welcome, timing)
+    if ticket and fitted.stop_allowed is not None:
+        raise ConnectError("it agrees to a stop time that its file server's lease does not allow")
+    return Opened(server, stream, welcome, fitted, sent, replies.events + replies.rest, len(lines), ticket)
 
 
 def _fitted(welcome: Mapping[str, Any], timing: Timing) -> Timing:

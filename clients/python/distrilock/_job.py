@@ -6,6 +6,7 @@ from __future__ import annotations
 import io
 import os
 import re
+from itertools import takewhile
 from typing import Any, Iterator, List, Mapping, NamedTuple, Sequence
 
 #: No process has more ancestors than that.
@@ -14,7 +15,10 @@ ANCESTORS_MAX = 4096
 #: The daemon takes this many keys.
 KEYS_MAX = 32
 
-_ENTRY = re.compile(r"([0-9a-f]{32}):([0-9]{1,10})(?::.*)?")
+_ENTRY = re.compile(r"([0-9a-f]{32}):([0-9]{1,10})(:.*)?")
+
+#: SIGINT in a mask of signals.
+_SIGINT = 2
 
 
 class OuterRun(NamedTuple):
@@ -22,6 +26,15 @@ class OuterRun(NamedTuple):
 
     names: List[str]
     session: str
+
+
+class Process(NamedTuple):
+    """A process, as proc_pid_stat(5) describes it."""
+
+    pid: int
+    group: int = 0
+    session: int = 0
+    ignores_interrupt: bool = False
 
 
 def outer_runs() -> List[OuterRun]:
@@ -43,11 +56,24 @@ def runs_holding(names: Sequence[str]) -> List[OuterRun]:
 
 
 def keys() -> List[str]:
-    """The keys of the runs that wait for this process. Other processes inherit the variable too, so
-    only ancestors count."""
+    """The keys of the runs that wait for this process. Other processes inherit the variable too."""
     entries = [found for text in _entries() if (found := _ENTRY.fullmatch(text))]
-    pids = set(ancestors()) if entries else set()
-    return [entry[1] for entry in entries if int(entry[2]) in pids][:KEYS_MAX]
+    line = list(_lineage()) if entries else []
+    return [each[1] for each in entries if waits_for(int(each[2]), ":close:" in f"{each[3]}:", line)][:KEYS_MAX]
+
+
+def waits_for(run: int, closes: bool, line: List[Process]) -> bool:
+    """Whether a run waits for the first process of a line of ancestors. With `--close`, it does not
+    wait for one that has a session of its own, or that a shell has put in the background."""
+    below = list(takewhile(lambda each: each.pid != run, line))
+    if len(below) == len(line):
+        return False
+    if not closes or not below:
+        return True
+    return below[-1].group == below[-1].pid and not any(
+        child.session != parent.session or child.ignores_interrupt and not parent.ignores_interrupt
+        for child, parent in zip(below, below[1:])
+    )
 
 
 def _entries() -> List[str]:
@@ -73,17 +99,21 @@ def is_job_deadlock(reply: Mapping[str, Any]) -> bool:
 def ancestors() -> Iterator[int]:
     """This process, which the run has become under `run -F`, and those above it as far as /proc
     shows them."""
-    yield os.getpid()
+    return (each.pid for each in _lineage())
+
+
+def _lineage() -> Iterator[Process]:
+    pid = os.getpid()
     try:
-        if os.readlink("/proc/self") != str(os.getpid()):
-            return  # It is the /proc of another PID namespace (pid_namespaces(7)).
-        process = os.getpid()
-        for _ in range(ANCESTORS_MAX):
-            with io.open(f"/proc/{process}/stat", "rb") as file:  # as in _config.read_text
-                # The name of the process can contain anything (proc_pid_stat(5)).
-                process = int(file.read().rpartition(b")")[2].split()[1])
-            if process == 0:
+        # It may be the /proc of another PID namespace (pid_namespaces(7)).
+        for _ in range(ANCESTORS_MAX if os.readlink("/proc/self") == str(pid) else 0):
+            with io.open(f"/proc/{pid}/stat", "rb") as file:  # as in _config.read_text
+                # The name of the process can contain anything.
+                fields = file.read().rpartition(b")")[2].split()
+            yield Process(pid, int(fields[2]), int(fields[3]), bool(int(fields[30]) & _SIGINT))
+            pid = int(fields[1])
+            if pid == 0:
                 return
-            yield process
-    except OSError:
+    except (OSError, IndexError):
         pass  # There is no /proc, or it hides the processes of others.
+    yield Process(pid)

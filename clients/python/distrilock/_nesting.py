@@ -78,7 +78,6 @@ def caller() -> Optional[FrameType]:
 def detect_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bool) -> Steps:
     """The steps of a wait without limit. They end when the wait needs no more attention, and raise
     DeadlockError once it is certain that it can never succeed."""
-    yield ticket.future, GRANTED_WITHIN
     _check_self_deadlock(client, ticket, is_task)
     runs = _job.runs_holding(ticket.params.names)
     if runs and not _job.knows_all_runs(client.welcome) and not ticket.future.done():

@@ -51,6 +51,8 @@ def is_exclusive(wanted: Claim) -> bool:
 
 def wanted_of(names: Sequence[Name], shared: bool, slots: Optional[int], take: Optional[int]) -> List[Claim]:
     """What the arguments of `lock()` ask for."""
+    if len(names) == 1 and isinstance(names[0], str):
+        return [Wanted(names[0], shared, slots, take)]
     if names and all(isinstance(name, Pool) for name in names) and (shared or slots is not None or take is not None):
         raise ValueError('shared=, slots= and take= do not apply to a pool: write Pool("rig", take=2)')
     if (shared or slots or take) and names and all(isinstance(name, (Wanted, Pool)) for name in names):
@@ -133,8 +135,21 @@ class QueueOptions(NamedTuple):
         return {**members, "replace": replace, "stop_ms": math.ceil(stop_within * 1000)}
 
 
+_NO_QUEUEING = QueueOptions()
+
+
 class AcquireParams:
     """A valid acquire."""
+
+    #: Whether it is for one exclusive lock, with no option but its wait. That is the usual request,
+    #: and it takes shortcuts.
+    is_plain = False
+    #: Whether a wait has to reach the daemon before its turn: to replace the calls ahead of it, or
+    #: to learn that a name is busy.
+    is_immediate = False
+    _marks_resources = False
+    _resources: Collection[str] = ()
+    _no_wait: Collection[str] = ()
 
     def __init__(
         self,
@@ -144,38 +159,52 @@ class AcquireParams:
         queueing: QueueOptions = QueueOptions(),
         stop_within: float = 0.0,
     ) -> None:
-        self.names: List[str] = [lock_name(each.name) for each in wanted]
-        self.wanted = [checked(each) if isinstance(each, Pool) else each for each in wanted]
         self.fence, self.queueing = fence, queueing
-        if not 1 <= len(self.names) <= NAMES_MAX:
-            raise BadRequestError(f"an acquire has 1 to {NAMES_MAX} names, and this one has {len(self.names)}")
-        if len(set(self.names)) < len(self.names):
-            raise BadRequestError(f"a lock is named twice: {', '.join(self.names)}")
+        if len(wanted) == 1 and not fence and queueing == _NO_QUEUEING and type(queueing.priority) is int:
+            self.is_plain = wanted[0][1:] == (False, None, None)
+        if self.is_plain:
+            self.names, self.wanted = [lock_name(wanted[0].name)], list(wanted)
+        else:
+            self._check_names(wanted)
+        #: The names that are not resources.
+        self.own_names = self.names
         wait_ms = _wait_ms(wait)
         #: Whether it waits, and whether it does so without limit.
         self.waits, self.is_unlimited = wait_ms != 0, wait_ms is None
         #: For how many seconds.
         self.wait = math.inf if wait is None or wait_ms is None else float(wait)
+        self.request: Dict[str, Any] = {"op": "acquire", "lock": self.names[0]} if self.is_plain else self._request()
+        if self.waits:
+            self.request["wait_ms"] = wait_ms
+        if not self.is_plain:
+            self.request.update(queueing.members(self.waits, stop_within))
+
+    def _check_names(self, wanted: Sequence[Claim]) -> None:
+        self.names = [lock_name(each.name) for each in wanted]
+        self.wanted = [checked(each) if isinstance(each, Pool) else each for each in wanted]
+        if not 1 <= len(self.names) <= NAMES_MAX:
+            raise BadRequestError(f"an acquire has 1 to {NAMES_MAX} names, and this one has {len(self.names)}")
+        if len(set(self.names)) < len(self.names):
+            raise BadRequestError(f"a lock is named twice: {', '.join(self.names)}")
+
+    def _request(self) -> Dict[str, Any]:
+        """Gives the names their roles, and returns the request for them."""
+        queueing = self.queueing
         self._resources = self._subset("resources", queueing.resources)
         self._no_wait = self._subset("no_wait", queueing.no_wait)
-        #: The names that are not resources.
         self.own_names = [name for name in self.names if name not in self._resources]
-        #: Whether a wait has to reach the daemon before its turn: to replace the calls ahead of it,
-        #: or to learn that a name is busy.
         self.is_immediate = self.waits and bool(queueing.replace or self._no_wait)
         # Otherwise the mark means nothing to the daemon, and an older one would refuse it.
         self._marks_resources = bool(self._resources and (queueing.replace or queueing.sequence is not None))
         objects = [self._object(each) for each in self.wanted]
-        self.request: Dict[str, Any] = {"op": "acquire"}
+        request: Dict[str, Any] = {"op": "acquire"}
         if len(objects) == 1:
-            self.request.update(objects[0])
+            request.update(objects[0])
         else:
-            self.request["locks"] = [each if len(each) > 1 else each["lock"] for each in objects]
-        if fence:
-            self.request["fence"] = True
-        if self.waits:
-            self.request["wait_ms"] = wait_ms
-        self.request.update(queueing.members(self.waits, stop_within))
+            request["locks"] = [each if len(each) > 1 else each["lock"] for each in objects]
+        if self.fence:
+            request["fence"] = True
+        return request
 
     def _subset(self, argument: str, given: Subset) -> Set[str]:
         names = {given} if isinstance(given, str) else set(given)

@@ -11,35 +11,19 @@ import sys
 import threading
 import time
 from concurrent.futures import Future
-from typing import Dict, Hashable, List, NamedTuple, Optional
+from typing import Dict, Hashable, List, Optional
 
-from ._base import BaseClient
+from . import _idle
 from ._errors import DistrilockError
+from ._futures import Outcome
 from ._session import fail, settle
 
 #: A priority of one is worth this many seconds of waiting, as in the daemon
 #: (docs/reference/protocol.md).
 PRIORITY_STEP = 600.0
 
-#: How many unused connections a queue keeps.
-IDLE_MAX = 4
-
-#: An unused connection has no heartbeats, so an older one may have died unnoticed.
-IDLE_AGE_MAX = 1.0
-
-
-class _IdleConnection(NamedTuple):
-    client: BaseClient
-    since: float
-
-
-class _Queue(NamedTuple):
-    entries: List[Entry]
-    idle: List[_IdleConnection]
-
-
 #: The queues that are not empty.
-_queues: Dict[Hashable, _Queue] = {}
+_queues: Dict[Hashable, List[Entry]] = {}
 
 #: Reentrant, since destructors and signal handlers release locks at any moment.
 _mutex = threading.RLock()
@@ -61,19 +45,19 @@ class Entry:
     def join(self) -> None:
         """Enters the queue, behind those of the same rank."""
         with _mutex:
-            bisect.insort(_queues.setdefault(self.key, _Queue([], [])).entries, self)
+            bisect.insort(_queues.setdefault(self.key, []), self)
 
     def ahead(self) -> Optional[Entry]:
         """The head of the queue, if it goes before this entry. This entry need not have joined."""
         with _mutex:
             queue = _queues.get(self.key)
-            first = queue.entries[0] if queue and queue.entries else self
+            first = queue[0] if queue else self
             return None if first is self or self < first else first
 
     def turn(self) -> Future[None]:
         """A future that completes when this entry is at the head of the queue."""
         with _mutex:
-            turn: Future[None] = Future()
+            turn: Future[None] = Outcome()
             self._turn = turn
             if not self.ahead():
                 settle(turn, None)
@@ -83,7 +67,7 @@ class Entry:
         """Ends the calls that wait for their turn."""
         with _mutex:
             queue = _queues.get(self.key)
-            for entry in list(queue.entries) if queue else []:
+            for entry in list(queue) if queue else []:
                 fail(entry._turn, error)
 
     def leave(self, *_: object) -> None:
@@ -94,36 +78,17 @@ class Entry:
             queue = _queues.get(self.key)
             if queue is None:
                 return
-            if self in queue.entries:
-                queue.entries.remove(self)
-            if queue.entries:
-                return settle(queue.entries[0]._turn, None)
+            if self in queue:
+                queue.remove(self)
+            if queue:
+                return settle(queue[0]._turn, None)
             _queues.pop(self.key, None)
-            for each in queue.idle:
-                each.client._end()
+            _idle.close_kept_for(self.key)
 
 
-def put_idle(key: Hashable, client: BaseClient) -> None:
-    """Keeps a connection that holds nothing for the calls of a queue, or ends it."""
-    with _mutex:
-        queue = _queues.get(key)
-        if queue and len(queue.idle) < IDLE_MAX:
-            queue.idle.append(_IdleConnection(client, time.monotonic()))
-        else:
-            client._end()
-
-
-def take_idle(key: Hashable, note: Optional[str]) -> Optional[BaseClient]:
-    """Takes an idle connection whose hello had this note, if there is a recent one."""
-    with _mutex:
-        queue = _queues.get(key)
-        while queue and queue.idle:
-            client, since = queue.idle.pop()
-            is_fresh = time.monotonic() - since < IDLE_AGE_MAX
-            if is_fresh and client._note == note and client._connection.session.is_usable():
-                return client
-            client._end()
-    return None
+def has_calls(key: Hashable) -> bool:
+    """Whether any call is in this queue."""
+    return key in _queues
 
 
 def _forget() -> None:

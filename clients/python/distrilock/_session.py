@@ -13,7 +13,6 @@ from __future__ import annotations
 import copy
 import json
 import math
-import threading
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, TypeVar
@@ -31,6 +30,7 @@ from ._errors import (
     refused,
     printable,
 )
+from ._futures import Latch, Outcome
 from ._job import is_job_deadlock
 from ._timing import Timing
 from ._changes import ChangeBuffer
@@ -61,6 +61,19 @@ def fail(future: Optional[Future[T]], error: DistrilockError) -> None:
             pass
 
 
+_to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+
+
+def encode(ident: int, request: Mapping[str, Any]) -> bytes:
+    """The line of a request."""
+    return f'{{"id":{ident},{_to_json(request)[1:]}\n'.encode()
+
+
+def release_request(names: List[str]) -> Dict[str, Any]:
+    """The request that releases these locks."""
+    return {"op": "release", "lock": names[0]} if len(names) == 1 else {"op": "release", "locks": names}
+
+
 def decode(line: bytes) -> Dict[str, Any]:
     """Reads a message of the daemon."""
     try:
@@ -75,6 +88,9 @@ def decode(line: bytes) -> Dict[str, Any]:
 class Grant:
     """Locks that were granted together and have not been released."""
 
+    #: The session's deadline by this grant alone, if it was made during a loan.
+    first_deadline = -math.inf
+
     def __init__(self, locks: List[HeldLock], on_lost: Optional[Notify]) -> None:
         self.locks = locks
         #: Those that the daemon still keeps for the session.
@@ -87,7 +103,7 @@ class Grant:
         self.until = math.inf
         self.lost: Optional[LostError] = None
         #: Set when the loss has been reported, or when it is released.
-        self.reported = threading.Event()
+        self.reported = Latch()
         self.on_lost = on_lost
 
     def lose(self, lost: LostError) -> None:
@@ -105,7 +121,7 @@ class PendingAcquire:
 
     def __init__(self, params: AcquireParams, on_lost: Optional[Notify] = None) -> None:
         self.params, self.on_lost = params, on_lost
-        self.future: Future[Grant] = Future()
+        self.future: Outcome[Grant] = Outcome()
         self.request = 0
         self.grant: Optional[Grant] = None
         #: Nobody wants the grant any more.
@@ -114,6 +130,8 @@ class PendingAcquire:
         self.had_other_names = False
         #: It was refused for a cycle through an enclosing run.
         self.is_job_deadlock = False
+        #: When it was sent, if that was together with the hello.
+        self.pipelined_at = -math.inf
 
 
 class _Pending(NamedTuple):
@@ -157,7 +175,7 @@ class Session:
         self._due = math.inf
         self._watched: Optional[ChangeBuffer] = None
         self._revoked: Optional[RevokedError] = None
-        self._last = 1  # the hello
+        self.last_id = 1  # the hello
         self._last_acquire = 0
         self._pending: Dict[int, _Pending] = {}
         #: Names in use, and whether they are on their way to be released.
@@ -219,10 +237,14 @@ class Session:
         text = f"{self.server}: the storage did not confirm the lock in time"
         return LostError(text, time_left=self._time_left(now, grant.until))
 
-    def silence_error(self, now: float) -> LostError:
+    def silence_error(self, now: float, grant: Grant) -> LostError:
         """The daemon is silent, and the thread that drives the connection has not noticed yet."""
         text = f"{self.server}: all locks of the connection are lost: the daemon answered nothing in time"
-        return LostError(text, time_left=self._time_left(now, self.deadline))
+        return LostError(text, time_left=self._time_left(now, max(self.deadline, grant.first_deadline)))
+
+    def fork_error(self) -> LostError:
+        """The error for a lock that a fork has inherited."""
+        return LostError(f"{self.server}: the lock is the parent process's, not this fork's")
 
     def report(self, grant: Grant) -> None:
         """Reports a loss, once."""
@@ -317,7 +339,7 @@ class Session:
         self.ended = DisconnectedError(f"{self.server}: the connection is the parent process's; connect again")
         for grant in self.held:
             grant.on_lost = None
-            grant.lost = LostError(f"{self.server}: the lock is the parent process's, not this fork's")
+            grant.lost = self.fork_error()
         self._pending, self._tickets, self._watched = {}, [], None
 
     def detach_threads(self) -> None:
@@ -329,11 +351,15 @@ class Session:
             self._watched.is_over, self._watched = True, None
         self._names = {name: False for grant in self.held for name in grant.names}
         for grant in self.held:
-            grant.reported = threading.Event()
+            grant.reported = Latch()
 
     def is_usable(self) -> bool:
         """Whether it may acquire locks."""
-        return not (self._unusable() or self._revoked)
+        return not (self.ended or self._leaving or self._revoked)
+
+    def is_idle(self) -> bool:
+        """Whether nothing is held or under way, and any acquire would be sent at once."""
+        return not (self._is_busy() or self._names or self._tickets or self.outbox or self._refusal([]))
 
     def _unusable(self) -> Optional[DistrilockError]:
         if self._leaving and not self.ended:
@@ -353,10 +379,10 @@ class Session:
             # An idle session sends no heartbeats, so its deadline starts here.
             self._extend_deadline(now)
             self._next_ping = now + self.timing.heartbeat
-        self._last += 1
-        self.outbox += json.dumps({"id": self._last, **request}, separators=(",", ":")).encode() + b"\n"
-        self._pending[self._last] = _Pending(now, replied, ended)
-        return self._last
+        self.last_id += 1
+        self.outbox += encode(self.last_id, request)
+        self._pending[self.last_id] = _Pending(now, replied, ended)
+        return self.last_id
 
     def ask(self, now: float, request: Mapping[str, Any], future: Future[Reply]) -> None:
         """Sends a request that does not change the session's state."""
@@ -401,6 +427,21 @@ class Session:
         if not ticket.abandoned:
             self._tickets.append(ticket)
             self._start(now, ticket)
+
+    def adopt_acquire(self, sent: float, ticket: PendingAcquire, has_lock_delay: bool) -> None:
+        """Takes over an acquire that was sent with the hello and the times, as `last_id`."""
+        self._has_lock_delay, ticket.pipelined_at = has_lock_delay, sent
+        self.last_id -= 1
+        self.acquire(sent, ticket)
+        self.outbox.clear()
+
+    def adopt_grant(self, grant: Grant) -> None:
+        """Takes over a grant that was made during a loan."""
+        sent = grant.first_deadline - self.timing.silence_max
+        self._extend_deadline(sent)
+        self._next_ping = sent + self.timing.heartbeat
+        self._names.update(dict.fromkeys(grant.names, False))
+        self.held.append(grant)
 
     def _refusal(self, names: List[str]) -> Optional[DistrilockError]:
         """Why an acquire is not even sent."""
@@ -448,8 +489,9 @@ class Session:
         if ticket.abandoned:
             self._tickets.remove(ticket)
             self.release(now, grant)
-        elif ticket.params.waits and valid_until is not None:
+        elif ticket.params.waits and valid_until is not None and 3 * (now - ticket.pipelined_at) > valid_until - now:
             # It counts from when the request was sent, long ago. One more heartbeat renews it.
+            # A pipelined request saves that round trip if three quarters of the time are left.
             self._send(now, {"op": "ping"}, partial(self._renewed, ticket, grant))
         else:
             if valid_until is not None:
@@ -532,8 +574,7 @@ class Session:
                     grant.lose(self._revoked or LostError(text, names[0]))
                     fail(future, grant.lost or why)
 
-            which = {"lock": names[0]} if len(names) == 1 else {"locks": names}
-            self._send(now, {"op": "release", **which}, replied, ended)
+            self._send(now, release_request(names), replied, ended)
         self.held.remove(grant)
 
     def _released(self, name: str, now: float, *_: object) -> None:

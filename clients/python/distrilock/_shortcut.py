@@ -1,4 +1,5 @@
 """A call of `distrilock.lock`, `aio.lock` or FileLock, whose lock gets a connection of its own.
+That may be one which an earlier call has left: see `_idle`.
 
 Calls that compete for a name ask the daemon one at a time, so that any number of them need a few
 connections. There are three kinds of queue, since a call must not wait for what it would not wait
@@ -22,41 +23,66 @@ import os
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Callable, Dict, Generator, Optional
+from operator import attrgetter
+from typing import Any, Callable, Dict, Generator, Hashable, Optional, Tuple
 
-from . import _nesting, _queue
+from . import _idle, _job, _nesting, _queue
 from ._params import is_exclusive
 from ._base import BaseClient
 from ._call import ANSWER_WITHIN, OVERDUE_AFTER, Call, until
 from ._connect import Attempt
-from ._errors import BusyError, ConnectError, LockTimeoutError
+from ._errors import (
+    BusyError,
+    ClosingError,
+    ConnectError,
+    DeniedError,
+    DisconnectedError,
+    LockTimeoutError,
+    RevokedError,
+)
 from ._nesting import Step, Steps
 from ._pools import Pool
 from ._queue import Entry
 
-#: The variables that select the daemon and the identity.
+#: The variables that select the daemon, the identity and, last, the job.
 _VARIABLES = [
     *(f"DISTRILOCK_{name}" for name in ("SERVER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY")),
     "XDG_CONFIG_HOME",
     "HOME",
+    "DISTRILOCK_JOB",
 ]
+
+_name_of = attrgetter("name")
 
 _BEHIND = "another call of this program waits for it"
 
 
 class _ThreadLocal(threading.local):
-    is_calling = False
+    #: The call that is under way. The reference is weak, since a signal can interrupt `close`.
+    call: Optional[weakref.ref[Shortcut]] = None
 
 
 _thread_local = _ThreadLocal()
 
 
-def give_up(attempt: Attempt, connecting: Future[BaseClient]) -> None:
-    """Ends an attempt to connect, or the connection that it has made."""
-    attempt.give_up()
-    connecting.add_done_callback(lambda done: None if done.exception() else done.result()._end())
+_ENCODED_VARIABLES = [name.encode() if os.name == "posix" else name for name in _VARIABLES]
+
+
+def _variables() -> Tuple[object, ...]:
+    """Their values. `os.environ.get` raises and catches two exceptions for each one that is unset,
+    so this reads the dictionary behind it, if there is one."""
+    data = getattr(os.environ, "_data", None)
+    return tuple(map(data.get, _ENCODED_VARIABLES) if type(data) is dict else map(os.environ.get, _VARIABLES))
+
+
+def _recycle(key: Hashable, queue: Hashable, client: BaseClient) -> None:
+    """Leaves a connection that holds nothing to later calls."""
+    _idle.put(client, key, queue)
+    if not _queue.has_calls(queue):
+        _idle.close_kept_for(queue)
 
 
 class Shortcut:
@@ -73,19 +99,22 @@ class Shortcut:
         self._call, self._options, self._connect = call, options, connect
         # The daemon takes names in their order. Behind an exclusive first name, everybody waits
         # anyway. A request that shares its first name does not keep others from it.
-        wanted = sorted(call.params.wanted, key=lambda each: each.name)
+        wanted = sorted(call.params.wanted, key=_name_of)
         self._is_exclusive = is_exclusive(wanted[0])
         names = wanted[0].name if self._is_exclusive or len(wanted) == 1 else repr(wanted)
         if isinstance(wanted[0], Pool):
             # A call that needs a busy or paused member must not hold up those that do not.
             names = repr(wanted)
-        info = sorted((name, repr(value)) for name, value in options.items() if name != "note" and value is not None)
+        info = sorted([(name, repr(value)) for name, value in options.items() if name != "note" and value is not None])
+        variables = _variables()
         # A loop that is blocked or closed must not hold up anybody else.
-        self._key = (names, loop, *info, *map(os.environ.get, _VARIABLES))
+        self._key = (names, loop, variables, *info)
+        user = (os.geteuid(), os.getegid()) if os.name == "posix" else None
+        #: All that a connection depends on, apart from files.
+        self._idle_key = (variables, user, options.get("note"), variables[-1] and tuple(_job.keys()), *info)
         self._has_sequence = call.params.queueing.sequence is not None
         self._entry: Optional[Entry] = None
         self._attempt: Optional[Attempt] = None
-        self._connecting: Optional[Future[BaseClient]] = None
         self._is_outermost = False
 
     def steps(self) -> Steps:
@@ -104,11 +133,10 @@ class Shortcut:
     def close(self) -> None:
         """Leaves the queue, and gives up connecting."""
         if self._is_outermost:
-            _thread_local.is_calling = False
+            _thread_local.call = None
         self._leave()
-        connecting, self._connecting = self._connecting, None
-        if connecting and self._attempt:
-            give_up(self._attempt, connecting)
+        if self._attempt:
+            self._attempt.give_up()
 
     def _skips_queues(self) -> bool:
         """Whether the calls ahead might never finish. Only the daemon can tell that a call waits
@@ -116,9 +144,9 @@ class Shortcut:
         if sys.is_finalizing():
             return True
         if not self._call.is_task:
-            if _thread_local.is_calling:  # This is a signal handler or a destructor.
+            if _thread_local.call and _thread_local.call():  # This is a signal handler or a destructor.
                 return True
-            self._is_outermost = _thread_local.is_calling = True
+            self._is_outermost, _thread_local.call = True, weakref.ref(self)
         return self._call.is_unlimited and _nesting.is_nested(self._call.params)
 
     def _join(self, kind: str, priority: int = 0) -> Entry:
@@ -150,7 +178,7 @@ class Shortcut:
     def _wait(self) -> Steps:
         call = self._call
         entry = self._join("wait", call.params.queueing.priority)
-        while (yield from self._turn(entry, call.end)):
+        while not entry.ahead() or (yield from self._turn(entry, call.end)):
             yield from self._ask(entry)
             if not entry.ahead() or not call.left() or self._has_sequence:
                 return
@@ -184,47 +212,64 @@ class Shortcut:
         yield from self._turn(entry, math.inf)
         try:
             yield from self._ask(entry, is_try=True)
-        except LockTimeoutError as error:
-            # The last try of a wait has found the daemon silent. Those behind it are overdue too.
+        except (ConnectError, LockTimeoutError) as error:
+            # A try has found the daemon silent. Those behind it are overdue too.
             entry.fail_others(error)
-            raise
-        except BusyError:
-            client, self._call.client = self._call.client, None
-            if client:
-                _queue.put_idle(entry.key, client)
             raise
 
     def _immediate(self) -> Steps:
         call, entry = self._call, self._join("immediate")
         if not (yield from self._turn(entry, call.end + ANSWER_WITHIN)):
             raise call.timeout(_BEHIND)
-        client = yield from self._client(entry, False)
         # The daemon reads a connection's requests in their order.
-        yield from call.steps(client, sent=lambda: client._ask("ping").add_done_callback(entry.leave))
+        yield from self._ask(entry, sent=lambda client: client._ask("ping").add_done_callback(entry.leave))
 
-    def _ask(self, entry: Optional[Entry], is_try: bool = False) -> Steps:
-        client = yield from self._client(entry, is_try)
-        yield from self._call.steps(client, is_try)
-
-    def _client(self, entry: Optional[Entry], is_try: bool) -> Generator[Step, None, BaseClient]:
-        """A connection that holds nothing."""
+    def _ask(
+        self, entry: Optional[Entry], is_try: bool = False, sent: Optional[Callable[[BaseClient], None]] = None
+    ) -> Steps:
+        """Asks over an idle connection, and over a new one if there is none or it has died."""
         call = self._call
-        client = _queue.take_idle(entry.key, self._options.get("note")) if entry else None
-        if client is None:
-            within = call.silence_allowed() + OVERDUE_AFTER + ANSWER_WITHIN
-            self._attempt = attempt = Attempt(time.monotonic() + within)
+        # A request with `replace` cannot be repeated: it might replace a newer one.
+        idle = None if call.params.queueing.replace else _idle.take(self._idle_key)
+        while True:
+            client = idle or (yield from self._new_client(entry, is_try))
+            if entry:
+                entry.is_connected = True
+            client._is_dedicated = True
+            client._recycle = recycle = partial(_recycle, self._idle_key, entry and entry.key)
+            call.client, self._attempt = client, None
+            call.may_be_stale = idle is not None
             try:
-                self._connecting = self._connect(attempt)
-                yield from until(self._connecting, math.inf)
-                client = self._connecting.result()
-            except ConnectError as error:
-                # Otherwise each would take its full time, one after the other.
-                if entry and (is_try or not attempt.was_shortened):
-                    entry.fail_others(error)
+                yield from call.steps(client, is_try, sent)
+                return
+            except BusyError:
+                if call.is_refused_as_busy():
+                    call.client = None
+                    recycle(client)
                 raise
-        if entry:
-            entry.is_connected = True
-        client._is_dedicated = True
-        client._recycle = partial(_queue.put_idle, entry.key) if entry else None
-        call.client, self._connecting = client, None
-        return client
+            except (ClosingError, DeniedError, DisconnectedError, RevokedError):
+                if not call.may_be_stale:
+                    raise
+            call.abandon()
+            idle = None
+            if entry:
+                entry.is_connected = False
+
+    def _new_client(self, entry: Optional[Entry], is_try: bool) -> Generator[Step, None, BaseClient]:
+        call = self._call
+        within = call.silence_allowed() + OVERDUE_AFTER + ANSWER_WITHIN
+        self._attempt = attempt = Attempt(time.monotonic() + within)
+        if not call.params.queueing.replace and not sys.is_finalizing():
+            attempt.on_expiry = _idle.close
+        # A server that was given up could still replace others, or record the number.
+        if not call.params.queueing.replace and not self._has_sequence:
+            attempt.make_ticket = partial(call.make_ticket, is_try)
+        try:
+            connecting = self._connect(attempt)
+            yield from until(connecting, math.inf)
+            return connecting.result()
+        except ConnectError as error:
+            # Otherwise each would take its full time, one after the other.
+            if entry and (is_try or not attempt.was_shortened):
+                entry.fail_others(error)
+            raise

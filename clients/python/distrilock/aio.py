@@ -43,9 +43,11 @@ from ._client import takes_precedence
 from ._connect import Attempt, Servers
 from ._connection import Connection
 from ._errors import LostError
+from ._futures import Outcome
 from ._history import HistoryPages
+from ._loan import REPLY_WITHIN, Loan
 from ._settings import Change, Configured, SettingsPages, configure_request, configured
-from ._shortcut import Shortcut, give_up
+from ._shortcut import Shortcut
 from ._watch import BaseWatch
 from ._changes import Changes
 
@@ -55,6 +57,10 @@ OnLost = Optional[Callable[[LostError], object]]
 T = TypeVar("T", bound=AsyncContextManager[Any])
 R = TypeVar("R")
 
+#: How many turns of the loop a reply gets before the loop is asked to watch for it, which costs as
+#: much as these turns.
+_TURNS = 4
+
 #: The calls of `on_lost` that are under way. A loop keeps only weak references to its tasks.
 _callbacks: Set[asyncio.Task[Any]] = set()
 
@@ -63,7 +69,8 @@ async def _answer(connection: Connection, future: Future[R]) -> R:
     """What the daemon answers at once."""
     if not _can_wait(connection):
         return connection.result(future)
-    return await asyncio.wrap_future(future)
+    await _wait(connection, future, None)
+    return future.result()
 
 
 def _can_wait(connection: Connection) -> bool:
@@ -77,13 +84,19 @@ async def _wait(connection: Optional[Connection], future: Future[Any], within: O
     if connection and not _can_wait(connection):
         connection.wait(future, within)
         return
+    if connection and isinstance(future, Outcome) and (borrowed := future.borrowed):
+        (loan, exchange), future.borrowed, is_done = borrowed, None, False
+        try:
+            is_done = await _has_reply(loan) and loan.finish(exchange)
+        finally:
+            if not is_done:
+                connection.wake()
+        if is_done or future.done():
+            return
+        del borrowed, loan  # with its descriptors
     loop = asyncio.get_running_loop()
     waiter: asyncio.Future[None] = loop.create_future()
-
-    def end(_: object) -> None:
-        if not waiter.done():
-            waiter.set_result(None)
-
+    end = partial(_wake, waiter)
     future.add_done_callback(partial(_call_in_loop, loop, end))
     timer = None if within is None else loop.call_later(within, end, None)
     try:
@@ -91,6 +104,29 @@ async def _wait(connection: Optional[Connection], future: Future[Any], within: O
     finally:
         if timer:
             timer.cancel()
+
+
+async def _has_reply(loan: Loan) -> bool:
+    """Waits briefly for the reply to a request that this task has sent during a loan."""
+    for _ in range(_TURNS):
+        await asyncio.sleep(0)
+        if loan.replies.poll(0, 1):
+            return True
+    loop, descriptor = asyncio.get_running_loop(), loan.replies.fileno()
+    waiter: asyncio.Future[None] = loop.create_future()
+    timer = loop.call_later(REPLY_WITHIN, _wake, waiter)
+    try:
+        loop.add_reader(descriptor, _wake, waiter)
+        await waiter
+    finally:
+        timer.cancel()
+        loop.remove_reader(descriptor)
+    return bool(loan.replies.poll(0, 1))
+
+
+def _wake(waiter: asyncio.Future[None], *_: object) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 class Held(BaseHeld):
@@ -109,7 +145,7 @@ class Held(BaseHeld):
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
         held. Releasing them again does nothing."""
         is_first = not self._released
-        await _answer(self._connection, self._release())
+        await _answer(self._connection, self._release(is_awaited=True))
         if is_first:
             self._warn_if_cut_short()
 
@@ -422,7 +458,7 @@ async def _run(call: Call, steps: _nesting.Steps) -> Held:
 def _connecting(options: Dict[str, Any], attempt: Attempt) -> Future[BaseClient]:
     """Connects in a thread. Not in an executor, whose threads asyncio.run() waits for at its
     end."""
-    future: Future[BaseClient] = Future()
+    future: Future[BaseClient] = Outcome()
 
     def begin() -> None:
         try:
@@ -444,7 +480,7 @@ def connect(server: Servers = None, **options: Any) -> Opening[Client]:
         try:
             await _wait(None, connecting, None)
         except BaseException:
-            give_up(attempt, connecting)
+            attempt.give_up()
             raise
         return cast(Client, connecting.result())
 

@@ -28,7 +28,7 @@ if sys.argv[1:] == ["aio"]:
 Message = Dict[str, Any]
 
 CAN = "cancel close exit fence limit many priority queue replace run several shared slots spawn".split()
-CAN += "history job names pool roles sequence settings tasks token verify watch".split()
+CAN += "cycles detached history job names pipeline pool roles sequence settings tasks token verify watch".split()
 
 
 class Cancelled(Exception):
@@ -164,7 +164,7 @@ def start_threads(
             done.set_exception(error)
 
     def queued() -> int:
-        return sum(len(each.entries) for each in _queue._queues.copy().values())
+        return sum(len(each) for each in _queue._queues.copy().values())
 
     for index, arguments in enumerate(task_options(command), len(threads)):
         threads.append(Future())
@@ -214,6 +214,9 @@ def blocking() -> None:
                 say(result="connected")
             elif command["do"] == "acquire":
                 held = client.lock(*names(command), **wanted(command))
+                held_said(held)
+            elif command["do"] == "connect_and_acquire":
+                held = distrilock.lock(*names(command), server=command["server"], **options(command), **wanted(command))
                 held_said(held)
             elif command["do"] == "release":
                 held.release()
@@ -284,6 +287,9 @@ async def with_await() -> None:
                 say(result="connected")
             elif command["do"] == "acquire":
                 held = await client.lock(*names(command), **wanted(command))
+                held_said(held)
+            elif command["do"] == "connect_and_acquire":
+                held = await aio.lock(*names(command), server=command["server"], **options(command), **wanted(command))
                 held_said(held)
             elif command["do"] == "release":
                 await held.release()

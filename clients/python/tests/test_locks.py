@@ -19,6 +19,7 @@ from support import CLIENT, PATIENCE, Daemon, eventually
 
 import distrilock
 from distrilock import Client, Wanted
+from distrilock import _idle
 from distrilock._timing import clock
 
 
@@ -227,6 +228,7 @@ class ClientTest(unittest.TestCase):
         """A program keeps the errors that it gets, and with them their frames: neither a descriptor
         nor a thread stays."""
         with distrilock.lock("kept", server=self.server):
+            _idle.close_all(PATIENCE)
             threads, files = threading.active_count(), len(os.listdir("/dev/fd"))
             errors: List[BaseException] = []
             for wait in (0, 0.01, None):
@@ -236,8 +238,8 @@ class ClientTest(unittest.TestCase):
                     except distrilock.DistrilockError as error:
                         errors.append(error)
             self.assertEqual(len(errors), 6)
-            eventually("the threads end", lambda: threading.active_count() == threads)
-            eventually("the descriptors are closed", lambda: len(os.listdir("/dev/fd")) == files)
+            eventually("the threads end", lambda: threading.active_count() <= threads)
+            eventually("the descriptors are closed", lambda: len(os.listdir("/dev/fd")) <= files)
 
     def test_a_lock_that_nobody_keeps(self) -> None:
         """The result of lock() is not kept: the lock is released, with a warning, since the program

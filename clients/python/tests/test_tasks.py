@@ -18,7 +18,7 @@ from support import PATIENCE, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _call, _queue, _timing, aio
+from distrilock import _call, _idle, _queue, _reuse, _timing, aio
 from distrilock._params import AcquireParams
 from distrilock._session import Session, PendingAcquire
 
@@ -27,7 +27,7 @@ TASKS = int(os.environ.get("TASKS", "1000"))
 
 
 def queued() -> int:
-    return sum(len(each.entries) for each in _queue._queues.copy().values())
+    return sum(len(each) for each in _queue._queues.copy().values())
 
 
 def has_queued(count: int) -> bool:
@@ -42,6 +42,7 @@ class WithDaemon(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         daemon = Daemon()
         self.addCleanup(daemon.stop)
+        self.addCleanup(_idle.close_all)
         self.server = daemon.server
         self.other = distrilock.Client(self.server)
         self.addCleanup(self.other.close)
@@ -69,7 +70,7 @@ class QueueTest(WithDaemon):
             self.assertEqual(queued(), TASKS)
             stranger = asyncio.create_task(self.job(-1, name="another program"))
             await self.waiters("a", 2)
-        with mock.patch.object(_queue, "IDLE_AGE_MAX", 10 * PATIENCE):
+        with mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
             await asyncio.gather(jobs, stranger)
         self.assertEqual(self.order, [0, -1, *range(1, TASKS)])
         self.assertLess(len(self.sessions), TASKS // 10)
@@ -104,6 +105,7 @@ class QueueTest(WithDaemon):
         with self.other.lock("a"):
             first, second, third = (asyncio.create_task(self.job(index)) for index in range(3))
             await self.waiters("a", 1)
+            await when("the first knows it", lambda: all(each[0].is_connected for each in _queue._queues.values()))
             with self.assertRaisesRegex(distrilock.BusyError, "another call of this program"):
                 await self.job(-1, wait=0)
             with self.assertRaisesRegex(distrilock.LockTimeoutError, "another call of this program"):
@@ -137,7 +139,7 @@ class QueueTest(WithDaemon):
 
     async def test_many_tries_take_few_connections(self) -> None:
         """Each is refused by the daemon, on the connection of the one before."""
-        with self.other.lock("a"), mock.patch.object(_queue, "IDLE_AGE_MAX", 10 * PATIENCE):
+        with self.other.lock("a"), mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
             errors = await asyncio.gather(*(self.job(0, wait=0) for _ in range(100)), return_exceptions=True)
         self.assertEqual({type(each) for each in errors}, {distrilock.BusyError})
         await self.job(0)
@@ -161,7 +163,7 @@ class QueueTest(WithDaemon):
 
     async def test_a_connection_that_is_passed_on_is_the_next_holders_alone(self) -> None:
         """Releasing and dropping the earlier lock again does not touch it."""
-        with mock.patch.object(_queue, "IDLE_AGE_MAX", 10 * PATIENCE):
+        with mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
             first = await aio.lock("a", server=self.server)
             waits = [asyncio.ensure_future(aio.lock("a", server=self.server)) for _ in range(5)]
             await self.waiters("a", 1)
@@ -252,6 +254,27 @@ class CycleTest(WithDaemon):
                 await self.waiters("y", 1)
                 await way(self.visit(self.two, "x"))
             await task
+
+    async def test_a_cycle_that_lasts_is_refused(self) -> None:
+        """Nothing shows that the holders wait for the tasks or threads which they have started."""
+
+        async def of_tasks(client: aio.Client, held: aio.Held, name: str) -> None:
+            try:
+                await asyncio.shield(self.visit(client, name))
+            finally:
+                await held.release()
+
+        def of_threads(client: distrilock.Client, held: distrilock.Held, name: str) -> None:
+            with held, client.lock(name):
+                pass
+
+        with mock.patch.object(_call, "CYCLE_MAX", 0.2), distrilock.Client(self.server) as third:
+            x, y, p, q = await self.one.lock("x"), await self.two.lock("y"), third.lock("p"), self.other.lock("q")
+            tasks = of_tasks(self.one, x, "y"), of_tasks(self.two, y, "x")
+            threads = asyncio.to_thread(of_threads, third, p, "q"), asyncio.to_thread(of_threads, self.other, q, "p")
+            for both in tasks, threads:
+                ends = await asyncio.wait_for(asyncio.gather(*both, return_exceptions=True), PATIENCE)
+                self.assertEqual({type(each) for each in ends}, {distrilock.DeadlockError, type(None)})
 
     async def test_a_real_cycle_without_a_block_is_refused(self) -> None:
         """The task has acquired its lock through wait_for()."""

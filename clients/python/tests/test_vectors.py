@@ -97,6 +97,7 @@ class VectorsTest(unittest.TestCase):
                 return session, None, future
             if "lock" in request:
                 plain = {name: value for name, value in members.items() if (name, value) != ("mode", "exclusive")}
+                plain.pop("if_agreed", None)  # The handshake adds it.
                 if "replace" in plain:
                     plain.setdefault("stop_ms", STOP_MS)
                 self.assertEqual(

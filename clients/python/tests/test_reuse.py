@@ -1,0 +1,256 @@
+"""`distrilock.lock` reuses connections, and a program cannot tell."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import textwrap
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, List, Tuple
+from unittest import mock
+
+from support import CLIENT, PATIENCE, Daemon, eventually
+
+import distrilock
+import scripted
+from distrilock import _call, _idle, _nesting, _reuse, aio
+
+
+def visit(**options: Any) -> Any:
+    """Takes a lock and releases it. Returns its client, once that is idle or closed."""
+    with distrilock.lock("a", **options) as held:
+        client = held._client
+    eventually("it is put away", lambda: id(client._connection) in _idle._idle or client.ended)
+    return client
+
+
+def settle(file: Path) -> None:
+    eventually("its next change would show", lambda: time.time() > file.stat().st_ctime + 2 * _reuse.TIMESTAMP_STEP)
+
+
+class WithoutAging(unittest.TestCase):
+    def setUp(self) -> None:
+        self.stack = stack = ExitStack()
+        self.addCleanup(stack.close)
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.threads = stack.enter_context(ThreadPoolExecutor())
+        stack.enter_context(mock.patch.dict(os.environ, XDG_CONFIG_HOME=str(self.folder)))
+        stack.enter_context(mock.patch.object(_reuse, "AGE_MAX", 3600))
+        stack.callback(_idle.close_all, PATIENCE)
+        _idle.close_all(PATIENCE)
+
+
+class RealTest(WithoutAging):
+    def setUp(self) -> None:
+        super().setUp()
+        self.daemon = Daemon("--tcp", f"unix:{self.folder}/socket")
+        self.addCleanup(self.daemon.stop)
+        os.environ["DISTRILOCK_SERVER"] = self.daemon.server
+        self.admin = distrilock.Client(f"unix:{self.folder}/socket")
+
+    def run_program(self, program: str) -> Tuple[int, str]:
+        """Runs a program that has an idle connection."""
+        start = "import distrilock, os\ndistrilock._reuse.AGE_MAX = 3600\n"
+        start += "for _ in range(9): (first := distrilock.lock('a')).release()\n"
+        start += "while id(first._connection) not in distrilock._idle._idle: pass\n"
+        command = [sys.executable, "-W", "always", "-c", start + textwrap.dedent(program)]
+        os.environ["PYTHONPATH"] = str(CLIENT)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        return ended.returncode, ended.stderr
+
+    def test_one_connection_serves_call_after_call(self) -> None:
+        """They have other names, are refused, or come from a task."""
+
+        async def task() -> object:
+            async with aio.lock("c") as held:
+                return held._client
+
+        client = visit()
+        with self.admin.lock("b"):
+            for wait in 0, 0.01:
+                self.assertRaises(distrilock.BusyError, distrilock.lock, "b", wait=wait)
+        self.assertIs(asyncio.run(task()), client)
+
+    def test_few_are_kept_and_not_for_long(self) -> None:
+        """Their number and their age have a bound."""
+        with mock.patch.object(_idle, "IDLE_MAX", 2):
+            clients = [visit(note=str(each)) for each in range(5)]
+            eventually("the oldest end", lambda: [not each.ended for each in clients] == [0, 0, 0, 1, 1])
+        with mock.patch.object(_reuse, "AGE_MAX", 0.2):
+            client = visit()
+        eventually("it ends", lambda: client.ended)
+
+    def test_the_program_exits(self) -> None:
+        """It neither waits for the idle connection nor complains of it."""
+        self.assertEqual(self.run_program(""), (0, ""))
+
+    def test_the_program_is_killed(self) -> None:
+        """Its lock is free without a lock delay."""
+        self.assertEqual(self.run_program("with distrilock.lock('a'): os.kill(os.getpid(), 9)"), (-9, ""))
+        visit(wait=15)
+
+    def test_the_program_forks(self) -> None:
+        """The child has a session of its own, and Python does not warn of a thread."""
+        program = """
+            child = os.fork()
+            for _ in range(20):
+                with distrilock.lock("a") as held:
+                    assert held._client.peek("a")["holders"][0]["pid"] == os.getpid()
+            assert not child or os.wait()[1] == 0
+            """
+        self.assertEqual(self.run_program(program), (0, ""))
+
+    def test_the_server_changes(self) -> None:
+        """It is given by an argument, the variable, or a file that is rewritten."""
+        other = Daemon()
+        self.addCleanup(other.stop)
+        servers = [self.daemon.server, other.server] * 2
+        for server in servers:
+            self.assertEqual(visit(server=server).server, server)
+            os.environ["DISTRILOCK_SERVER"] = server
+            self.assertEqual(visit().server, server)
+        del os.environ["DISTRILOCK_SERVER"]
+        file = self.folder / "distrilock/client.toml"
+        file.parent.mkdir()
+        for server in servers:
+            file.write_text(f'server = "{server}"')
+            self.assertEqual(visit().server, server)
+            settle(file)
+            self.assertIs(visit(), visit())
+
+    def test_a_kick_ends_one_lock(self) -> None:
+        """Its holder is told without asking. Other locks and later calls are not affected."""
+        losses: List[distrilock.LostError] = []
+        client = visit()
+        with distrilock.lock("b", on_lost=losses.append) as kicked, distrilock.lock("c") as other:
+            self.assertIs(kicked._client, client)
+            self.admin._ask("kick", lock="b", reason="test", after_ms=60_000).result()
+            eventually("on_lost is called", lambda: losses)
+            self.assertRaises(distrilock.RevokedError, kicked.check)
+            other.verify()
+        self.assertIsNot(idle := visit(), client)
+        self.admin._ask("kick", session=idle.welcome["session"], reason="test").result()
+        eventually("it is told", lambda: not idle._connection.session.is_usable())
+        self.assertIsNot(visit(), idle)
+
+    def test_the_daemon_drains_and_stops(self) -> None:
+        """It waits for no idle connection, and the next call goes to the next server."""
+        other = Daemon()
+        self.addCleanup(other.stop)
+        servers = [self.daemon.server, other.server]
+        visit(server=servers, stop_within=40)
+        self.assertEqual(self.admin._ask("drain").result()["locks"], 0)
+        self.daemon.process.send_signal(signal.SIGTERM)
+        self.assertEqual(self.daemon.process.wait(PATIENCE), 0)
+        self.assertEqual(visit(server=servers, stop_within=40).server, other.server)
+
+
+class ScriptedTest(WithoutAging):
+    def listen(self, **welcome: Any) -> None:
+        self.daemon = scripted.Daemon(**welcome)
+        self.addCleanup(self.daemon.close)
+        os.environ["DISTRILOCK_SERVER"] = self.daemon.server
+
+    def serve(self) -> scripted.Peer:
+        """Serves a lock on a new connection."""
+        peer = self.daemon.accept()
+        for op in "acquire", "release":
+            peer.yes(peer.expect(op), lock="a")
+        return peer
+
+    def visit(self, **options: Any) -> scripted.Peer:
+        visited = self.threads.submit(visit, **options)
+        peer = self.serve()
+        visited.result(PATIENCE)
+        return peer
+
+    def test_the_token_changes(self) -> None:
+        """It is given by an argument, a file that is rewritten, or the variable."""
+        self.listen()
+        file = self.folder / "token"
+        for token in "one", "two":
+            file.write_text(token)
+            settle(file)
+            peers = [self.visit(token=token), self.visit(token_file=file)]
+            with mock.patch.dict(os.environ, DISTRILOCK_TOKEN=token):
+                peers.append(self.visit())
+            self.assertEqual([each.requests[0]["token"] for each in peers], [token] * 3)
+
+    def test_it_has_died_unnoticed(self) -> None:
+        """The next request finds that out, and is repeated on a new connection."""
+        self.listen()
+        peer = self.visit()
+        for refusal in None, "closing", "denied":
+            visited = self.threads.submit(visit)
+            request = peer.expect("acquire")
+            peer.no(request, refusal) if refusal else peer.close()
+            peer = self.serve()
+            visited.result(PATIENCE)
+
+    def test_its_host_has_died(self) -> None:
+        """Nothing answers any more, and the call goes on to the next server."""
+        self.listen()
+        first = self.daemon
+        self.listen()
+        self.daemon, second = first, self.daemon
+        servers = [first.server, second.server]
+        visited = self.threads.submit(visit, server=servers)
+        self.serve()
+        visited.result(PATIENCE)._connect_timeout = 0.01
+        first._listener.close()
+        self.daemon = second
+        self.visit(server=servers)
+
+    def test_a_wait_that_is_kicked_is_not_repeated(self) -> None:
+        """The connection has answered since the call began."""
+        self.listen()
+        peer = self.visit()
+        with mock.patch.object(_nesting, "detect_deadlock", return_value=[]) as waits:
+            visited = self.threads.submit(visit)
+            peer.expect("acquire")
+            peer.yes(peer.expect("ping"))
+            eventually("it waits", lambda: waits.called)
+        peer.say({"event": "revoke", "after_ms": 1000})
+        self.assertIsInstance(visited.exception(PATIENCE), distrilock.RevokedError)
+
+    def test_a_pipelined_wait_on_nfs_takes_one_round_trip(self) -> None:
+        """A prompt grant needs no heartbeat to renew it."""
+        self.listen(agrees=True, lock_delay_ms=45_000)
+        with mock.patch("distrilock._host_names.of_this_host", return_value=[]):
+            visited = self.threads.submit(visit)
+            peer = self.daemon.accept()
+            peer.yes(peer.expect("acquire"), lock="a", valid_ms=600_000)
+        peer.yes(peer.expect("release"), lock="a")
+        visited.result(PATIENCE)
+        self.assertEqual([each["op"] for each in peer.requests], ["hello", "timing", "acquire", "release"])
+
+    def test_a_pipelined_request_is_given_up(self) -> None:
+        """It ends with `bye`, so that a late grant gets no lock delay."""
+        self.listen(agrees=True)
+        self.assertRaises(distrilock.ConnectError, visit, connect_timeout=0.1)
+        requests = list(iter(self.daemon.accept().request, None))
+        self.assertEqual([each["op"] for each in requests[-2:]], ["acquire", "bye"])
+
+    def test_a_late_hello_does_not_extend_the_wait(self) -> None:
+        """The daemon answers heartbeats, and has begun to count long after the call."""
+        self.listen(agrees=True, lock_delay_ms=45_000)
+        self.stack.enter_context(mock.patch("distrilock._host_names.of_this_host", return_value=[]))
+        visited = self.threads.submit(visit, wait=3600)
+        peer = self.daemon.accept()
+        with mock.patch.object(_call.Call, "left", return_value=0.0):
+            peer.expect("acquire")
+            peer.end()
+        self.assertIsInstance(visited.exception(PATIENCE), distrilock.LockTimeoutError)
+
+    def test_sessions_are_limited(self) -> None:
+        """An idle connection would keep another process out, so it is closed."""
+        self.listen(sessions_limited=True)
+        self.assertEqual(self.visit().end(), [])
