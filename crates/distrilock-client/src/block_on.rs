@@ -7,6 +7,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
+use tokio::task::coop::unconstrained;
+
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -19,7 +21,9 @@ impl Wake for Unpark {
 pub(crate) fn block_on_until<T>(future: impl Future<Output = T>, deadline: Option<Instant>) -> Option<T> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
+    // Inside a task that has used up its budget, tokio would defer the wake-up until the task
+    // yields, which it never does while it is parked here.
+    let mut future = pin!(unconstrained(future));
     loop {
         if let Poll::Ready(result) = future.as_mut().poll(&mut context) {
             return Some(result);
@@ -37,4 +41,19 @@ pub(crate) fn block_on_until<T>(future: impl Future<Output = T>, deadline: Optio
 /// Waits for a future as long as it takes.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     block_on_until(future, None).expect("without a deadline only the result ends the wait")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A task makes more blocking calls in a row than tokio's budget allows.
+    #[tokio::test]
+    async fn calls_inside_a_task_do_not_hang() {
+        for call in 0..1000 {
+            let (to, answer) = tokio::sync::oneshot::channel();
+            to.send(call).unwrap();
+            assert_eq!(block_on_until(answer, Some(Instant::now())), Some(Ok(call)));
+        }
+    }
 }
