@@ -3,6 +3,8 @@
 use super::Session;
 use super::question::Question;
 use crate::access::{Demand, Right};
+use crate::base::clock::now_ms;
+use crate::limits::{BOARD_EVERY_MS, BOARD_FRESH_MS};
 use crate::peers::board::runs::RunsQuestion;
 use crate::storage::{Runner, job_key};
 use crate::views::listing::{delay_here, seen};
@@ -11,6 +13,9 @@ use crate::views::runs::RunsRead;
 use distrilock_engine::Run;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Id, ModeWord, PeekedStamp, Reply, SessionInfo};
+
+/// For how long a release at another daemon may go unseen here, in milliseconds.
+const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
 
 /// What the storage is told, or asked, for the job with these names.
 pub(super) fn of_job(names: &[LockName], run: Option<Run>) -> Run {
@@ -44,7 +49,13 @@ impl Session {
         let job = runs.known.get(lock).map(|known| known.files.of_job(job_key(names), alone)).unwrap_or_default();
         let runs_it = |holder: &SessionInfo| {
             let (host, pid) = (holder.host.as_deref(), holder.pid);
-            holder.session.parse().is_ok_and(|session| job.is_run_by(Runner { session, host, pid }, holder.since_ms))
+            // Right after a run's end, another daemon's board still shows a hold that is over.
+            let may_be_over = holder.node.is_some() && job.ended.is_some_and(|(age_ms, _)| age_ms < BOARD_LAG_MS);
+            !may_be_over
+                && holder
+                    .session
+                    .parse()
+                    .is_ok_and(|session| job.is_run_by(Runner { session, host, pid }, holder.since_ms))
         };
         let more_ms = runs.age_ms();
         let reply = PeekedStamp {
@@ -67,7 +78,11 @@ impl Session {
             Some(other) if here.is_empty() && other.delay.is_none() => {
                 other.working().map(|it| it.info.clone()).collect()
             }
-            _ => here.iter().filter(|holder| !holder.reserved).map(|holder| seen(locks, holder, 0)).collect(),
+            _ => here
+                .iter()
+                .filter(|holder| !holder.reserved)
+                .map(|holder| seen(locks, holder, now_ms().saturating_sub(holder.since_ms)))
+                .collect(),
         };
         holders.retain(|holder| holder.mode == ModeWord::Exclusive);
         holders

@@ -139,6 +139,31 @@ fn a_job_that_is_running() {
     assert!(status == 1 && said.contains("the job x was not run"), "{said}");
 }
 
+/// A job has left a process in the background, which keeps the lock. Runs at any daemon are skipped
+/// until that has ended, and the next holder is a stranger.
+#[test]
+fn a_job_runs_as_long_as_its_background_processes() {
+    let (daemon, other) = daemons();
+    let working = tempfile::NamedTempFile::new().unwrap();
+    let script = format!("while [ -e {} ]; do sleep 0.05; done >/dev/null 2>&1 &", working.path().display());
+    let jobs = ["--once-per 1ms x", "--once-per-success 1ms y,z"];
+    let _runs = jobs.map(|job| {
+        let words: Vec<_> = ["run"].into_iter().chain(job.split(' ')).chain(["-c", &script]).collect();
+        Running::start(command(&daemon.tcp(), &words))
+    });
+    for lock in ["x", "z"] {
+        eventually("its end is recorded", || says(&daemon, &format!("ls --json {lock}")).1.contains("\"status\":0"));
+    }
+    // The other daemon takes some seconds, so this one is also asked long after the end.
+    for at in [&daemon, &other, &daemon] {
+        assert_eq!(jobs.map(|job| says(at, &format!("run {job} echo ran"))), [skipped(), skipped()]);
+    }
+    drop(working);
+    let mut stranger = V1::connect(&daemon.tcp());
+    eventually("the lock is free", || stranger.gets("x"));
+    assert_eq!(says(&daemon, "run --once-per 0 -w 50ms x echo ran").0, 1);
+}
+
 /// A run takes longer than its period. The one that has waited for it does not repeat it, but a
 /// later one is due.
 #[test]

@@ -69,7 +69,8 @@ struct Written {
     ended_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     job: Option<JobKey>,
-    /// Until it ends: its session and its process. With the host they tell it from other holders.
+    /// Its session and its process. With the host they tell it from other holders. Releases up to
+    /// 0.4 drop them when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     by: Option<(SessionId, Option<u32>)>,
     #[serde(default, skip_serializing_if = "ByJob::is_empty")]
@@ -102,8 +103,8 @@ pub struct JobRun<'a> {
     pub age_ms: Option<u64>,
     /// How long ago its latest run ended, and with which status.
     pub ended: Option<(u64, u8)>,
-    /// Its latest run, if that has not ended, and how long ago it began.
-    open: Option<(&'a Written, u64)>,
+    /// Its latest run, and how long ago it began.
+    latest: Option<(&'a Written, u64)>,
 }
 
 impl RunFiles {
@@ -118,19 +119,26 @@ impl RunFiles {
         JobRun {
             age_ms: run.jobs.began_ms(self.stamp_ms, job).map(age_ms),
             ended: end.map(|end| (age_ms(ended_ms(end)), end.status)),
-            open: (may_be_ours && run.end.is_none()).then(|| (run, age_ms(run.began_ms))),
+            latest: may_be_ours.then(|| (run, age_ms(run.began_ms))),
         }
     }
 }
 
 impl JobRun<'_> {
-    /// Whether this session has begun a run that has not ended. Older daemons keep only the host,
-    /// so there the age of its hold has to rule out a run that was cut off long ago.
+    /// Whether this session's hold is that of the latest run. It outlasts the run's recorded end if
+    /// the command has left processes in the background.
     #[must_use]
     pub fn is_run_by(&self, Runner { session, host, pid }: Runner<'_>, held_ms: u64) -> bool {
-        self.open.is_some_and(|(run, age_ms)| {
-            run.host.as_deref() == host && run.by.map_or(may_have_begun(held_ms, age_ms), |by| by == (session, pid))
-        })
+        /// Holds and runs are timed by different clocks.
+        const CLOCK_ERROR_MS: u64 = 1000;
+        let Some((run, age_ms)) = self.latest.filter(|(run, _)| run.host.as_deref() == host) else { return false };
+        let is_same_hold = |(ended_ms, _)| ended_ms <= held_ms.saturating_add(CLOCK_ERROR_MS);
+        match run.by {
+            Some(by) => by == (session, pid) && (run.end.is_none() || self.ended.is_some_and(is_same_hold)),
+            // Older daemons keep only the host, so the age of the hold has to rule out a run that
+            // was cut off long ago.
+            None => run.end.is_none() && may_have_begun(held_ms, age_ms),
+        }
     }
 }
 
@@ -228,7 +236,7 @@ impl Written {
     /// when the run began: the daemon may have hung meanwhile.
     fn ends(&self, begun: &Self) -> Option<Self> {
         let is_same = !self.counts && self.end.is_some() && begun.end.is_none() && begun.began_ms > 0;
-        is_same.then(|| Self { end: self.end, ended_ms: self.ended_ms, by: None, ..begun.clone() })
+        is_same.then(|| Self { end: self.end, ended_ms: self.ended_ms, by: self.by, ..begun.clone() })
     }
 
     /// How it is shown. Whoever can write the file may have written anything into it.
@@ -280,7 +288,7 @@ impl Files {
             true => self.stamped_ms(name).map_err(failed)?.unwrap_or_default(),
             false => ended_ms.map_or_else(now_ms, Ok)?.saturating_sub(run.age_ms.into()),
         };
-        let (host, by) = (runner.host.map(str::to_owned), end.is_none().then_some((runner.session, runner.pid)));
+        let (host, by) = (runner.host.map(str::to_owned), Some((runner.session, runner.pid)));
         let &Run { period_ms, counts, job, .. } = run;
         Ok(Written { began_ms, period_ms, counts, host, end, ended_ms, job, by, jobs: ByJob::default() })
     }
