@@ -111,3 +111,33 @@ fn a_board_that_cannot_be_read() {
     drop(running);
     eventually("the list is complete", || says(&["ls"]).code() == 0);
 }
+
+/// Another daemon has more locks than it shows. `ls NAME` fails only if a holder may be among them.
+#[test]
+fn names_beside_a_large_daemon() {
+    distrilock_testing::raise_descriptor_limit();
+    let large = Daemon::start();
+    let _sessions = [0, 1, 2, 3, 4].map(|part| {
+        let mut session = V1::connect(&large.tcp());
+        (0..820).for_each(|item| session.send(&json!({"op": "acquire", "lock": format!("item-{part}-{item}")})));
+        (0..820).for_each(|_| assert_eq!(session.receive()["ok"], true));
+        session
+    });
+    let daemon = Daemon::setup().directory(large.directory()).start();
+    let mut session = V1::connect(&daemon.tcp());
+    session.acquire("mine");
+    session.request(json!({"op": "acquire", "lock": "shared", "mode": "shared"}));
+    let _unseen = hold_file(&daemon.file("unseen"));
+    let ls = |names: &[&str]| ended(command(&daemon.tcp(), &[&["ls", "--json"], names].concat()));
+    for names in [&["shared"][..], &["mine", "unseen"]] {
+        eventually("ls fails for that reason", || {
+            let run = ls(names);
+            run.code() == 71 && run.err.contains("more locks than they show")
+        });
+    }
+    eventually("the lock directory answers in time", || {
+        let run = ls(&["mine", "free"]);
+        assert!(!run.err.contains("more locks than they show"), "{}", run.err);
+        (run.code(), run.out.lines().count(), &*run.err) == (0, 1, "")
+    });
+}

@@ -3,7 +3,9 @@
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, LastRun, Listed, Listing, Op, RequestObject, RunsListed, Text, WithDelay};
+use distrilock_protocol::v1::{
+    ErrorWord, LastRun, Listed, Listing, ModeWord, Op, RequestObject, RunsListed, Text, WithDelay,
+};
 
 /// How large a list may become: hundreds of thousands of locks. A server that invents names without
 /// end must not fill this program's memory.
@@ -162,7 +164,7 @@ impl Client {
         let name = LockName::parse(name.as_bytes())?;
         let mut page = self.list_page(name.predecessor(), true).await?;
         page.locks.retain(|lock| lock.lock == name.as_str());
-        let why = missing(&page);
+        let why = self.missing_of(&name, &page).await;
         Ok(complete(page.locks, why)?.pop())
     }
 
@@ -238,10 +240,20 @@ impl Client {
                 }
                 page => page?,
             };
-            why = why.or_else(|| missing(&page));
+            why = why.or(self.missing_of(name, &page).await);
             locks.extend(page.locks);
         }
         complete(locks, why)
+    }
+
+    /// Why holders may be missing from a page about one name. The locks that other daemons do not
+    /// show hide none if the lock is free, or if its exclusive holder is shown.
+    async fn missing_of(&self, name: &LockName, page: &Listing) -> Option<String> {
+        let why = missing(page)?;
+        let has_sole_holder = page.locks.iter().flat_map(|lock| &lock.holders).any(|it| it.mode == ModeWord::Exclusive);
+        let is_whole = page.incomplete.is_none()
+            && (has_sole_holder || self.peek(name.as_str()).await.is_ok_and(|peeked| !peeked.locked));
+        (!is_whole).then_some(why)
     }
 
     /// A page with one name and its runs, or none. Daemons up to 0.3 cannot be asked for one name.
