@@ -16,6 +16,15 @@
 //! assert_eq!(reply, r#"{"id":7,"ok":true}"#);
 //! # Ok::<(), serde_json::Error>(())
 //! ```
+//!
+//! # Stability
+//!
+//! - **The bytes on the wire are stable.** A request that a release accepted keeps its meaning.
+//!   Replies and events may gain fields, which a client has to ignore.
+//! - **The types that `distrilock-client` exports, takes or returns are stable**, as that crate is.
+//!   Those that can gain fields or variants are `#[non_exhaustive]`.
+//! - **Any release may change the rest of this crate**, such as [`v1::Op`], which grows with the
+//!   protocol. If you use it directly, pin the exact version.
 
 #[cfg(feature = "websocket")]
 mod codec;
