@@ -397,6 +397,14 @@ pub const FAREWELL_BYTES_MAX: usize = 256 * 1024;
 /// starts again later.
 pub const CLOSE_WATCH_MS: u64 = 2000;
 
+/// After how many milliseconds of polling a daemon asks who holds a name, so that short waits cost
+/// no message; and the longest time until it asks again.
+pub const HOLDER_ASKED_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
+
+/// A daemon that waits for more names than this does not ask: the questions could crowd wake-ups
+/// out of a socket's buffer.
+pub const HOLDERS_ASKED_MAX: usize = 64;
+
 /// Daemons of the same directory to which a daemon is connected, in each direction: each costs two
 /// descriptors.
 pub const PEERS_MAX: usize = QUEUE_PAGES_MAX;

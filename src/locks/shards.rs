@@ -259,6 +259,11 @@ impl Shards {
         self.of(name).holders(name)
     }
 
+    /// Whether a session of this daemon holds the name exclusively.
+    pub(crate) fn holds_exclusively(&self, name: &LockName) -> bool {
+        self.of(name).holds_exclusively(name)
+    }
+
     /// See [`Engine::is_calm`].
     pub(super) fn is_calm(&self, name: &LockName) -> bool {
         self.of(name).is_calm(name)

@@ -52,7 +52,10 @@ impl Peers for PeerState {
 
     fn contended(&self, name: LockName) {
         self.closes.want();
-        self.queue.contended(&name);
+        if self.queue.contended(&name) {
+            // `wake::holder` answers.
+            self.connections.send(None, &format!("ask {name}\n"));
+        }
     }
 
     fn freed(&self, name: &LockName) {

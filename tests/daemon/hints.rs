@@ -81,6 +81,26 @@ fn word_comes_with_the_release() {
     }
 }
 
+/// A waiter relies on a wake-up only if a daemon holds its lock exclusively: readers may have
+/// company, and other programs send nothing.
+#[test]
+fn only_an_exclusive_holder_announces_its_wake_up() {
+    let (one, two) = two();
+    let [mut holder, mut waiter] = [&one, &two].map(|daemon| V1::connect(&daemon.tcp()));
+    let _file = hold_file(&one.file("foreign"));
+    holder.request(json!({"op": "acquire", "lock": "shared", "mode": "shared"}));
+    holder.acquire("alone");
+    for lock in ["foreign", "shared", "alone"] {
+        wait_for(&mut waiter, lock, "exclusive");
+    }
+    eventually("the holder has answered", || said(&two, "the holder of alone is going") > 0);
+    let before = wake_ups(&two);
+    holder.release("alone");
+    granted(&mut waiter, "alone");
+    eventually("the wake-up came", || wake_ups(&two) > before);
+    assert_eq!(said(&two, "the holder of shared") + said(&two, "the holder of foreign"), 0);
+}
+
 /// A writer's lock passes to a reader of its own daemon: a reader of the other daemon is woken and
 /// joins.
 #[test]
@@ -214,7 +234,7 @@ fn forgeries(dice: &mut Dice) -> Vec<u8> {
         match dice.below(8) {
             0 => bytes.extend(format!("want unknown-{}\n", dice.below(1000)).bytes()),
             1 => bytes.extend(b"look\n"),
-            2 => bytes.extend(b"want forged\n"),
+            2 => bytes.extend(b"want forged\nask forged\nheld forged\nheld ../forged\n"),
             3 => {
                 let count = usize::try_from(dice.below(100)).expect("it is small");
                 bytes.extend(dice.bytes(count));

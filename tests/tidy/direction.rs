@@ -138,9 +138,9 @@ const FORBIDDEN: [(&str, &[&str], &str); 15] = [
     ),
 ];
 
-/// What `monitors` and `peers` may submit: each makes the engine try a lock, move a request up
-/// in its queue or refuse it.
-const ADVISORY_INPUTS: [&str; 5] = ["Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
+/// What `monitors` and `peers` may submit: each makes the engine try a lock sooner or later, move a
+/// request up in its queue or refuse it.
+const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
 
 /// Words of those who carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];

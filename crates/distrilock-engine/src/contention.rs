@@ -1,6 +1,6 @@
 //! Names whose waiting sessions wait for another process. They are tried again at a bounded rate;
-//! rarely, once nothing has moved for a while; and at once when a wake-up arrives. A wake-up is
-//! never believed: it only causes a try.
+//! rarely, once nothing has moved for a while or a wake-up is expected; and at once when one
+//! arrives. A wake-up is never believed: it only causes a try.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use distrilock_protocol::name::LockName;
 
 use crate::context::Context;
 use crate::limits::{
-    CALM_MS, NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX, NETWORK_RETRY_MS_MIN,
+    CALM_MS, FALLBACK_MS, NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX, NETWORK_RETRY_MS_MIN,
     NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
 };
 use crate::message::Timer;
@@ -63,7 +63,7 @@ impl Pace {
     }
 }
 
-/// The contended names of a shard. Each is in one of the two lists.
+/// The contended names of a shard. Each is in one of the three lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ContendedNames {
     /// Names that are not calm.
@@ -75,12 +75,16 @@ pub(crate) struct ContendedNames {
     recheck_armed: bool,
     /// How many calm names were added since the timer was armed: most of them come again.
     calmed: usize,
+    /// Names whose holders are going to send a wake-up.
+    expecting: BTreeSet<LockName>,
+    fallback_armed: bool,
 }
 
 impl ContendedNames {
     /// A name is contended, as the last try has shown: another process holds it, or is `disturbed`
     /// by one that deletes its file.
     pub(crate) fn add<F>(&mut self, cx: &mut Context<'_, F>, disturbed: bool, pace: Pace) {
+        let was_listed = self.expecting.remove(cx.name);
         // A process that deletes a file sends no wake-up.
         if disturbed {
             self.calm.remove(cx.name);
@@ -95,13 +99,14 @@ impl ContendedNames {
             let names = self.polled.len().max(std::mem::take(&mut self.swept));
             cx.arm(Timer::Retry, pace.after_ms(names));
         }
-        if !disturbed {
+        if !disturbed && !was_listed {
             cx.contended();
         }
     }
 
     /// A name has been contended for long.
     pub(crate) fn add_calm<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
+        let was_listed = self.expecting.remove(cx.name);
         if self.polled.contains(cx.name) || !self.calm.insert(cx.name.clone()) {
             return;
         }
@@ -110,12 +115,30 @@ impl ContendedNames {
             self.recheck_armed = true;
             cx.arm(Timer::Recheck, pace.calm().after_ms(std::mem::take(&mut self.calmed)));
         }
-        cx.contended();
+        if !was_listed {
+            cx.contended();
+        }
+    }
+
+    /// A name's holder is going to send a wake-up.
+    pub(crate) fn add_expecting<F>(&mut self, cx: &mut Context<'_, F>) {
+        if self.expecting.contains(cx.name) {
+            return;
+        }
+        let was_listed = self.polled.remove(cx.name) || self.calm.remove(cx.name);
+        self.expecting.insert(cx.name.clone());
+        if !std::mem::replace(&mut self.fallback_armed, true) {
+            // All shards try at the same moment: waking a thread costs more than a try.
+            cx.arm(Timer::Fallback, FALLBACK_MS - cx.now_ms % FALLBACK_MS);
+        }
+        if !was_listed {
+            cx.contended();
+        }
     }
 
     /// A name is not contended.
     pub(crate) fn remove(&mut self, name: &LockName) {
-        for list in [&mut self.polled, &mut self.calm] {
+        for list in [&mut self.polled, &mut self.calm, &mut self.expecting] {
             if !list.is_empty() {
                 list.remove(name);
             }
@@ -133,21 +156,29 @@ impl ContendedNames {
     /// The recheck timer has run out: returns the names to try.
     pub(crate) fn recheck(&mut self) -> BTreeSet<LockName> {
         self.recheck_armed = false;
-        self.take_calm()
+        std::mem::take(&mut self.calm)
     }
 
-    /// Returns the calm names, to try them.
-    pub(crate) fn take_calm(&mut self) -> BTreeSet<LockName> {
-        std::mem::take(&mut self.calm)
+    /// The fallback timer has run out: returns the names to try.
+    pub(crate) fn fallback(&mut self) -> BTreeSet<LockName> {
+        self.fallback_armed = false;
+        std::mem::take(&mut self.expecting)
+    }
+
+    /// Returns the names that are tried rarely.
+    pub(crate) fn rarely_tried(&self) -> Vec<LockName> {
+        self.calm.iter().chain(&self.expecting).cloned().collect()
     }
 
     /// Whether a timer is going to try the name.
     pub(crate) fn will_try(&self, name: &LockName) -> bool {
-        (self.retry_armed && self.polled.contains(name)) || (self.recheck_armed && self.calm.contains(name))
+        (self.retry_armed && self.polled.contains(name))
+            || (self.recheck_armed && self.calm.contains(name))
+            || (self.fallback_armed && self.expecting.contains(name))
     }
 
-    /// Every name, of either list.
+    /// Every name, of any list.
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        self.polled.iter().chain(&self.calm)
+        self.polled.iter().chain(&self.calm).chain(&self.expecting)
     }
 }

@@ -141,9 +141,11 @@ impl<F> Engine<F> {
             }
             Input::Admission(name, admission) => self.admission(&mut self.about(&name, effects), admission),
             Input::HintAll => {
-                let names = self.lists.contended.take_calm();
-                self.sweep(names, effects);
+                for name in self.lists.contended.rarely_tried() {
+                    self.hint(&mut self.about(&name, effects));
+                }
             }
+            Input::ExpectHint(name) => self.expect_hint(&mut self.about(&name, effects)),
             Input::Now(now_ms) => self.now_ms = now_ms,
             Input::Shed => self.retire_oldest(effects),
             Input::Drain => self.drain(effects),
@@ -420,6 +422,10 @@ impl<F> Engine<F> {
                 let names = self.lists.contended.recheck();
                 self.sweep(names, effects);
             }
+            Timer::Fallback => {
+                let names = self.lists.contended.fallback();
+                self.sweep(names, effects);
+            }
             Timer::Linger => self.linger(effects),
             Timer::Stopped => self.stopped(effects),
             Timer::RemoteWaiter(name) => {
@@ -460,10 +466,18 @@ impl<F> Engine<F> {
     /// Word came that the name is free: if somebody waits for that, a try finds out.
     fn hint(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
+        // Even during a try, which may have come before the release.
+        record.place.iter_mut().for_each(|place| place.expects_hint = false);
         if record.contention == Contention::Refused {
             record.contention.due();
             self.settle(cx);
         }
+    }
+
+    fn expect_hint(&mut self, cx: &mut Context<'_, F>) {
+        let Some(place) = self.records.get_mut(cx.name).and_then(|record| record.place.as_mut()) else { return };
+        place.expects_hint = true;
+        self.settle(cx);
     }
 
     /// Word came of who waits at other daemons.
@@ -628,7 +642,10 @@ impl Lists {
             record.pool.take_if(|queue| queue.held.is_empty() && !record.file.is_in_flight());
             record.contention.due();
         }
-        if record.contention == Contention::Refused && record.is_calm(config.pace, cx.now_ms) {
+        let is_refused = record.contention == Contention::Refused;
+        if is_refused && record.place.as_ref().is_some_and(|place| place.expects_hint) {
+            self.contended.add_expecting(cx);
+        } else if is_refused && record.is_calm(config.pace, cx.now_ms) {
             self.contended.add_calm(cx, config.pace);
         } else if record.contention.is_contended() {
             self.contended.add(cx, record.contention.is_disturbed(), config.pace);
@@ -690,6 +707,13 @@ impl<F> Engine<F> {
     pub fn is_calm(&self, name: &LockName) -> bool {
         let all_wait = |record: &Record<F>| !record.waiters.has(|class| !class.waits);
         self.records.get(name).is_some_and(|record| all_wait(record) && record.is_calm(self.config.pace, self.now_ms))
+    }
+
+    /// Whether a session holds the name exclusively.
+    #[must_use]
+    pub fn holds_exclusively(&self, name: &LockName) -> bool {
+        let holder = self.records.get(name).and_then(|record| record.holders.front());
+        holder.is_some_and(|holder| holder.mode() == Mode::Exclusive)
     }
 
     /// Whether sessions of this daemon hold the name.

@@ -38,6 +38,9 @@ pub const CALM_MS: u64 = 2000;
 /// See [`CALM_MS`].
 pub const RECHECK_MS: u64 = 80;
 
+/// How often a name is tried whose holder is going to send a wake-up, in case that is lost.
+pub const FALLBACK_MS: u64 = 1000;
+
 /// The shortest time between two tries on a network file system. A daemon asks the server at most
 /// some 500 times a second (16 shards, 32 ms a name): a hundred names are each tried five times a
 /// second, and a few names every 20 ms.

@@ -154,6 +154,9 @@ pub enum Input<F> {
     Admission(LockName, Admission),
     /// Another daemon is gone: the names that are tried rarely are tried now.
     HintAll,
+    /// The name's holder is a daemon that is going to send a wake-up. Until the next hint, the name
+    /// is tried only every [`FALLBACK_MS`](crate::limits::FALLBACK_MS).
+    ExpectHint(LockName),
     /// What the clock shows, in milliseconds; copied into [`Claim`]s.
     Now(u64),
     /// Descriptors are short: the file that has been idle longest goes.
@@ -368,6 +371,8 @@ pub enum Timer {
     Retry,
     /// Contended names that have not moved for long are due for another try.
     Recheck,
+    /// Try the names for which a wake-up is expected.
+    Fallback,
     /// Idle files grow older.
     Linger,
     /// Those who have lost their locks in a silence have stopped.

@@ -25,6 +25,8 @@ pub(crate) struct QueueOrder {
     told: Option<QueueHead>,
     /// Since when that one has been the first of all.
     first_since_ms: u64,
+    /// Whether the name's holder is going to send a wake-up.
+    pub(crate) expects_hint: bool,
 }
 
 impl QueueOrder {
@@ -82,7 +84,7 @@ impl QueueOrder {
     pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
         let head = head_of(waiters);
         if head != self.told {
-            (self.told, self.first_since_ms) = (head, cx.now_ms);
+            (self.told, self.first_since_ms, self.expects_hint) = (head, cx.now_ms, false);
             cx.effects.push(Effect::QueueHead(cx.name.clone(), head));
         }
     }

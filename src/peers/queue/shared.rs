@@ -60,8 +60,17 @@ impl Queue {
         self.change(|state, now_ms| state.set_head(name, head, now_ms));
     }
 
-    pub(crate) fn contended(&self, name: &LockName) {
-        self.change(|state, now_ms| state.contended(name, now_ms));
+    /// Returns whether it is time to ask who holds the name.
+    pub(crate) fn contended(&self, name: &LockName) -> bool {
+        self.change(|state, now_ms| {
+            state.contended(name, now_ms);
+            state.asks_for_holder(name, now_ms)
+        })
+    }
+
+    /// Whether this daemon polls a name, and has a page by which its holder can wake it.
+    pub(crate) fn awaits_holder(&self, name: &LockName) -> bool {
+        !self.competes() && self.state().ask_ms.contains_key(name)
     }
 
     pub(crate) fn has_remote_waiter(&self, name: &LockName) -> bool {

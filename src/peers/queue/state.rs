@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use sha2::{Digest, Sha256};
 
-use crate::limits::{QUEUE_LATE_MS_MAX, QUEUE_RELEASES_MAX, QUEUE_RENEWED_MS};
+use crate::limits::{HOLDER_ASKED_MS, HOLDERS_ASKED_MAX, QUEUE_LATE_MS_MAX, QUEUE_RELEASES_MAX, QUEUE_RENEWED_MS};
 use distrilock_engine::{QueueHead, Ranks, RemoteWaiter};
 use distrilock_protocol::name::LockName;
 
@@ -79,6 +79,8 @@ pub(super) struct State {
     /// The names for which the engine knows of a remote waiter, and until when it believes that.
     announced: BTreeMap<u64, LockName>,
     until_ms: u64,
+    /// When to ask next who holds a name that is polled.
+    pub(super) ask_ms: HashMap<LockName, u64>,
     freed: HashSet<u64>,
     is_asked: bool,
     /// When the next round is due, and when the one that is under way was.
@@ -114,6 +116,7 @@ impl State {
         let shown_ms = head.map(|head| (head.since_ms + self.config.shown_after_ms).max(now_ms));
         self.heads.remove(&key);
         self.changed.remove(&key);
+        self.ask_ms.remove(&name);
         if let Some(head) = head {
             self.keys.insert(name.clone(), key);
             self.heads.insert(key, (name, head));
@@ -136,6 +139,22 @@ impl State {
             *due_ms = now_ms;
             self.begin_round_by(now_ms);
         }
+    }
+
+    /// Whether it is time to ask who holds a name that is polled. The holder may change, so the
+    /// question is repeated, less and less often.
+    pub(super) fn asks_for_holder(&mut self, name: &LockName, now_ms: u64) -> bool {
+        if self.heads.len() > HOLDERS_ASKED_MAX {
+            return false;
+        }
+        let Some((_, head)) = self.keys.get(name).and_then(|key| self.heads.get(key)) else { return false };
+        let (least_ms, most_ms) = HOLDER_ASKED_MS.into_inner();
+        let due_ms = self.ask_ms.entry(name.clone()).or_insert(now_ms + least_ms);
+        let is_due = now_ms >= *due_ms;
+        if is_due {
+            *due_ms = now_ms + (4 * now_ms.saturating_sub(head.since_ms)).clamp(least_ms, most_ms);
+        }
+        is_due
     }
 
     /// Whether somebody is known to wait for a key at another daemon.

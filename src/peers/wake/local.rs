@@ -9,9 +9,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::WakeUpService;
 use super::message::{self, WakeUp};
 use super::sockets::PeerSockets;
+use super::{WakeUpService, holder};
 use crate::limits::PEERS_MAX;
 use distrilock_engine::Input;
 
@@ -86,7 +86,7 @@ impl WakeUpService {
     async fn receive(&self, stream: &UnixStream) {
         self.state.queue.activate();
         let hear = |wake_ups: &[WakeUp]| message::hear(&self.locks, &self.state, wake_ups, "a daemon");
-        let ended = message::read(stream, &self.rate, hear).await;
+        let ended = message::read(stream, &self.rate, hear, |line| holder::hear(&self.locks, &self.state, line)).await;
         tracing::debug!("a connection to another daemon has ended: {ended:?}");
     }
 }

@@ -64,8 +64,13 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
 }
 
 /// Passes on the messages of a connection until it ends, those of one read together. What comes too
-/// fast stays in the kernel's buffer for a while.
-pub(super) async fn read(stream: &UnixStream, rate: &RateLimit, mut hear: impl FnMut(&[WakeUp])) -> io::Result<()> {
+/// fast stays in the kernel's buffer for a while. Lines that are not wake-ups go to `hear_other`.
+pub(super) async fn read(
+    stream: &UnixStream,
+    rate: &RateLimit,
+    mut hear: impl FnMut(&[WakeUp]),
+    mut hear_other: impl FnMut(&[u8]),
+) -> io::Result<()> {
     let mut admitted = 0;
     let mut buffer = [0; 8 * LINE_BYTES_MAX];
     let mut filled = 0;
@@ -83,7 +88,11 @@ pub(super) async fn read(stream: &UnixStream, rate: &RateLimit, mut hear: impl F
                 admitted = rate.admit().await;
             }
             admitted -= 1;
-            wake_ups.extend(WakeUp::parse(&buffer[start..start + length]));
+            let line = &buffer[start..start + length];
+            match WakeUp::parse(line) {
+                Some(wake_up) => wake_ups.push(wake_up),
+                None => hear_other(line),
+            }
             start += length + 1;
         }
         hear(&wake_ups);
@@ -121,7 +130,7 @@ mod tests {
                 drop(theirs);
             };
             let receive = async {
-                let ended = read(&ours, &RateLimit::default(), |some| messages.extend_from_slice(some)).await;
+                let ended = read(&ours, &RateLimit::default(), |some| messages.extend_from_slice(some), |_| {}).await;
                 drop(ours);
                 ended
             };
@@ -164,7 +173,7 @@ mod tests {
                     assert_eq!(theirs.try_write(lines.as_bytes()).unwrap(), lines.len());
                     drop(theirs);
                 };
-                let (read, ()) = tokio::join!(read(&ours, &rate, |_| {}), send);
+                let (read, ()) = tokio::join!(read(&ours, &rate, |_| {}, |_| {}), send);
                 read.unwrap();
                 ended.borrow_mut().push(who);
             };

@@ -5,12 +5,13 @@
 //!
 //! In a local directory each daemon listens on a Unix socket, and connects to those of the others
 //! (`sockets`). The end of a connection is a wake-up, too: its daemon is gone. `close_watch`
-//! notices releases by programs that are not daemons.
+//! notices releases by programs that are not daemons, and `holder` finds out who need not poll.
 
 mod close_watch;
 pub(super) mod closes;
 pub(super) mod connections;
 pub(super) mod datagrams;
+mod holder;
 mod local;
 pub(super) mod message;
 mod rate_limit;

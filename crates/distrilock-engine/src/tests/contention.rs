@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::limits::{CALM_MS, RECHECK_MS, RETRY_US_PER_NAME, SHARDS};
+use crate::limits::{CALM_MS, FALLBACK_MS, RECHECK_MS, RETRY_US_PER_NAME, SHARDS};
 
 /// A session waits for a name that another process holds.
 fn contended() -> Scenario {
@@ -63,6 +63,23 @@ fn calm_names_are_tried_when_a_daemon_ends() {
     assert_eq!(n.input(Input::HintAll), [retry()]);
     assert!(n.done(Outcome::Locked).contains(&granted(1, Exclusive)));
     assert_eq!(n.elapsed(Timer::Recheck), []);
+}
+
+/// A name whose holder is going to send a wake-up is tried only in case that is lost. After any
+/// hint, even during a try, the holder may be another one, and the name is polled again.
+#[test]
+fn a_wake_up_is_expected_until_the_next_hint() {
+    let armed = |timer, after_ms| [Effect::Arm(timer, after_ms), Effect::Contended(name("n"))];
+    let hint = || Input::Hint(name("n"));
+    for inputs in [vec![hint()], vec![Input::HintAll], vec![Input::Elapsed(Timer::Fallback), hint()]] {
+        let mut n = calm();
+        assert_eq!(n.input(Input::ExpectHint(name("n"))), [Effect::Arm(Timer::Fallback, FALLBACK_MS)]);
+        assert_eq!(n.elapsed(Timer::Recheck), []);
+        assert_eq!(n.elapsed(Timer::Fallback), [retry()]);
+        assert_eq!(n.done(Outcome::Refused), armed(Timer::Fallback, FALLBACK_MS));
+        assert_eq!(inputs.into_iter().flat_map(|input| n.input(input)).collect::<Vec<_>>(), [retry()]);
+        assert_eq!(n.done(Outcome::Refused), armed(Timer::Recheck, RECHECK_MS));
+    }
 }
 
 /// Nobody waits any more for a calm name: nothing of it stays behind.

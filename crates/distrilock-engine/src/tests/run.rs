@@ -171,7 +171,8 @@ impl Run {
                 }
                 2..15 => self.input(Input::Shed),
                 15..50 => self.remote_waiter(name, how),
-                50..90 => self.input(Input::Hint(name)),
+                50..75 => self.input(Input::Hint(name)),
+                75..90 => self.input(Input::ExpectHint(name)),
                 90..100 => self.input(Input::HintAll),
                 100..130 => {
                     let fault = Fault { cause: Cause::ServerSilent, path: "".into() };
