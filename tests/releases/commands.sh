@@ -88,3 +88,7 @@ distrilock run --once-per 1h --join joined echo ran; distrilock run --once-per 1
 distrilock run --once-per 1h failed sh -c 'exit 3'; distrilock last-run failed | grep -c 'status 3'
 distrilock last-run --no-run-exit-code 9 free >/dev/null
 mkdir real && ln -s real link && distrilock run link/x distrilock run -n real/x echo ran
+distrilock run --skip-if-busy held echo ran
+distrilock run --signal-once 'name:feature/a b' sh -c 'echo $DISTRILOCK_LOCK'
+distrilock run --sequence 2 built echo ran; distrilock run --sequence 1 built echo again
+distrilock run --pool none --take 2 echo ran

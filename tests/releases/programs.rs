@@ -14,6 +14,8 @@ use crate::recorded::releases;
 mod of_39eaa90;
 #[path = "733e07b/program.rs"]
 mod of_733e07b;
+#[path = "c904673/program.rs"]
+mod of_c904673;
 #[path = "e94881a/program.rs"]
 mod of_e94881a;
 #[path = "ff3406f/program.rs"]
@@ -21,9 +23,10 @@ mod of_ff3406f;
 
 type Program = fn(&str) -> Result<(), Box<dyn Error>>;
 
-const PROGRAMS: [(&str, Program); 4] = [
+const PROGRAMS: [(&str, Program); 5] = [
     ("39eaa90", of_39eaa90::run),
     ("733e07b", of_733e07b::run),
+    ("c904673", of_c904673::run),
     ("e94881a", of_e94881a::run),
     ("ff3406f", of_ff3406f::run),
 ];

@@ -3,6 +3,8 @@
 
 use nix::libc::flock;
 
+#[path = "c904673/ranges.rs"]
+mod of_c904673;
 #[path = "ff3406f/ranges.rs"]
 mod of_ff3406f;
 #[path = "../../src/storage/ranges.rs"]
@@ -26,6 +28,8 @@ macro_rules! ranges {
 
 #[test]
 fn each_release_locks_the_same_bytes() {
-    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 1, "each one is compared here");
+    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 2, "each one is compared here");
+    assert_eq!(ranges!(of_c904673), ranges!(today));
+    assert_eq!([of_c904673::GUARDS, of_c904673::places(&(3..70_000))], [today::GUARDS, today::places(&(3..70_000))]);
     assert_eq!(ranges!(of_ff3406f), ranges!(today));
 }

@@ -10,9 +10,10 @@ use serde_json::Value;
 /// The folders of all releases.
 pub(crate) fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(place()).expect("it is there").map(|entry| entry.expect("an entry").path());
-    let mut folders: Vec<PathBuf> = entries.filter(|path| path.is_dir() && !path.ends_with("libraries")).collect();
+    let mut folders: Vec<PathBuf> =
+        entries.filter(|path| path.is_dir() && !path.ends_with("libraries") && !path.ends_with("outcomes")).collect();
     folders.sort();
-    assert!(folders.len() >= 4, "no release is ever taken away: {folders:?}");
+    assert!(folders.len() >= 5, "no release is ever taken away: {folders:?}");
     folders
 }
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import outcomes
 import surface
 import test_surface
 from excused import Excused
@@ -111,6 +112,7 @@ CHECKS = {
     "surface": (check_surface, list(TESTS)),
     "programs": (check_program, ["go", "js"]),
     "stop": (check_stop, list(CUT_SHORT)),
+    "outcomes": (outcomes.check, list(outcomes.STYLES)),
     "tests": (check_tests, list(TESTS)),
 }
 
@@ -129,9 +131,13 @@ def main(words: list[str], scratch: Path) -> int:
     if words[:1] == ["record"] and len(words) == 2:
         record(Release(words[1], scratch / words[1]))
         return 0
+    clients = list(outcomes.STYLES)
+    if words[:1] == ["record-outcomes"] and len(words) >= 2:
+        outcomes.record(Release(words[1], scratch / words[1]), words[2:])
+        return 0
     commits = sorted(file.parent.name for file in RELEASES.glob("*/surface-rust.txt"))
-    if unknown := set(words) - {*CHECKS, *TESTS, *commits}:
-        raise Failed(f"{', '.join(unknown)}: choose from {', '.join([*CHECKS, *TESTS, *commits])}")
+    if unknown := set(words) - {*CHECKS, *clients, *commits}:
+        raise Failed(f"{', '.join(unknown)}: choose from {', '.join([*CHECKS, *clients, *commits])}")
 
     def chosen(choices: list[str]) -> list[str]:
         return [each for each in choices if each in words] or choices
@@ -141,7 +147,7 @@ def main(words: list[str], scratch: Path) -> int:
         release = Release(commit, scratch / commit)
         for name in chosen(list(CHECKS)):
             check, languages = CHECKS[name]
-            for language in (each for each in chosen(list(TESTS)) if each in languages):
+            for language in (each for each in chosen(clients) if each in languages):
                 title, began = f"{commit}, {name}, {language}", time.monotonic()
                 try:
                     said = check(release, today, language)

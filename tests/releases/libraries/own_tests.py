@@ -24,18 +24,28 @@ def number(pattern: str, said: str) -> int:
     return int(found[1])
 
 
-def of_rust(release: Release, today: Tree, excused: Excused) -> int:
-    """rustc links them with what cargo has built for today's test of the client."""
-    built = output(CARGO, *"test --locked --test clients --no-run --message-format json".split(), cwd=today.root)
+#: What cargo has usually built already, with all crates that tests use.
+TESTS_BUILD = "test --workspace --test clients --no-run"
+
+
+def rust_libraries(tree: Tree, build: str, crates: list[str]) -> list[str]:
+    """Runs this command of cargo, and returns the flags with which rustc finds these crates."""
+    built = output(CARGO, *build.split(), "--locked", "--message-format=json", cwd=tree.root)
     artifacts = [each for each in map(json.loads, built.splitlines()) if each["reason"] == "compiler-artifact"]
     # Of two versions of a crate, such as nix, the project's own is the later one.
     artifacts.sort(key=lambda each: [int(n) for n in re.findall(r"\d+", re.split("[#@]", each["package_id"])[-1])])
     rlibs = {each["target"]["name"]: Path(file) for each in artifacts for file in each["filenames"] if ".rlib" in file}
+    return [f"-Ldependency={rlibs['tokio'].parent}", *(f"--extern={name}={rlibs[name]}" for name in crates)]
+
+
+def of_rust(release: Release, today: Tree, excused: Excused) -> int:
+    """rustc links them with what cargo has built for today's test of the client."""
     used = "distrilock_client distrilock_testing nix rustix serde_json tempfile tokio tungstenite".split()
-    source, program = release.root / "tests/client/main.rs", release.scratch / "client"
+    (source,) = release.root.glob("tests/client*/main.rs")
+    program = release.scratch / "client"
     output(
         *("rustc", "--test", "--edition=2024", "--cap-lints=allow", source, "-o", program),
-        *(f"-Ldependency={rlibs['tokio'].parent}", *(f"--extern={name}={rlibs[name]}" for name in used)),
+        *rust_libraries(today, TESTS_BUILD, used),
         CARGO_BIN_EXE_distrilock=PROGRAMS / "distrilock",
         CARGO_BIN_EXE_distrilockd=PROGRAMS / "distrilockd",
         CARGO_TARGET_TMPDIR=release.scratch,
@@ -115,7 +125,7 @@ def of_go(release: Release, today: Tree, excused: Excused) -> int:
     return len(re.findall("^--- PASS", said, re.MULTILINE))
 
 
-GO_TEST = re.compile(r"^func ((?:Test|Example)\w*)\(.*?^}\n", re.MULTILINE | re.DOTALL)
+GO_TEST = re.compile(r"^func ((?:Test|Example)\w*)\((?:[^\n]*}\n|.*?^}\n)", re.MULTILINE | re.DOTALL)
 GO_IMPORT = 'import . "example.com/distrilock/clients/go"\n'
 
 

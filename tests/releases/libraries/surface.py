@@ -7,6 +7,7 @@ import shutil
 import sys
 import uuid
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import list_rust
@@ -27,7 +28,8 @@ def breaks(recorded: set[str], today: set[str]) -> list[str]:
     return sorted(found)
 
 
-def of_rust(tree: Tree, _: Release) -> set[str]:
+@cache
+def of_rust(tree: Tree) -> set[str]:
     # Only rustdoc gets RUSTC_BOOTSTRAP: if cargo saw it, it would build the dependencies anew.
     rustdoc = tree.scratch / "rustdoc"
     rustdoc.write_text(f'#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec "{shutil.which("rustdoc")}" "$@"\n')
@@ -56,7 +58,7 @@ def npm_package(project: Path, release: Release) -> set[str]:
 
 
 LISTINGS: dict[str, Callable[[Tree, Release], set[str]]] = {
-    "rust": of_rust,
+    "rust": lambda tree, _: of_rust(tree),
     "python": lambda tree, _: python_package(tree.root / "clients/python", "distrilock"),
     "go": lambda tree, _: go_package(tree.root / "clients/go"),
     "js": lambda tree, release: npm_package(tree.install(release.scratch / f"listed-{tree.scratch.name}"), release),
