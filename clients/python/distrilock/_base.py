@@ -141,6 +141,8 @@ class BaseClient:
         self._is_dedicated = False
         #: Takes the connection back after that, so that another call can reuse it.
         self._recycle: Optional[Callable[[BaseClient], None]] = None
+        #: The garbage collector clears a reference with a callback before any finalizer runs.
+        self._reachable = weakref.ref(self, lambda _: None)
         if self._reuse:
             self._reuse.begin(self._connection, self.welcome)
         if not opened.ticket:
@@ -173,7 +175,8 @@ class BaseClient:
 
     def _recycle_or_end(self, release: Future[None]) -> None:
         """Recycles a dedicated connection after a clean release, and otherwise closes it."""
-        if self._recycle is None or sys.is_finalizing() or release.exception():
+        # If the collector has released the lock, it is about to close this client too.
+        if self._recycle is None or self._reachable() is None or sys.is_finalizing() or release.exception():
             self._end()
         else:
             self._recycle(self)

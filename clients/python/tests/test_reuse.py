@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import subprocess
@@ -65,6 +66,25 @@ class RealTest(WithoutAging):
         os.environ["PYTHONPATH"] = str(CLIENT)
         ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
         return ended.returncode, ended.stderr
+
+    def test_a_collected_holder_does_not_end_the_next_one(self) -> None:
+        stack, taken = ExitStack(), []
+        self.addCleanup(stack.close)
+
+        def rows(cycle: List[Any]) -> Any:
+            try:
+                with distrilock.lock("a"):
+                    yield cycle
+            finally:
+                taken.append(stack.enter_context(distrilock.lock("b")))
+
+        cycle: List[Any] = []
+        cycle.append(rows(cycle))
+        next(cycle[0])
+        del cycle
+        gc.collect()
+        taken[0].verify()
+        self.assertIsNone(taken[0].lost)
 
     def test_one_connection_serves_call_after_call(self) -> None:
         """They have other names, are refused, or come from a task."""
