@@ -47,8 +47,8 @@ export function canLinkDirectly({ transport }: Server): boolean {
   const { node, bun, deno, electron } = process.versions;
   const isTested = process.platform === "linux" && !(bun || deno || electron) && parseInt(node, 10) <= NODE_MAJOR_MAX;
   if (!net || !isTested || (transport !== "tcp" && transport !== "unix")) return false;
-  // Fake timers and fake file systems do not reach the thread.
-  return !("clock" in process.nextTick) && existsSync("/proc/self/fd");
+  // Fake timers and fake file systems do not reach the thread. The permission model throws.
+  return !("clock" in process.nextTick) && orNothing(() => existsSync("/proc/self/fd")) === true;
 }
 
 function newShared(): Shared {
