@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use distrilock::limits::{ALONE_NETWORK_MS, ROSTER_CHECKS_PER_LEASE};
 use distrilock_testing::{Dice, V1, eventually};
 use serde_json::json;
 
@@ -45,15 +46,24 @@ pub(crate) fn many_sessions(server: &Server, report: &Report) {
     report.cell("overlaps", format!("{} in {} ({changes} moved)", witness.overlaps().len(), witness.grants()));
 }
 
-/// A warm name without contenders costs one LOCK and one LOCKU.
+/// A warm name without contenders costs one LOCK and one LOCKU, and a READ beside another daemon.
 pub(crate) fn cost(server: &Server, report: &Report) {
-    const CYCLES: u64 = 500;
-    let [host] = server.hosts("cost", ["co"]);
+    let [host, other] = server.hosts("cost", ["co", "cp"]);
     let node = host.daemon(report, &[]);
+    count_calls("two calls a cycle", &["LOCK", "LOCKU"], &host, &node, report);
+    let peer = other.daemon(report, &[]);
+    // Its first grant comes when the other daemon knows of it.
+    peer.session().acquire("other");
+    count_calls("three calls a cycle beside a peer", &["LOCK", "LOCKU", "READ"], &host, &node, report);
+}
+
+/// Checks that each cycle makes the `expected` calls once, and no others.
+fn count_calls(what: &str, expected: &[&str], host: &Host, node: &Node, report: &Report) {
+    const CYCLES: u64 = 500;
     let mut session = node.session();
     session.acquire("warm");
     session.release("warm");
-    eventually("the daemon has looked for delegations", || !has_thread(&node, "delegations"));
+    eventually("the daemon has looked for delegations", || !has_thread(node, "delegations"));
     let (began, before) = (Instant::now(), host.calls());
     let mut times = cycles(&mut session, "warm", CYCLES);
     let (after, elapsed) = (host.calls(), began.elapsed());
@@ -61,16 +71,23 @@ pub(crate) fn cost(server: &Server, report: &Report) {
     let counted: BTreeMap<&str, u64> =
         after.keys().map(|name| (name.as_str(), difference(name))).filter(|(_, count)| *count > 0).collect();
     // The other calls come from background work, probes and looks at other daemons. Their number
-    // depends on the time, not on the cycles. A third call in each cycle would add 500 of a kind.
+    // depends on the time, not on the cycles. One more call in each cycle would add 500 of a kind.
     let probes = elapsed.as_millis() / timing().probe_every.as_millis();
     let background = (6 + 2 * u64::try_from(probes).expect("it ends")).min(CYCLES / 2);
-    let is_right = |(name, count): (&&str, &u64)| match *name {
-        "LOCK" | "LOCKU" => (CYCLES..=CYCLES + background).contains(count),
-        _ => *count <= background,
+    let elapsed_ms = u64::try_from(elapsed.as_millis()).expect("it ends");
+    let checks = elapsed_ms * ROSTER_CHECKS_PER_LEASE / u64::try_from(timing().lease.as_millis()).expect("it is short");
+    let is_right = |(name, count): (&&str, &u64)| {
+        let of_roster = match *name {
+            "READ" => checks + elapsed_ms / ALONE_NETWORK_MS,
+            "WRITE" => checks,
+            _ => 0,
+        };
+        let least = if expected.contains(name) { CYCLES } else { 0 };
+        (least..=least + (background + of_roster).min(CYCLES - 1)).contains(count)
     };
-    let two = counted.contains_key("LOCK") && counted.contains_key("LOCKU") && counted.iter().all(is_right);
+    let are_right = expected.iter().all(|name| counted.contains_key(name)) && counted.iter().all(is_right);
     let detail = format!("{CYCLES} cycles in {:.1} s: {counted:?}", elapsed.as_secs_f64());
-    report.check("two calls a cycle", two, detail);
+    report.check(what, are_right, detail);
     report.figure("time of a cycle", quantiles(&mut times));
 }
 
