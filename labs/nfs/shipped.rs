@@ -139,9 +139,12 @@ fn administer(hosts: &[Booted; 3], report: &Report) -> bool {
     });
     let (status, text) = hosts[0].run("systemd-analyze", &[&["verify", "--man=no"], UNITS].concat());
     report.check("the units are well formed", status == Some(0) && text.is_empty(), text);
+    // The page's `doctor` has asked the daemon for its problems.
+    report.check("the doctor has started the daemon", hosts[0].is_active("distrilock.service"), "");
+    hosts[0].run("systemctl", &["stop", "distrilock.service"]);
     let sockets = ["distrilock.socket", "distrilock-ws.socket", "distrilock-local.socket"];
     let listens = sockets.iter().all(|socket| hosts[0].is_active(socket));
-    report.check("the sockets are there", listens && !hosts[0].is_active("distrilock.service"), "and no daemon yet");
+    report.check("the sockets are there", listens && !hosts[0].is_active("distrilock.service"), "without a daemon");
     well
 }
 
