@@ -70,7 +70,8 @@ fn directories_of_each_release() {
         let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
         let mut session = V1::connect(&daemon.tcp());
         for lock in ["fenced", "new"] {
-            let grant = session.request(json!({"op": "acquire", "lock": lock, "fence": true}));
+            // A recorded keeper file delays the names of the killed daemon.
+            let grant = session.request(json!({"op": "acquire", "lock": lock, "fence": true, "wait_ms": 60_000}));
             assert!(grant["fence"].as_u64() > record["fence"].as_u64(), "{lock}: {grant}");
         }
         if record["stamps"] == true {
