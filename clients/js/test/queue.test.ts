@@ -168,7 +168,8 @@ test("a call that tolerates less silence gives up alone", async (t) => {
   const held = await a.lock("x");
   const hasty = outcomes([lock("x", { server, silenceMaxMs: 500 })]);
   const patient = outcomes([run("x", { server }, () => {})]);
-  await eventually(() => sent.join("").includes("acquire"));
+  // The acquire goes along with the hello, so only a heartbeat shows that the call has connected.
+  await eventually(() => sent.join("").includes('"ping"'));
   accepted[0]?.cork();
   assert.deepEqual(await hasty, ["disconnected"]);
   await held.release();
