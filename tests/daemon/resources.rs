@@ -143,7 +143,8 @@ fn a_start_with_few_descriptors() {
         let said = Daemon::setup().script(&format!("ulimit -n {count}")).start_refused();
         assert!(said.contains("more files open") && said.contains("LimitNOFILE="), "{count}: {said}");
     }
-    let daemon = Daemon::setup().script("ulimit -n 35").start();
+    // Descriptors that the test has inherited come on top. Four of those listed are of ls itself.
+    let daemon = Daemon::setup().script("ulimit -n $((35 + $(ls /proc/self/fd | wc -l) - 4))").start();
     V1::connect(&daemon.tcp()).acquire("x");
 }
 
