@@ -7,6 +7,23 @@
 //!  |               |     one that does not
 //!  +---------------+--> Refused (any refusal)
 //! ```
+//!
+//! A client that gives a stalled daemon up sends `bye` behind its acquire, which then counts as
+//! refused too. Granting it for a moment would make the lock busy for a try, although nobody works.
+
+use distrilock_protocol::v1::{Op, Request};
+use distrilock_protocol::{Codec, Incoming};
+
+/// Whether a request is a conditional acquire, and the input behind it starts with a goodbye.
+pub(super) fn is_withdrawn(request: &Request, behind: &[u8], codec: &Codec) -> bool {
+    if behind.is_empty() || !matches!(request.op, Op::IfAgreed(_)) {
+        return false;
+    }
+    // The session's own codec must see each message only once.
+    let mut ahead = if codec.is_websocket() { Codec::websocket() } else { Codec::stream() };
+    let next = ahead.next(behind, &mut Vec::new());
+    matches!(next, Ok(Some((_, Incoming::Closed | Incoming::V1(Ok(Request { op: Op::Bye, .. }))))))
+}
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

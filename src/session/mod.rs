@@ -276,7 +276,12 @@ impl Session {
                         self.refuse_restricted(request.id.as_ref(), out);
                     }
                     Incoming::V0(request, form) => self.request_v0(&request, form, out),
-                    Incoming::V1(Ok(request)) => self.request_v1(request, out),
+                    Incoming::V1(Ok(request)) => {
+                        if agreement::is_withdrawn(&request, &input[bytes..], &self.codec) {
+                            self.agreement = Agreement::Refused;
+                        }
+                        self.request_v1(request, out);
+                    }
                     Incoming::V1(Err(Rejected { id, error, message })) => {
                         self.refuse(id.as_ref(), error, &message, out)
                     }

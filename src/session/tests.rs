@@ -614,6 +614,21 @@ fn a_conditional_acquire_needs_agreed_times() {
     }
 }
 
+/// A client has given a stalled daemon up. Its pipelined acquire does not make the lock busy, even
+/// before the daemon gets to its bye.
+#[test]
+fn a_conditional_acquire_before_a_bye_is_not_granted() {
+    for (behind, is_granted) in [(r#"{"op":"bye"}"#, false), (r#"{"op":"ping"}"#, true), ("bye", true)] {
+        let table = Table::new();
+        let (mut client, mut other) = (table.session(), table.session());
+        client.ask(r#"{"op":"hello"}"#);
+        client.ask(r#"{"op":"timing","silence_ms":20000,"stop_ms":10000}"#);
+        client.ask(&[r#"{"op":"acquire","lock":"a","if_agreed":true}"#, behind].join("\n"));
+        let reply = other.ask(r#"{"op":"acquire","lock":"a"}"#).concat();
+        assert!(reply.contains(if is_granted { "busy" } else { r#""ok":true"# }), "{behind}: {reply}");
+    }
+}
+
 /// A client says hello again, with the same token: what it has still counts, and nobody else gets
 /// its place. A session without a place is ended, in any version of the protocol.
 #[test]
