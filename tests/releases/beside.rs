@@ -227,7 +227,8 @@ fn a_fight_over_hand_overs() {
     manager.stop();
 }
 
-/// The old daemon refuses `--pool` clearly, and grants nothing of a name that is held as a pool.
+/// The old daemon grants nothing of a name that is held as a pool. If it has no pools, it refuses
+/// `--pool` clearly.
 #[test]
 #[ignore = "tests/releases/run runs it"]
 fn pools_keep_the_old_one_out() {
@@ -236,13 +237,17 @@ fn pools_keep_the_old_one_out() {
     let mut holder = V1::connect(&new.tcp());
     let change = json!({"do": "set", "name": "rig", "members": [{"name": "rig1"}]});
     assert_eq!(holder.request(json!({"op": "configure", "changes": [change]}))["ok"], true);
+    let has_pools = Command::new(old("distrilock")).args(["pool", "--help"]).output().unwrap().status.success();
     let old = Daemon::setup().program(&old("distrilockd")).directory(new.directory()).start();
+    let pool = json!({"op": "acquire", "lock": "rig", "mode": "pool"});
+    let mut requests = vec![json!({}), json!({"mode": "shared"})];
+    requests.push(if has_pools { pool.clone() } else { json!({"slots": 2}) });
     for words in [&["--pool", "rig"][..], &["--pool", "rig", "--where", "a=b"], &["job", "--pool", "rig"]] {
         let run = ended(distrilock_testing::command(&old.tcp(), &[&["run"], words, &["true"]].concat()));
-        assert!(run.code() == 76 && run.err.contains("too old"), "{words:?}: {}", run.err);
+        assert_eq!(run.code() == 76 && run.err.contains("too old"), !has_pools, "{words:?}: {}", run.err);
     }
-    let (pool, mut other) = (json!({"op": "acquire", "lock": "rig", "mode": "pool"}), V1::connect(&old.tcp()));
-    for mut request in [json!({}), json!({"mode": "shared"}), json!({"slots": 2})] {
+    let mut other = V1::connect(&old.tcp());
+    for mut request in requests {
         (request["op"], request["lock"]) = (json!("acquire"), json!("rig"));
         assert_eq!(holder.request(pool.clone())["ok"], true);
         assert_eq!(other.request(request.clone())["ok"], false, "{request}");
