@@ -240,8 +240,8 @@ fn pools_keep_the_old_one_out() {
     let has_pools = Command::new(old("distrilock")).args(["pool", "--help"]).output().unwrap().status.success();
     let old = Daemon::setup().program(&old("distrilockd")).directory(new.directory()).start();
     let pool = json!({"op": "acquire", "lock": "rig", "mode": "pool"});
-    let mut requests = vec![json!({}), json!({"mode": "shared"})];
-    requests.push(if has_pools { pool.clone() } else { json!({"slots": 2}) });
+    let mut requests = vec![json!({}), json!({"mode": "shared"}), json!({"slots": 2})];
+    requests.extend(has_pools.then(|| pool.clone()));
     for words in [&["--pool", "rig"][..], &["--pool", "rig", "--where", "a=b"], &["job", "--pool", "rig"]] {
         let run = ended(distrilock_testing::command(&old.tcp(), &[&["run"], words, &["true"]].concat()));
         assert_eq!(run.code() == 76 && run.err.contains("too old"), !has_pools, "{words:?}: {}", run.err);

@@ -69,9 +69,10 @@ fn directories_of_each_release() {
         restore(directory.path(), &record);
         let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
         let mut session = V1::connect(&daemon.tcp());
-        for lock in ["fenced", "new"] {
-            // A recorded keeper file delays the names of the killed daemon.
-            let grant = session.request(json!({"op": "acquire", "lock": lock, "fence": true, "wait_ms": 60_000}));
+        // Only a recorded keeper file delays a name, and only one of the killed daemon.
+        let is_kept = record["files"].as_object().expect("files").keys().any(|path| path.contains("/kept-"));
+        for (lock, wait_ms) in [("fenced", if is_kept { 60_000 } else { 0 }), ("new", 0)] {
+            let grant = session.request(json!({"op": "acquire", "lock": lock, "fence": true, "wait_ms": wait_ms}));
             assert!(grant["fence"].as_u64() > record["fence"].as_u64(), "{lock}: {grant}");
         }
         if record["stamps"] == true {
