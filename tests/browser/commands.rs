@@ -15,8 +15,14 @@ use crate::page::{is_content, names, open, session, shows, text};
 pub(crate) fn copied(browser: &Browser, beginning: &str) -> String {
     let button = format!("document.querySelector('button[aria-label^=\"Copy {beginning}\"]')");
     eventually(&format!("a button copies {beginning}"), || browser.is(&format!("{button} !== null")));
-    browser.value(&format!("{button}.click()"));
-    eventually("it is copied", || browser.is(&format!("{button}.textContent === 'Copied'")));
+    // The label lasts two seconds at most, which polling can miss.
+    browser.value(&format!(
+        "{{ const button = {button}; const labels = window.copyLabels = [];
+            new MutationObserver(() => labels.push(button.textContent))
+                .observe(button, {{ childList: true, characterData: true, subtree: true }});
+            button.click(); }}"
+    ));
+    eventually("it is copied", || browser.is("copyLabels.includes('Copied')"));
     let selected = browser
         .value(&format!("getSelection().selectAllChildren({button}.previousSibling); getSelection().toString()"));
     browser.value("document.getElementById('find').value = ''; document.getElementById('find').focus(); document.getElementById('find').select()");
