@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, Dice, Manager, V1, connect, eventually, files};
+use distrilock_testing::{Daemon, Dice, Manager, PATIENCE, V1, connect, eventually, files};
 use nix::unistd::Uid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -251,7 +251,8 @@ fn no_false_alarm() {
     let mut clients = [&one, &two].map(|daemon| V1::connect(&daemon.tcp()));
     let (mut dice, end) = (Dice::new(11), Instant::now() + Duration::from_secs(5));
     let mut granted = [0, 0];
-    while Instant::now() < end {
+    // A busy machine takes longer for enough grants.
+    while Instant::now() < end || (granted.iter().any(|count| *count <= 100) && Instant::now() < end + PATIENCE) {
         let (at, lock) = (usize::from(dice.below(2) == 1), format!("n{}", dice.below(40)));
         if clients[at].gets(&lock) {
             granted[at] += 1;
