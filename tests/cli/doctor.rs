@@ -5,6 +5,8 @@
 use std::path::Path;
 
 use distrilock_testing::{Daemon, V1, VacantPort, command, ended, eventually, files};
+use nix::sys::signal::Signal;
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use serde_json::Value;
 
 /// Runs the doctor on this directory with a peer; returns its status and its finding about the
@@ -147,12 +149,16 @@ fn a_dry_run() {
     std::fs::write(daemon.file("left"), "").expect("a file as a killed daemon leaves it");
     let mut holder = V1::connect(&daemon.tcp());
     holder.acquire("held");
+    // The daemon writes its keeper file and its board some time after a grant.
+    daemon.signal(Signal::SIGSTOP);
+    waitid(Id::Pid(daemon.pid()), WaitPidFlag::WSTOPPED).expect("the daemon is our child");
     let before = contents(daemon.directory());
     let directory = daemon.directory().to_str().expect("a path");
     let run = ended(command("", &["gc", "--dry-run", "--idle", "0", directory]));
     let left = format!("{}\n1 idle, 1 in use or young\n", daemon.file("left").display());
     assert_eq!((run.code(), run.out), (0, left), "{}", run.err);
     assert_eq!(contents(daemon.directory()), before, "it has written something");
+    daemon.signal(Signal::SIGCONT);
     let run = ended(command("", &["gc", "--idle", "0", directory]));
     assert_eq!(run.out, "1 deleted, 1 in use or young\n", "{}", run.err);
 }
