@@ -24,6 +24,8 @@
 //! - `session` translates between one client's requests and the engine.
 //! - `health` works out why the daemon grants nothing, and which safeguards it has lost.
 //! - `shared` is what all sessions share: the following modules, the access rules, and budgets.
+//! - `name_settings` reads and changes the pools, hosts and pauses of the lock directory. It can
+//!   resize a pool and revoke a holder.
 //! - `monitors` looks for deadlocks, exceeded hold limits and unhealthy storage. It only submits
 //!   inputs, and asks sessions to end.
 //! - `peers` has all that passes between daemons: the queue, wake-ups, boards, and the records of
@@ -79,6 +81,7 @@ pub mod limits;
 pub mod locks;
 #[doc(hidden)]
 pub mod monitors;
+mod name_settings;
 #[doc(hidden)]
 pub mod peers;
 #[doc(hidden)]

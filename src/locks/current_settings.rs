@@ -1,4 +1,4 @@
-//! [`CurrentSettings`]: the settings of names as this daemon knows them. `peers::name_settings`
+//! [`CurrentSettings`]: the settings of names as this daemon knows them. `name_settings`
 //! reads them from the lock directory.
 
 use std::collections::BTreeSet;

@@ -5,7 +5,6 @@
 //!
 //! - `queue` orders the waiters of all daemons, through one file with a page for each daemon.
 //! - `newest` refuses a request if the lock directory says that a newer one has been granted.
-//! - `name_settings` reads and changes the pools, hosts and pauses of the directory.
 //! - `wake` carries the queue's wake-ups, over Unix sockets or UDP.
 //! - [`board`] publishes who holds and who waits, in one file for each daemon.
 //! - `history` records who held and who waited, in files that each have one writer.
@@ -16,7 +15,6 @@
 pub mod board;
 mod clock;
 pub(crate) mod history;
-pub(crate) mod name_settings;
 pub(crate) mod newest;
 pub(crate) mod queue;
 mod state;

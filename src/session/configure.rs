@@ -6,7 +6,7 @@ use super::work::Work;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::LIST_BYTES_ENOUGH;
-use crate::peers::name_settings::Outcome;
+use crate::name_settings::Outcome;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Configure, Done, ErrorWord, Id, NameSettings, Reply, SettingsPage, SettingsQuery};
 

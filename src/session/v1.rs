@@ -11,7 +11,7 @@ use crate::access::{Demand, Origin, Right};
 use crate::account::disagreement;
 use crate::base::clock::millis;
 use crate::base::time_slice::TimeSlice;
-use crate::peers::name_settings::FIRST_CHANGE;
+use crate::name_settings::FIRST_CHANGE;
 use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, Input, Mode, Run, Want, Withdrawal};
 use distrilock_protocol::name::LockName;

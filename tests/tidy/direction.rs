@@ -13,7 +13,7 @@ const RUNGS: [&[&str]; 13] = [
     &["telemetry"],
     &["locks"],
     &["views"],
-    &["monitors", "peers"],
+    &["monitors", "name_settings", "peers"],
     &["shared"],
     &["health"],
     &["session"],
@@ -30,7 +30,7 @@ const BESIDE: [(&str, &[&str]); 2] = [
 ];
 
 /// Where no file may use another one that uses it, directly or not.
-const WITHOUT_CIRCLES: [&str; 13] = [
+const WITHOUT_CIRCLES: [&str; 14] = [
     "crates/distrilock-protocol/src",
     "src/session",
     "crates/distrilock-engine/src",
@@ -43,6 +43,7 @@ const WITHOUT_CIRCLES: [&str; 13] = [
     "src/systemd",
     "src/telemetry",
     "src/monitors",
+    "src/name_settings",
     "src/peers",
 ];
 
