@@ -12,6 +12,7 @@
 //! network rests, and tracks the lease and the server's restarts. The daemons keep their own files
 //! in `.distrilock/` (`daemon_dir`).
 
+pub(crate) mod board_file;
 mod collect;
 pub(crate) mod daemon_dir;
 pub mod directory;
@@ -29,9 +30,11 @@ mod lock_file;
 pub mod mount;
 pub mod network;
 pub(crate) mod ofd_lock;
+pub(crate) mod peer_sockets;
 mod perform;
 mod pool;
 mod probes;
+pub(crate) mod queue_file;
 pub(crate) mod ranges;
 mod roster;
 mod runs;

@@ -191,15 +191,7 @@ const DEPENDENCIES_OF_ENGINE: [&str; 1] = ["distrilock-protocol"];
 /// operations.
 const FILE_WORDS: [&str; 8] = ["ofd_lock", "fcntl", "F_OFD", "unlink", "remove_file", "openat", "flock", "OpenOptions"];
 /// The keeper asks fcntl(2) which descriptors are open.
-/// `peers` has files of its own in `.distrilock/`.
-const FILE_PLACES: [&str; 6] = [
-    "src/storage",
-    "crates/distrilock-engine/src/steps",
-    "crates/distrilock-keeper/src",
-    "src/peers/board/file",
-    "src/peers/queue/file",
-    "src/peers/wake/sockets",
-];
+const FILE_PLACES: [&str; 3] = ["src/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
 
 /// What uses such a word elsewhere, by the file's end, and why.
 const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 13] = [

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::file::BoardContent;
 use crate::account::{Claimant, LockView, PoolShare};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_LATE_MS, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
+use crate::storage::board_file::BoardContent;
 use crate::views::listing::shortened;
 use crate::views::shard_cache::CachedLock;
 use crate::views::waits::Waits;

@@ -6,7 +6,7 @@ use std::io;
 use serde::Serialize;
 
 use super::content::Board;
-use super::file::FoundBoard;
+use crate::storage::board_file::FoundBoard;
 use crate::storage::live_daemons::LiveDaemon;
 
 /// How a daemon is (docs/reference/http.md).
@@ -122,10 +122,10 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::file::BoardContent;
     use super::DaemonHealth::{Dead, Draining, Restarting, Running, Silent};
     use super::*;
     use crate::limits::BOARD_LATE_MS;
+    use crate::storage::board_file::BoardContent;
 
     fn found(pid: u32, mut board: Value, runs: bool, age_ms: u64) -> FoundBoard<Board> {
         (board["node"], board["pid"], board["now_ms"]) = ("db1".into(), pid.into(), 0.into());

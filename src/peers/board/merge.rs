@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::content::Board;
-use super::file::FoundBoard;
 use crate::account::{Claimant, LockView};
 use crate::base::clock::now_ms;
 use crate::limits::LAST_KNOWN_MAX;
+use crate::storage::board_file::FoundBoard;
 use crate::storage::keeper_file::KeptLocks;
 use crate::views::listing::{agreed, later, shortened, total_use};
 use crate::views::queue_position::{Part, Position, Queue};
@@ -183,8 +183,8 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::file::BoardContent;
     use super::*;
+    use crate::storage::board_file::BoardContent;
 
     /// A board with waiters that came at these times with these priorities, longer ago than this
     /// host has been running.

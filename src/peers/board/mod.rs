@@ -14,7 +14,6 @@
 mod content;
 pub(crate) mod cursors;
 pub(crate) mod daemons;
-pub mod file;
 mod merge;
 mod orphans;
 pub(crate) mod runs;
@@ -37,6 +36,7 @@ use crate::limits::{BOARD_ASKED_MS, BOARD_FRESH_MS, BOARD_WAIT_MS_MAX, DAEMONS_W
 use crate::locks::Locks;
 use crate::locks::mailbox::Notice;
 use crate::settings::Settings;
+use crate::storage::board_file::OwnBoard;
 use crate::storage::daemon_dir;
 use crate::telemetry::Telemetry;
 use crate::views::remote::RemoteLocks;
@@ -44,7 +44,6 @@ use crate::views::watchers::Watchers;
 use cursors::Cursors;
 use daemons::DaemonList;
 use distrilock_engine::SessionId;
-use file::OwnBoard;
 use runs::{RunsQuestion, RunsState};
 
 /// What sessions and the thread of the boards know of each other.

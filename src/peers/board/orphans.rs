@@ -3,8 +3,8 @@
 
 use super::Boards;
 use super::content::Board;
-use super::file::OrphanedBoard;
 use crate::account::{Claimant, LockView, PoolShare};
+use crate::storage::board_file::OrphanedBoard;
 use crate::telemetry::backlog::OrphanedHold;
 use distrilock_engine::{Claim, Extent, Mode, Taken};
 use distrilock_protocol::name::LockName;

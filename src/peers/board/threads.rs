@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use super::content::{Board, LockText};
 use super::daemons::DaemonList;
-use super::file::{OwnBoard, ReadBoards};
 use super::{Boards, LastBoard, orphans, runs_reader};
 use crate::account::LockView;
 use crate::base::clock::now_ms;
@@ -19,6 +18,7 @@ use crate::limits::{
     BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
 };
 use crate::peers::state::PeerState;
+use crate::storage::board_file::{OwnBoard, ReadBoards};
 use crate::views::conditions::Conditions;
 use crate::views::remote::RemoteLocks;
 use crate::views::shard_cache::{CachedLock, ShownShards};

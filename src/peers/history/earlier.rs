@@ -6,8 +6,8 @@ use std::io;
 use serde::Deserialize;
 
 use super::record::{Gap, GapCause};
-use crate::peers::board::file::{BoardContent, FoundBoard, ReadBoards};
 use crate::storage::Files;
+use crate::storage::board_file::{BoardContent, FoundBoard, ReadBoards};
 
 /// What a board says of its daemon.
 #[derive(Debug, Deserialize)]

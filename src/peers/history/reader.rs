@@ -12,8 +12,8 @@ use super::record::{Closing, Gap, GapCause};
 use super::segment::{Entry, Segment};
 use super::writer::NO_END;
 use crate::limits::{HISTORY_CONTINUED_MS, HISTORY_LINE_BYTES_MAX};
-use crate::peers::board::file::{ReadBoards, noted_death_ms};
 use crate::storage::Files;
+use crate::storage::board_file::{ReadBoards, noted_death_ms};
 use crate::storage::history::{HistoryFolder, ListedSegment};
 use distrilock_protocol::v1::HistoryEvent;
 

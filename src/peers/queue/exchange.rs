@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 use super::backoff::{BEAT_MS, KEEP_UP_MS, REST_MS_MAX, SHOWN_DEPTH_MAX, TENURE_MS, longest_rest_ms, rest_ms};
-use super::file::{Log, PageFile};
 use super::news_log::NewsWriter;
 use super::other_daemons::OtherDaemons;
 use super::overflow;
@@ -15,6 +14,7 @@ use super::page::{News, QueuePage, WrittenHead, json};
 use super::page_table::PageTable;
 use super::state::{Reading, Round};
 use crate::peers::wake::message::WakeUp;
+use crate::storage::queue_file::{Log, PageFile};
 use distrilock_engine::{QueueHead, Ranks};
 
 /// A daemon that has had no use for the file for this long closes it, in milliseconds.

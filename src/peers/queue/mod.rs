@@ -1,5 +1,5 @@
 //! One queue for all daemons of a directory (decisions 33 and 39). Each daemon whose sessions wait
-//! has a `page` in one `file` (`page_table`), on which it publishes when its first waiter for each
+//! has a `page` in one file (`page_table`), on which it publishes when its first waiter for each
 //! name came (`own_heads`); what does not fit goes to an `overflow` file. It reads the pages of the
 //! `other_daemons`. Only the daemon that is next tries the lock, and rewrites its page as a
 //! heartbeat. The others poll, less often the further back they are (`backoff`). A daemon that
@@ -12,7 +12,6 @@
 
 mod backoff;
 mod exchange;
-mod file;
 mod host;
 mod news_log;
 mod other_daemons;
@@ -39,8 +38,8 @@ use super::wake::datagrams;
 use crate::base::clock::now_ms;
 use crate::limits::QUEUE_PAGES_MAX;
 use crate::locks::Locks;
+use crate::storage::queue_file::QueueFile;
 use exchange::{Exchange, Host};
-use file::QueueFile;
 use host::Daemon;
 use page::QueuePage;
 use state::QueueConfig;

@@ -5,9 +5,9 @@
 use std::collections::HashSet;
 use std::io;
 
-use super::file::{Log, PageFile};
 use super::overflow::{append, read_bytes};
 use super::page::{LogEnd, News, QueuePage, json};
+use crate::storage::queue_file::{Log, PageFile};
 
 /// What this daemon's log has.
 #[derive(Debug, Default)]
@@ -63,9 +63,9 @@ impl NewsReader {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::QueueFile;
     use super::*;
     use crate::storage::Files;
+    use crate::storage::queue_file::QueueFile;
 
     /// The log grows by what is new, is rewritten when most of it is outdated, and ends up empty.
     #[test]

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::backoff::{LATE_MS_MAX, REST_MS_MAX};
-use super::file::PageFile;
 use super::news_log::NewsReader;
 use super::overflow::{self, Change};
 use super::page::{LogEnd, QueuePage, WrittenHead};
 use super::page_table::PageTable;
 use crate::limits::QUEUE_OVERFLOW_BYTES_MAX;
+use crate::storage::queue_file::PageFile;
 
 /// How many daemons a reading of a local file asks whether they have ended.
 const PROBES: usize = 4;
@@ -209,10 +209,10 @@ impl OtherDaemons {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::file::QueueFile;
     use super::super::page::json;
     use super::*;
     use crate::storage::Files;
+    use crate::storage::queue_file::QueueFile;
 
     /// Writes each page in turn, and reads it at its time, while its daemon is next for the key 7.
     /// Returns whether it counts after each reading.

@@ -8,9 +8,9 @@
 
 use std::io;
 
-use super::file::{Log, PageFile};
 use super::page::{LogEnd, WrittenHead};
 use crate::base::checksum::{fnv1a, fnv1a_after};
+use crate::storage::queue_file::{Log, PageFile};
 
 const RECORD_BYTES: usize = 24;
 
@@ -69,9 +69,9 @@ pub(super) fn read(file: &impl PageFile, page: usize, start: Option<LogEnd>, end
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::QueueFile;
     use super::*;
     use crate::storage::Files;
+    use crate::storage::queue_file::QueueFile;
 
     /// A log is read whole or from where the reader was, but not after it was begun anew.
     #[test]

@@ -6,9 +6,9 @@
 
 use std::io;
 
-use super::file::PageFile;
 use crate::limits::{QUEUE_PAGE_BYTES, QUEUE_PAGES_MAX};
 use crate::storage::framed_text::{content_of, head_bytes, text};
+use crate::storage::queue_file::PageFile;
 
 /// What a page of this version begins with.
 const HEAD: &str = "distrilock queue 1 ";
@@ -131,9 +131,9 @@ impl<F: PageFile> PageTable<F> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::QueueFile;
     use super::*;
     use crate::storage::Files;
+    use crate::storage::queue_file::QueueFile;
 
     /// Daemons get a page each and read those of the others; pages that were left are used again.
     #[test]

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use rustix::net::{SendFlags, send};
 use tokio::net::UnixStream;
 
-use super::sockets::number_of;
 use crate::base::sync::locked;
 use crate::limits::PEERS_MAX;
+use crate::storage::peer_sockets::number_of;
 
 /// The connections, by the names of their sockets.
 #[derive(Debug, Default)]

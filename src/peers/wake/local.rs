@@ -10,9 +10,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::message::{self, WakeUp};
-use super::sockets::PeerSockets;
 use super::{WakeUpService, holder};
 use crate::limits::PEERS_MAX;
+use crate::storage::peer_sockets::PeerSockets;
 use distrilock_engine::Input;
 
 /// The pause after an error, or after the end of a connection: an earlier attempt would end the

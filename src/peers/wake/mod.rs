@@ -4,7 +4,7 @@
 //! late, forged or repeated only costs time.
 //!
 //! In a local directory each daemon listens on a Unix socket, and connects to those of the others
-//! (`sockets`). The end of a connection is a wake-up, too: its daemon is gone. `close_watch`
+//! (`local`). The end of a connection is a wake-up, too: its daemon is gone. `close_watch`
 //! notices releases by programs that are not daemons, and `holder` finds out who need not poll.
 
 mod close_watch;
@@ -15,7 +15,6 @@ mod holder;
 mod local;
 pub(super) mod message;
 mod rate_limit;
-mod sockets;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,9 +25,9 @@ use tokio::sync::Notify;
 use super::state::PeerState;
 use crate::base::shortage;
 use crate::locks::Locks;
+use crate::storage::peer_sockets::PeerSockets;
 use distrilock_engine::fault::{Fault, Operation};
 use rate_limit::RateLimit;
-use sockets::PeerSockets;
 
 /// How long to wait before the next attempt, while the system has no resources.
 const ENTER_AGAIN: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use distrilock_testing::Dice;
 
-use super::super::file::{Log, PageFile};
 use crate::limits::QUEUE_PAGE_BYTES;
+use crate::storage::queue_file::{Log, PageFile};
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
 

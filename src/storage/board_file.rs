@@ -16,14 +16,14 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::daemon_dir::{self, BOARD_PREFIX};
+use super::framed_text::{content_of, head_bytes, text};
+use super::lock_directory::Files;
+use super::ofd_lock;
+use super::ranges::ALL;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::shortage::is_shortage;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};
-use crate::storage::Files;
-use crate::storage::daemon_dir::{self, BOARD_PREFIX};
-use crate::storage::framed_text::{content_of, head_bytes, text};
-use crate::storage::ofd_lock;
-use crate::storage::ranges::ALL;
 use distrilock_engine::Mode;
 
 /// How every board begins. A version follows.
@@ -45,7 +45,7 @@ const READ_ATTEMPTS: u32 = 4;
 const DIED_MODE: u32 = 0o100;
 
 /// What a daemon shows on its board.
-pub trait BoardContent: Sized {
+pub(crate) trait BoardContent: Sized {
     /// Reads what others have written, who may have written anything.
     fn read(json: &[u8]) -> Option<Self>;
 
@@ -55,7 +55,7 @@ pub trait BoardContent: Sized {
 
 /// This daemon's own board, locked.
 #[derive(Debug)]
-pub struct OwnBoard {
+pub(crate) struct OwnBoard {
     name: String,
     path: PathBuf,
     /// Before the file, so that it is dropped first.
@@ -67,35 +67,35 @@ pub struct OwnBoard {
 
 /// Another daemon's board.
 #[derive(Clone, Debug)]
-pub struct FoundBoard<C> {
+pub(crate) struct FoundBoard<C> {
     /// What it shows.
-    pub board: Arc<C>,
+    pub(crate) board: Arc<C>,
     /// Whether its daemon runs.
-    pub runs: bool,
+    pub(crate) runs: bool,
     /// How long ago it was written, in milliseconds.
-    pub age_ms: u64,
+    pub(crate) age_ms: u64,
     /// For how long after that its daemon lived, in milliseconds, if its death was noted.
-    pub lived_ms: u64,
+    pub(crate) lived_ms: u64,
 }
 
 /// The board of a daemon that has died.
 #[derive(Debug)]
-pub struct OrphanedBoard<C> {
+pub(crate) struct OrphanedBoard<C> {
     /// What it shows.
-    pub board: Arc<C>,
+    pub(crate) board: Arc<C>,
     /// How long ago it was written, in milliseconds.
-    pub age_ms: u64,
+    pub(crate) age_ms: u64,
     /// How long ago its daemon died, if that is known.
-    pub died_ago_ms: Option<u64>,
+    pub(crate) died_ago_ms: Option<u64>,
 }
 
 /// Boards that were read before.
 #[derive(Debug)]
-pub struct ReadBoards<C> {
+pub(crate) struct ReadBoards<C> {
     /// By the names of their files.
     known: HashMap<String, ReadBoard<C>>,
     /// How many the last reading has missed that may be those of running daemons.
-    pub unread: usize,
+    pub(crate) unread: usize,
 }
 
 impl<C> Default for ReadBoards<C> {
@@ -148,25 +148,25 @@ impl OwnBoard {
     ///
     /// # Errors
     /// If it cannot be written.
-    pub fn write(&self, content: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, content: &[u8]) -> io::Result<()> {
         self.file.write_all_at(&text(HEAD, content), 0)
     }
 
     /// Whether others still find it, and see that this daemon lives.
     #[must_use]
-    pub fn is_valid(&self, files: &Files) -> bool {
+    pub(crate) fn is_valid(&self, files: &Files) -> bool {
         files.epoch() == self.epoch && self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 
     /// Where it is.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Its name in `.distrilock/`.
     #[must_use]
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 }
@@ -183,7 +183,7 @@ impl Files {
     ///
     /// # Errors
     /// If it cannot be created or locked.
-    pub fn create_board(&self) -> io::Result<OwnBoard> {
+    pub(crate) fn create_board(&self) -> io::Result<OwnBoard> {
         let epoch = self.epoch();
         let (file, name, path) = self.create_locked(BOARD_PREFIX)?;
         keep(file.as_raw_fd(), Some(Kept::Board));
@@ -196,7 +196,7 @@ impl Files {
     ///
     /// # Errors
     /// If the system has no resources just now.
-    pub fn boards<C: BoardContent>(
+    pub(crate) fn boards<C: BoardContent>(
         &self,
         own: Option<&OwnBoard>,
         now_ms: i64,
@@ -245,7 +245,10 @@ impl Files {
     /// The boards of dead daemons that `is_wanted` chooses, each only once among all daemons of the
     /// directory: whoever renames it gets it. It still says what was last known. A board that
     /// cannot be read or renamed now is left for the next time.
-    pub fn claim_orphaned_boards<C: BoardContent>(&self, is_wanted: impl Fn(&C) -> bool) -> Vec<OrphanedBoard<C>> {
+    pub(crate) fn claim_orphaned_boards<C: BoardContent>(
+        &self,
+        is_wanted: impl Fn(&C) -> bool,
+    ) -> Vec<OrphanedBoard<C>> {
         let folder = daemon_dir::path(self.directory());
         let mut bytes_left = BOARDS_BYTES_MAX;
         let claim = |name: String| {
@@ -264,7 +267,7 @@ impl Files {
     }
 
     /// Removes the board that the previous process has handed over.
-    pub fn remove_board(&self, name: &str) {
+    pub(crate) fn remove_board(&self, name: &str) {
         if name.starts_with(BOARD_PREFIX) && !name.contains('/') {
             daemon_dir::remove(&daemon_dir::path(self.directory()).join(name));
         }
@@ -301,7 +304,7 @@ impl Files {
 
 /// Notes in the board of a daemon that it has died just now, and unlocks the board. Changing the
 /// mode sets the change time, and leaves the modification time, from which ages count (inode(7)).
-pub fn note_death(board: OwnedFd) {
+pub(crate) fn note_death(board: OwnedFd) {
     let board = File::from(board);
     let _ = board.metadata().and_then(|found| board.set_permissions(Permissions::from_mode(found.mode() | DIED_MODE)));
 }

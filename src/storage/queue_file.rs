@@ -7,10 +7,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use rustix::fs::OFlags;
 
+use super::lock_directory::Files;
+use super::ranges::Range;
+use super::{daemon_dir, ofd_lock};
 use crate::limits::QUEUE_PAGE_BYTES;
-use crate::storage::Files;
-use crate::storage::ranges::Range;
-use crate::storage::{daemon_dir, ofd_lock};
 use distrilock_engine::Mode;
 
 /// Where the bytes of the owners begin: beyond the content, and below 2^31 for CephFS (`ranges`).
@@ -18,7 +18,7 @@ const OWNERS: i64 = 1 << 24;
 
 /// A file for what does not fit on a page, with the number of that page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Log {
+pub(crate) enum Log {
     /// See `overflow`.
     Heads(usize),
     /// See `news_log`.
@@ -26,7 +26,7 @@ pub(super) enum Log {
 }
 
 /// The calls that the queue makes. The simulation has files of its own.
-pub(super) trait PageFile {
+pub(crate) trait PageFile {
     /// Whether all its daemons are on this host: they share a clock, and calls cost little.
     fn is_local(&self) -> bool;
 
@@ -51,7 +51,7 @@ pub(super) trait PageFile {
 
 /// The open file of the queues. It is never deleted.
 #[derive(Debug)]
-pub(super) struct QueueFile<'a> {
+pub(crate) struct QueueFile<'a> {
     files: &'a Files,
     file: File,
     /// When it was opened: a lease that is broken later has taken the page away.
@@ -99,13 +99,13 @@ impl<'a> QueueFile<'a> {
     ///
     /// # Errors
     /// Those of open(2).
-    pub(super) fn open(files: &'a Files) -> io::Result<Self> {
+    pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
         Ok(Self { files, epoch: files.epoch(), file: open(files, None, true)? })
     }
 
     /// Whether it is still of use, as far as that is known without asking a file server.
     #[must_use]
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         match self.files.network() {
             Some(_) => self.files.epoch() == self.epoch,
             None => self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0),

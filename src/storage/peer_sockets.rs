@@ -14,8 +14,8 @@ use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::{Mode as Permissions, SFlag, fstat};
 use nix::unistd::{getegid, geteuid};
 
+use super::daemon_dir::{self, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX};
 use crate::limits::{FOLDER_ENTRIES_MAX, PEERS_MAX};
-use crate::storage::daemon_dir::{self, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX};
 use distrilock_engine::fault::{Fault, Operation};
 
 /// How often this daemon tries to create its socket.
@@ -27,19 +27,19 @@ const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 
 /// A socket, open by its path only.
 #[derive(Debug)]
-pub(super) struct OpenedSocket(OwnedFd);
+pub(crate) struct OpenedSocket(OwnedFd);
 
 impl OpenedSocket {
     /// A path to it, whatever becomes of its name.
     #[must_use]
-    pub(super) fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
 
 /// The directory of the daemons' sockets, with one of this daemon.
 #[derive(Debug)]
-pub(super) struct PeerSockets {
+pub(crate) struct PeerSockets {
     folder: OwnedFd,
     own: String,
 }
@@ -50,7 +50,7 @@ impl PeerSockets {
     ///
     /// # Errors
     /// If the directory or the socket cannot be created, or proc(5) is not mounted.
-    pub(super) fn join(directory: &Path, nonce: u64) -> Result<(Self, UnixListener), Fault> {
+    pub(crate) fn join(directory: &Path, nonce: u64) -> Result<(Self, UnixListener), Fault> {
         let path = daemon_dir::path(directory);
         let fault = |operation, errno: Errno| fault(operation, &path, errno);
         daemon_dir::create(directory).map_err(|error| fault(Operation::Create, errno_of(&error)))?;
@@ -89,7 +89,7 @@ impl PeerSockets {
     ///
     /// # Errors
     /// If the directory cannot be read.
-    pub(super) fn others(&self) -> Result<Vec<String>, Fault> {
+    pub(crate) fn others(&self) -> Result<Vec<String>, Fault> {
         let folder = self.path("");
         let failed = |error: &io::Error| fault(Operation::Read, &folder, errno_of(error));
         let mut others = Vec::new();
@@ -111,7 +111,7 @@ impl PeerSockets {
     /// # Errors
     /// If it is not a socket of this directory, by that name alone, of this daemon's user or group,
     /// or of root or the directory's group.
-    pub(super) fn open(&self, socket: &str) -> io::Result<OpenedSocket> {
+    pub(crate) fn open(&self, socket: &str) -> io::Result<OpenedSocket> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let opened = openat(&self.folder, socket, flags, Permissions::empty())?;
         let stat = fstat(&opened)?;
@@ -128,25 +128,25 @@ impl PeerSockets {
     /// A path to a socket that fits into a socket's address (unix(7): 108 bytes), however deep the
     /// directory is.
     #[must_use]
-    pub(super) fn path(&self, socket: &str) -> PathBuf {
+    pub(crate) fn path(&self, socket: &str) -> PathBuf {
         let mut path = PathBuf::from(format!("/proc/self/fd/{}", self.folder.as_raw_fd()));
         path.push(OsStr::from_bytes(socket.as_bytes()));
         path
     }
 
     /// Removes a socket on which nobody listens any more. Another daemon may have removed it first.
-    pub(super) fn remove(&self, socket: &str) {
+    pub(crate) fn remove(&self, socket: &str) {
         let _ = std::fs::remove_file(self.path(socket));
     }
 
     /// Removes this daemon's socket, so that no further daemon connects.
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         self.remove(&self.own);
     }
 }
 
 /// The lower half of the nonce of a socket's daemon.
-pub(super) fn number_of(socket: &str) -> Option<u64> {
+pub(crate) fn number_of(socket: &str) -> Option<u64> {
     u64::from_str_radix(socket.strip_suffix(SOCKET_SUFFIX)?.rsplit_once('-')?.1, 16).ok()
 }
 
