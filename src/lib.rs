@@ -58,47 +58,90 @@
 //! docs/internals/architecture.md follows a request, a restart and a lost lock through these
 //! modules.
 
+#![expect(unreachable_pub, reason = "the items of the private modules are not `pub(crate)` yet")]
+
 #[deprecated(since = "0.3.0", note = "use the crate `distrilock-client`")]
 pub mod client;
 #[deprecated(since = "0.3.0", note = "use `distrilock_client::{LockName, NameError}`")]
 pub mod name;
 
-#[doc(hidden)]
-pub mod access;
+mod access;
 mod account;
-#[doc(hidden)]
-pub mod base;
-#[doc(hidden)]
-pub mod cli;
-#[doc(hidden)]
-pub mod daemon;
-#[doc(hidden)]
-pub mod doctor;
+mod base;
+mod cli;
+mod daemon;
+mod doctor;
 mod health;
-#[doc(hidden)]
-pub mod limits;
-#[doc(hidden)]
-pub mod locks;
-#[doc(hidden)]
-pub mod monitors;
+mod limits;
+mod locks;
+mod monitors;
 mod name_settings;
+mod peers;
+mod server;
+mod session;
+mod settings;
+mod shared;
+mod storage;
+mod systemd;
+mod telemetry;
+mod tls;
+mod views;
+
+use std::io;
+use std::process::ExitCode;
+
+use base::sync::abort_on_panic;
+use settings::Settings;
+
+/// The internals that this project's tests and labs need. rustc reports no dead code in what is
+/// exported here, so prefer a unit test to another export.
 #[doc(hidden)]
-pub mod peers;
-#[doc(hidden)]
-pub mod server;
-#[doc(hidden)]
-pub mod session;
-#[doc(hidden)]
-pub mod settings;
-#[doc(hidden)]
-pub mod shared;
-#[doc(hidden)]
-pub mod storage;
-#[doc(hidden)]
-pub mod systemd;
-#[doc(hidden)]
-pub mod telemetry;
-#[doc(hidden)]
-pub mod tls;
-#[doc(hidden)]
-pub mod views;
+pub mod internals {
+    pub use crate::access::TokenHash;
+    pub use crate::daemon::run as run_daemon;
+    pub use crate::limits::{ALONE_NETWORK_MS, HANDSHAKE_SECONDS_MAX, ROSTER_CHECKS_PER_LEASE};
+    pub use crate::settings::Settings;
+    pub use crate::storage::mount::NO_DELEGATION;
+    pub use crate::storage::network::timing::Timing;
+    pub use crate::systemd::ids;
+    pub use crate::systemd::journal::start as start_log;
+    pub use crate::systemd::sockets::{Listener, take as take_sockets};
+}
+
+/// Runs the program `distrilock` with the arguments of this process.
+#[must_use]
+pub fn command_main() -> ExitCode {
+    abort_on_panic();
+    cli::main()
+}
+
+/// Runs the program `distrilockd` with the arguments of this process.
+#[must_use]
+pub fn daemon_main() -> ExitCode {
+    abort_on_panic();
+    // The daemon starts this program for single deletions and locks.
+    if let Some(status) = doctor::run_as_helper() {
+        return status;
+    }
+    let settings = match Settings::of_command_line() {
+        Ok(settings) => settings,
+        Err(status) => {
+            daemon::decline();
+            return status;
+        }
+    };
+    if settings.check {
+        daemon::decline();
+        let findings = doctor::examine(&settings, None);
+        let directory = settings.directory.as_deref();
+        let status = doctor::report(directory, &findings, false, &mut io::stdout());
+        return status.map_or(ExitCode::FAILURE, ExitCode::from);
+    }
+    match daemon::run(settings) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(fault) => {
+            eprintln!("distrilockd: {fault}");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -249,7 +249,7 @@ pub enum Audit {
 impl Audit {
     /// How long a lock has to be held or waited for, in milliseconds.
     #[must_use]
-    pub fn from_ms(self) -> u64 {
+    pub fn threshold_ms(self) -> u64 {
         match self {
             Self::Off => u64::MAX,
             Self::Locks => limits::HISTORY_FROM_MS,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock::limits::{ALONE_NETWORK_MS, ROSTER_CHECKS_PER_LEASE};
+use distrilock::internals::{ALONE_NETWORK_MS, ROSTER_CHECKS_PER_LEASE};
 use distrilock_testing::{Dice, V1, eventually};
 use serde_json::json;
 

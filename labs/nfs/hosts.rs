@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use distrilock::storage::network::timing::Timing;
+use distrilock::internals::Timing;
 use distrilock_testing::eventually;
 
 pub(crate) use crate::host::{Host, Node, answered, sh};

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock::storage::mount::NO_DELEGATION;
+use distrilock::internals::NO_DELEGATION;
 use distrilock_testing::PATIENCE;
 
 use crate::hosts::Host;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock::limits::HANDSHAKE_SECONDS_MAX;
+use distrilock::internals::HANDSHAKE_SECONDS_MAX;
 use distrilock_testing::certificates::{Authority, Secure, Valid, client, client_with};
 use distrilock_testing::{Daemon, Manager, V1, comes_true, eventually};
 use rustls::SupportedCipherSuite;

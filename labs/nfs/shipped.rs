@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use distrilock::systemd::ids;
+use distrilock::internals::ids;
 use distrilock_testing::container::said;
 use distrilock_testing::queue::{enqueue, granted};
 use distrilock_testing::{V1, comes_true, eventually};

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::guest::{self, SERVICE, attempt, events, installed, main_pid, sh};
 use crate::report::Report;
-use distrilock::systemd::ids;
+use distrilock::internals::ids;
 
 /// Sessions whose beginnings and ends are logged at debug level: more than there is room for while
 /// journald is stopped, in its socket's queue of datagrams (net.unix.max_dgram_qlen) and in the

@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-use distrilock::systemd::ids;
+use distrilock::internals::ids;
 use distrilock_testing::{V1, comes_true, eventually};
 use serde_json::json;
 

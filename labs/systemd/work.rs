@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use distrilock::systemd::ids;
+use distrilock::internals::ids;
 use distrilock_testing::container::Container;
 use distrilock_testing::{comes_true, eventually};
 

@@ -26,10 +26,10 @@ use std::thread;
 use std::time::Duration;
 
 pub use file::RulesError;
-pub use identity::{Identity, Origin, UnixPeer};
+pub use identity::{Identity, Origin};
 use nix::unistd::Uid;
 use quota::Quota;
-pub use quota::{Limits, Share};
+pub use quota::Share;
 pub use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
 
@@ -47,7 +47,6 @@ pub const DEFAULT_FILE: &str = "/etc/distrilock/access.toml";
 
 /// Why the access rules cannot be used. Each message names the file, and what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum AccessError {
     #[error("cannot read the access rules {}: {error}; the daemon's user must be able to read them", path.display())]
     Read { path: PathBuf, error: io::Error },

@@ -1,8 +1,5 @@
-//! The command. What it does is in the library; see `distrilock::cli`.
+//! The command. Its code is in the library.
 
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    distrilock::base::sync::abort_on_panic();
-    distrilock::cli::main()
+fn main() -> std::process::ExitCode {
+    distrilock::command_main()
 }

@@ -63,7 +63,6 @@ use listen::{Listeners, MadeSocket, Registered};
 
 /// Why the daemon does not start. Each message names what is wrong and what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum StartError {
     #[error(transparent)]
     Socket(#[from] sockets::SocketError),

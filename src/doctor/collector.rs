@@ -16,7 +16,6 @@ use distrilock_protocol::name::LockName;
 
 /// Why nothing was collected, or not everything. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum CollectError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),

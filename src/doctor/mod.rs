@@ -22,7 +22,7 @@ use crate::storage::run_as_unlink_helper;
 use crate::tls::{self, Tls};
 
 pub use collector::{CollectError, collect};
-pub use finding::{Finding, Level, report};
+pub use finding::{Finding, report};
 
 /// This directory exists if systemd is the service manager (sd_booted(3)).
 const SYSTEMD_RUNS: &str = "/run/systemd/system";

@@ -15,6 +15,6 @@ mod write_batch;
 pub use accept::{Endpoint, Transport, accept, resume};
 pub use hand_over::{Frozen, HandedConnection};
 pub use handshake::Handshakes;
-pub use stream::{Listening, Stream};
+pub use stream::Listening;
 pub use threads::SessionThreads;
-pub use tls::{KernelTlsError, KernelTlsEvidence, try_kernel_tls};
+pub use tls::{KernelTlsEvidence, try_kernel_tls};

@@ -42,7 +42,6 @@ pub const STOP_RECOVERING: &str =
 
 /// Why a directory cannot be used. Each message says what is wrong and what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum DirectoryError {
     #[error("the lock directory {} {what}: {error}; {remedy}", path.display())]
     Unusable { path: PathBuf, what: &'static str, error: io::Error, remedy: Cow<'static, str> },

@@ -54,7 +54,6 @@ impl Passed {
 }
 
 /// Why the passed descriptors cannot be used. A `position` counts in `LISTEN_FDS`, from 1.
-#[expect(missing_docs, reason = "the messages say what the fields are")]
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// `LISTEN_FDNAMES` and `LISTEN_FDS` disagree, so no name can be trusted.

@@ -70,15 +70,6 @@ fn memory() -> io::Result<File> {
     Ok(File::from(memfd_create("distrilock hand-over", MFdFlags::MFD_CLOEXEC)?))
 }
 
-/// What the previous process left.
-#[derive(Debug)]
-pub struct Left {
-    /// The bytes that describe the descriptors.
-    pub bytes: Vec<u8>,
-    /// The descriptors, in the order in which they were left.
-    pub descriptors: Vec<OwnedFd>,
-}
-
 /// What is in the store.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Contents {
@@ -249,7 +240,7 @@ impl Store {
     ///
     /// # Errors
     /// If it is incomplete.
-    pub fn take(&self) -> Result<Option<Left>, StoreError> {
+    pub fn take(&self) -> Result<Option<Vec<OwnedFd>>, StoreError> {
         let mut messages = Vec::new();
         let mut failed = None;
         for end in &self.ends {
@@ -271,7 +262,9 @@ impl Store {
         }
         let mut messages = messages.into_iter();
         let Some((word, begun)) = messages.next() else { return Ok(None) };
-        let memory = begun.into_iter().next().filter(|_| word == BEGIN).ok_or(StoreError::Cut)?;
+        if word != BEGIN || begun.is_empty() {
+            return Err(StoreError::Cut);
+        }
         let (mut descriptors, mut ended) = (Vec::new(), false);
         for (word, some) in messages {
             if ended || (word != MORE && word != END) {
@@ -283,7 +276,7 @@ impl Store {
         if !ended {
             return Err(StoreError::Cut);
         }
-        Ok(Some(Left { bytes: read_all(memory.into())?, descriptors }))
+        Ok(Some(descriptors))
     }
 }
 
@@ -381,15 +374,15 @@ mod tests {
             store.leave(&bytes, &[], &files.into_iter().map(OwnedFd::from).collect::<Vec<_>>(), None).unwrap();
             assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
             assert_eq!([store.note_start(), store.note_start()], [false, true]);
+            assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
             let left = store.take().unwrap().unwrap();
-            assert_eq!(left.bytes, bytes);
             let text = |descriptor: OwnedFd| {
                 let (mut file, mut text) = (File::from(descriptor), String::new());
                 file.rewind().unwrap();
                 file.read_to_string(&mut text).unwrap();
                 text
             };
-            let texts: Vec<String> = left.descriptors.into_iter().map(text).collect();
+            let texts: Vec<String> = left.into_iter().map(text).collect();
             assert_eq!(texts, (0..600).map(|n| n.to_string()).collect::<Vec<_>>());
         }
     }
@@ -411,7 +404,8 @@ mod tests {
         UnixStream::connect(&path).expect_err("it is closed");
         assert!(store.take().unwrap().is_none());
         store.leave(b"x", &[], &[], None).unwrap();
-        assert_eq!(store.take().unwrap().unwrap().bytes, b"x");
+        assert!(matches!(store.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
+        assert!(store.take().unwrap().is_some());
     }
 
     /// After hanging up, clients have seen the end of their connections, and everything else stays

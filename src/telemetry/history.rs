@@ -52,7 +52,7 @@ impl History {
     pub(super) fn new(audit: Audit) -> Self {
         let budget = || Throttle::new(HISTORY_PER_MINUTE_MAX);
         Self {
-            from_ms: audit.from_ms(),
+            from_ms: audit.threshold_ms(),
             granted: budget(),
             ended: budget(),
             gave_up: budget(),

@@ -29,8 +29,8 @@ use crate::systemd::ids;
 pub use certificate::Validity;
 use clients::Clients;
 pub(crate) use name::hosts_of;
-pub use name::{OwnerName, name_of};
-pub use paths::{DEFAULT_FOLDER, TlsPaths};
+pub use name::name_of;
+pub use paths::TlsPaths;
 pub use revocation::{revoked_by, serial_of};
 
 /// A longer file is refused. Bundles of all public authorities have some 200 KiB, and revocation
@@ -43,7 +43,6 @@ pub const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// Why TLS connections cannot be served. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum TlsError {
     #[error(
         "TLS needs a certificate, and {} is not there: make one (distrilock cert, see docs/operating/tls.md), or name yours with \

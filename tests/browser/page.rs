@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use distrilock::access::TokenHash;
+use distrilock::internals::TokenHash;
 use distrilock_testing::{Daemon, V1, eventually};
 use serde_json::{Value, json};
 use tempfile::TempDir;

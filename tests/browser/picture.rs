@@ -11,7 +11,7 @@ use distrilock_testing::{Daemon, V1, eventually, unix_ms, write_history};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use distrilock::access::TokenHash;
+use distrilock::internals::TokenHash;
 
 use crate::chromium::Browser;
 use crate::page::shows;

@@ -10,7 +10,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use distrilock::systemd::{ids, journal};
+use distrilock::internals::{ids, start_log};
 
 /// Set in the process that runs inside.
 const INSIDE: &str = "DISTRILOCK_TEST_INSIDE";
@@ -69,7 +69,7 @@ fn a_stopped_journald_stops_nobody() {
     }
     let journald = UnixDatagram::bind("/run/systemd/journal/socket").unwrap();
     journald.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let log = journal::start(tracing::Level::DEBUG).unwrap();
+    let log = start_log(tracing::Level::DEBUG).unwrap();
     let forged = "a\nPRIORITY=0\n";
     tracing::info!(LOCK = %"x", PEER = forged, MESSAGE_ID = ids::SLOW_READER, "hello {forged}");
     tracing::debug!("second");
@@ -77,7 +77,7 @@ fn a_stopped_journald_stops_nobody() {
     for number in 0..MANY {
         tracing::warn!(number, "many");
     }
-    assert!(journal::start(tracing::Level::INFO).is_err(), "a second log");
+    assert!(start_log(tracing::Level::INFO).is_err(), "a second log");
     // The process could end here.
     drop(log);
 
@@ -140,7 +140,7 @@ fn a_journald_that_is_full_at_start_stops_nobody() {
     let other = UnixDatagram::unbound().unwrap();
     other.set_nonblocking(true).unwrap();
     while other.send_to(b"A=1\n", "/run/systemd/journal/socket").is_ok() {}
-    let _log = journal::start(tracing::Level::INFO).unwrap();
+    let _log = start_log(tracing::Level::INFO).unwrap();
     tracing::info!(LOCK = "x", MESSAGE_ID = ids::LOCK_LOST, "said to stderr");
 }
 
@@ -154,7 +154,7 @@ fn a_journal_that_is_not_there_leaves_stderr() {
         assert!(stderr.contains("<6> INFO said to stderr\n"), "{stderr}");
         return;
     }
-    let _log = journal::start(tracing::Level::INFO).unwrap();
+    let _log = start_log(tracing::Level::INFO).unwrap();
     tracing::info!("said to stderr");
 }
 
@@ -170,7 +170,7 @@ fn a_stream_that_is_not_ours_leaves_stderr() {
     }
     let journald = UnixDatagram::bind("/run/systemd/journal/socket").unwrap();
     journald.set_nonblocking(true).unwrap();
-    let _log = journal::start(tracing::Level::INFO).unwrap();
+    let _log = start_log(tracing::Level::INFO).unwrap();
     tracing::info!("said to stderr");
     assert!(journald.recv(&mut [0; 64]).is_err());
 }

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::process::Command;
 
-use distrilock::systemd::sockets::{self, Listener};
+use distrilock::internals::{Listener, take_sockets};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 
@@ -46,7 +46,7 @@ fn taken_by_child(names: Option<&str>, count: &str, pid: &str, passed: [OwnedFd;
 
 /// Takes the sockets, checks the properties that all share, and prints what they are.
 fn take_and_tell() {
-    let passed = match sockets::take(&mut Vec::new()) {
+    let passed = match take_sockets(&mut Vec::new()) {
         Ok(passed) => passed,
         Err(fault) => return println!("took {fault}"),
     };

@@ -277,7 +277,7 @@ fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<T
     if !has_room_for(count) {
         return Err(StoreError::Descriptors.into());
     }
-    let descriptors = store.take()?.map(|left| left.descriptors).unwrap_or_default();
+    let descriptors = store.take()?.unwrap_or_default();
     board.inspect(|board| shared.locks.storage.files.remove_board(board));
     if descriptors.len() != count {
         return Err(UnusableError::Count);

@@ -240,7 +240,7 @@ pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<
     let history = HistoryBody {
         ends: ends.collect(),
         since_ms: now_ms.saturating_sub(site.began_ms),
-        from_ms: Some(shared.settings.audit.from_ms()).filter(|from_ms| *from_ms != u64::MAX),
+        from_ms: Some(shared.settings.audit.threshold_ms()).filter(|from_ms| *from_ms != u64::MAX),
         missed: recent.missed(),
     };
     Ok(json(StatusCode::OK, &history))

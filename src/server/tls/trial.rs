@@ -41,7 +41,6 @@ pub enum KernelTlsEvidence {
 
 /// Why the kernel gets no keys.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum KernelTlsError {
     #[error("run modprobe tls, and then restart the daemon")]
     NoModule,

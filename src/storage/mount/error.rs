@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 /// Why a directory must not be used for locks. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
 pub enum MountError {
     #[error("cannot find out what is mounted: {0}; {remedy}", remedy = remedy(.0))]
     Unreadable(#[from] io::Error),

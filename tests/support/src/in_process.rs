@@ -6,8 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use distrilock::daemon;
-use distrilock::settings::Settings;
+use distrilock::internals::{Settings, run_daemon};
 use distrilock_client::Server;
 
 /// A daemon over a directory of its own, which is deleted in the end.
@@ -25,7 +24,7 @@ impl InProcess {
         let tcp = format!("unix:{}", socket.display());
         let arguments = ["distrilockd", "--log", "error", "--directory", &folder.to_string_lossy(), "--tcp", &tcp];
         let settings = Settings::parse_from(arguments);
-        thread::spawn(|| daemon::run(settings).expect("the daemon of an example starts"));
+        thread::spawn(|| run_daemon(settings).expect("the daemon of an example starts"));
         while UnixStream::connect(&socket).is_err() {
             thread::sleep(Duration::from_millis(1));
         }
