@@ -10,6 +10,7 @@ use std::thread;
 use crate::PROGRAMS;
 use crate::emulated::succeed;
 use crate::hosts::{Host, Server};
+use crate::machine::option;
 use crate::report::Report;
 
 pub(crate) const NAME: &str = "campaign";
@@ -68,10 +69,7 @@ pub(crate) fn play(server: &Server, report: &Report) {
 
 /// The kernel's command line has the lab's words. Commas separate them, so `+` joins faults.
 fn settings() -> Vec<String> {
-    let line = fs::read_to_string("/proc/cmdline").expect("proc is mounted");
-    let words = line.split_whitespace().find_map(|word| word.strip_prefix("lab.words=")).unwrap_or_default();
-    let value = |name: &str| words.split(',').find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
-    let setting = |(name, default)| Some(format!("{name}={}", value(name).or(default)?.replace('+', ",")));
+    let setting = |(name, default)| Some(format!("{name}={}", option(name).as_deref().or(default)?));
     SETTINGS.into_iter().filter_map(setting).collect()
 }
 

@@ -16,13 +16,13 @@ use serde_json::json;
 use crate::fighters::{fighters, waits};
 use crate::host::declare_timing;
 use crate::hosts::{Host, LEASE_SECONDS, Node, Server, Version, eventually_clean, lock_files, sh, timing};
+use crate::machine::{Suite, option};
 use crate::report::Report;
 use crate::witness::Witness;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
-/// How many grants there have to be, and how many of them have to move from host to host.
-const GRANTS_MIN: u64 = 500;
+/// How many grants have to move from host to host.
 const CHANGES_MIN: u64 = 100;
 
 /// Six sessions on each of three hosts.
@@ -31,8 +31,11 @@ pub(crate) fn many_sessions(server: &Server, report: &Report) {
     let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
     let (witness, start) = (Witness::default(), Instant::now());
     let patience = Duration::from_secs(1800);
+    let is_main_machine = server.machine.suite == Suite::Bookworm && server.version != Version::V40;
+    let usual = if is_main_machine { 1000 } else { 500 };
+    let grants = option("grants").map_or(usual, |number| number.parse().expect("grants= takes a number"));
     // A host may keep a name for long, since its own waiters are quicker.
-    let enough = || witness.grants() >= GRANTS_MIN && witness.changes() > CHANGES_MIN;
+    let enough = || witness.grants() >= grants && witness.changes() > CHANGES_MIN;
     let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > patience;
     thread::scope(|scope| {
         for fighter in fighters(&hosts, &nodes, &NAMES, 6) {
@@ -40,7 +43,7 @@ pub(crate) fn many_sessions(server: &Server, report: &Report) {
             scope.spawn(move || fighter.fight(witness, stop).expect("its daemon lives"));
         }
     });
-    witness.report(report, GRANTS_MIN, start);
+    witness.report(report, grants, start);
     let changes = witness.changes();
     report.check("the hosts take turns", changes > CHANGES_MIN, format!("{changes} grants from host to host"));
     report.cell("overlaps", format!("{} in {} ({changes} moved)", witness.overlaps().len(), witness.grants()));

@@ -155,6 +155,13 @@ pub(crate) fn run(words: &[String]) -> bool {
     passed > 0 && failed == 0
 }
 
+/// Inside the machine: the value of the word `NAME=VALUE` among the lab's arguments.
+pub(crate) fn option(name: &str) -> Option<String> {
+    let line = fs::read_to_string("/proc/cmdline").expect("proc is mounted");
+    let words = line.split_whitespace().find_map(|word| word.strip_prefix("lab.words="))?;
+    words.split(',').find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.replace('+', ",")))
+}
+
 /// Boots one machine and waits until it ends; if it has no server, another one with that runs
 /// meanwhile.
 fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch: &Path, tally: &Mutex<Tally>) {
