@@ -52,6 +52,13 @@ impl Cases {
         situations.iter().filter(|it| has_pools || matches!(it, Situation::OnAnotherHost)).count()
     }
 
+    /// Whether the run may wait until its time limit. The daemon then has only a second to answer,
+    /// however long the limit is, and the run exits with 68 if the answer is late.
+    fn needs_a_prompt_daemon(&self) -> bool {
+        let (run, _) = self.situations();
+        run.once && run.nonblock
+    }
+
     /// Plays them, and describes those that fail.
     fn play(&self, site: &Site) -> Vec<String> {
         let (run, situations) = self.situations();
@@ -90,16 +97,23 @@ fn cases_of_pair(above: &Row, below: &Row) -> Vec<Cases> {
     cases
 }
 
+/// Plays cases side by side, and describes those that fail.
+fn play_in_lanes(site: &Site, cases: Vec<Cases>) -> Vec<String> {
+    let cases = Mutex::new(cases.into_iter());
+    let next = || cases.lock().expect("no lane panics with it").next();
+    let lane = || std::iter::from_fn(next).flat_map(|cases| cases.play(site)).collect::<Vec<_>>();
+    thread::scope(|scope| {
+        let lanes: Vec<_> = (0..LANES).map(|_| scope.spawn(lane)).collect();
+        lanes.into_iter().flat_map(|lane| lane.join().expect("the daemons answer")).collect()
+    })
+}
+
 fn play(daemons: usize, cases: impl Iterator<Item = Cases>) {
     let cases: Vec<Cases> = cases.collect();
     let site = Site::start(daemons, cases.iter().map(Cases::with_pools).sum());
-    let cases = Mutex::new(cases.into_iter());
-    let next = || cases.lock().expect("no lane panics with it").next();
-    let lane = || std::iter::from_fn(next).flat_map(|cases| cases.play(&site)).collect::<Vec<_>>();
-    let mut failures: Vec<String> = thread::scope(|scope| {
-        let lanes: Vec<_> = (0..LANES).map(|_| scope.spawn(lane)).collect();
-        lanes.into_iter().flat_map(|lane| lane.join().expect("the daemons answer")).collect()
-    });
+    // The crowd overloads the machine, so the few cases that depend on speed come before it.
+    let (timed, crowd) = cases.into_iter().partition(Cases::needs_a_prompt_daemon);
+    let mut failures = [timed, crowd].map(|cases| play_in_lanes(&site, cases)).concat();
     failures.sort();
     // Dropped during a panic, they would print the log of all cases.
     drop(site);
