@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{Daemon, Manager, V1, eventually};
+use distrilock_testing::{Daemon, Manager, V1, eventually, not_run};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -235,7 +235,7 @@ fn a_daemon_in_a_time_namespace() {
         .args(["-c", &format!("{unshare} sh -c '[ /proc/self/ns/time -ef /proc/self/ns/time_for_children ]'")])
         .output();
     if !works.is_ok_and(|output| output.status.success()) {
-        return eprintln!("skipped: this user cannot enter a time namespace");
+        return not_run("this user cannot enter a time namespace");
     }
     let one = Daemon::start();
     let ahead = Daemon::setup().directory(one.directory()).script(&format!(r#"exec {unshare} "$0" "$@""#)).start();

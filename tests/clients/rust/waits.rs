@@ -89,9 +89,17 @@ async fn a_slow_daemon_may_answer_late() -> Outcome {
 /// A program under `distrilock run` is refused what the run leaves no room for, and gets the rest.
 #[test]
 fn the_lock_of_an_outer_run_is_refused() -> Outcome {
+    if let Ok(address) = env::var(UNDER_A_RUN) {
+        return under_a_run(&address);
+    }
     let daemon = Daemon::start();
     let program = env::current_exe()?;
-    let job = [program.to_str().ok_or("a path")?, "--exact", "rust::waits::under_a_run", "--nocapture"];
+    let job = [
+        program.to_str().ok_or("a path")?,
+        "--exact",
+        "rust::waits::the_lock_of_an_outer_run_is_refused",
+        "--nocapture",
+    ];
     let runs = ["run", "--shared", "s", "--", DISTRILOCK, "run", "--slots", "2", "n", "--"];
     let mut run = command(&daemon.tcp(), &[&runs[..], &job].concat());
     run.env(UNDER_A_RUN, daemon.tcp());
@@ -103,11 +111,9 @@ fn the_lock_of_an_outer_run_is_refused() -> Outcome {
 /// The daemon's address, for the job of the test above.
 const UNDER_A_RUN: &str = "TEST_UNDER_A_RUN";
 
-/// That job. Started otherwise, it does nothing.
-#[test]
-fn under_a_run() -> Outcome {
-    let Ok(address) = env::var(UNDER_A_RUN) else { return Ok(()) };
-    let client = blocking::Client::connect(&[server(&address)])?;
+/// The job of the test above, which starts itself again as that job.
+fn under_a_run(address: &str) -> Outcome {
+    let client = blocking::Client::connect(&[server(address)])?;
     client.lock("s").shared().wait().acquire()?.release()?;
     client.lock("n").slots(2).wait().acquire()?.release()?;
     for acquire in [client.lock("s"), client.lock("n").slots(2).take(2)] {

@@ -24,6 +24,7 @@ pub mod singleton;
 mod vacant;
 
 use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread;
@@ -50,6 +51,14 @@ pub use vacant::VacantPort;
 /// How long a test waits for what must happen. It is generous, since a loaded machine must not fail
 /// a test; no test is right or wrong by how much of it passes.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Reports that this machine cannot run the calling test: `return not_run(..)`. The harness counts
+/// such a test as passed, and `tests/run` corrects the count by these lines.
+pub fn not_run(reason: &str) {
+    let line = format!("\nNOT RUN: test {}: {reason}\n", thread::current().name().unwrap_or_default());
+    // The harness discards what a test that passes has given to `eprintln!`.
+    io::stderr().write_all(line.as_bytes()).expect("stderr is open");
+}
 
 /// Polls `condition` until it holds, and panics with `what` if it does not within [`PATIENCE`].
 #[track_caller]
