@@ -1,4 +1,4 @@
-//! Acquiring: from options to the request, and what a terminal shows meanwhile.
+//! Acquiring: from a plan to the request, and what a terminal shows meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -6,17 +6,17 @@ use tokio::time::timeout;
 
 use super::any::one_of;
 use super::connect::connect;
-use super::suspension::{JobState, Suspension};
+use super::plan::LockPlan;
+use super::suspension::JobState;
 use super::time_limit::TimeLimit;
-use super::waiting::{self, Audience};
-use super::{holders, misuse, nesting, nesting_fallback, refusal, stop_monitor};
+use super::{holders, misuse, nesting, nesting_fallback, refusal, stop_monitor, waiting};
 use crate::cli::error::CommandError;
+use crate::cli::options::AcquireOptions;
 use crate::cli::options::lease::SlotLease;
 use crate::cli::options::names::shown;
-use crate::cli::options::{AcquireOptions, ServerOptions};
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, Introduction, LockName, Wanted};
+use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, LockName, Wanted};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 
 /// The first pause before a daemon is tried again, and the longest.
@@ -42,6 +42,11 @@ pub(crate) struct AcquiredLock {
 }
 
 impl AcquiredLock {
+    /// Waits until the lock is lost, and returns the error for that.
+    pub(crate) async fn lost(&self) -> CommandError {
+        CommandError::Lost { server: self.client.server().clone(), lost: self.held.lost().await }
+    }
+
     /// Releases the lock, so that it is free when the user sees us end. If the daemon does not
     /// answer in time, the end of the session releases it. This does not say whether the lock was
     /// held until now.
@@ -49,7 +54,7 @@ impl AcquiredLock {
         self.release_after(async |_| {}).await;
     }
 
-    /// The same after a last word about the lock, which takes part of that time.
+    /// Releases the lock after a last request about it, within one time limit for both.
     async fn release_after(self, last_word: impl AsyncFnOnce(&Self)) {
         let release = async move {
             last_word(&self).await;
@@ -60,7 +65,7 @@ impl AcquiredLock {
         let _ = timeout(RELEASE_TIME_MAX, release).await;
     }
 
-    /// The same for a caller that knows that all work under this session has stopped. If the
+    /// Releases the lock once all work under this session has stopped. If the
     /// connection has broken, this also ends the lock delay.
     pub(crate) async fn release_stopped(self, last_word: impl AsyncFnOnce(&Self)) {
         let client = self.client.clone();
@@ -69,53 +74,28 @@ impl AcquiredLock {
     }
 }
 
-/// How a lock is asked for, whenever that has to be done again.
-#[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
-    pub(crate) options: &'a AcquireOptions,
-    pub(crate) servers: &'a ServerOptions,
-    /// What the daemon learns of us.
-    pub(crate) introduction: &'a Introduction,
-    /// Who sees the wait.
-    pub(crate) audience: Audience<'a>,
-    /// The user's job, if that can be suspended while this process goes on.
-    pub(crate) suspension: Option<&'a Suspension>,
-}
-
-impl Request<'_> {
+impl LockPlan<'_> {
     /// Connects and acquires. With `--retry`, a daemon that is away, or goes away during the wait,
     /// is tried again. A lock that was held is never acquired again: whoever had it has to know.
-    pub(crate) async fn obtain(&self, builder: Builder) -> Result<AcquiredLock, CommandError> {
-        let builder = |limit: &TimeLimit| pipelining(builder.clone(), self.options, limit);
-        self.obtain_with(&builder, async |client, limit| acquire(client, self.options, &limit, self.audience).await)
-            .await
+    pub(crate) async fn obtain(&self) -> Result<AcquiredLock, CommandError> {
+        self.obtain_by(async |client, limit| acquire(client, self, &limit).await).await
     }
 
-    /// The same with another way to acquire on each connection.
+    /// Connects and retries like [`LockPlan::obtain`], and calls `acquire` on each connection.
     pub(crate) async fn obtain_by(
         &self,
-        builder: Builder,
         acquire: impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
-        self.obtain_with(&|_| builder.clone(), acquire).await
-    }
-
-    async fn obtain_with(
-        &self,
-        builder: &dyn Fn(&TimeLimit) -> Builder,
-        acquire: impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
-    ) -> Result<AcquiredLock, CommandError> {
-        let mut limit = TimeLimit::new(self.options, self.servers);
-        let mut outage = Outage::default();
-        let mut last = LastDaemon::default();
+        let (mut limit, mut outage, mut last) = (self.start_limit(), Outage::default(), LastDaemon::default());
+        let is_repeatable = self.options.may_be_repeated();
         loop {
-            let attempt = self.attempt_by(builder, &mut limit, &mut last, &acquire);
+            let attempt = self.attempt(&mut limit, &mut last, &acquire);
             let attempted = match self.suspension {
                 // A grant would record the number of a job that may never run.
-                Some(job) if self.options.sequence.is_some() && self.options.may_be_repeated() => {
+                Some(job) if self.options.sequence.is_some() && is_repeatable => {
                     let Some(attempted) = job.unless_suspended(attempt).await else {
                         job.becomes(JobState::Running).await;
-                        limit = TimeLimit::new(self.options, self.servers);
+                        limit = self.start_limit();
                         continue;
                     };
                     attempted
@@ -124,90 +104,64 @@ impl Request<'_> {
             };
             let error = match (attempted, self.suspension) {
                 (Ok(lock), Some(job)) if job.is_suspended().await => {
-                    if !self.options.may_be_repeated() {
+                    if !is_repeatable {
                         return job.keep_while_unwanted(&lock.client, &lock.held).await.map(|()| lock);
                     }
                     lock.release().await;
                     job.becomes(JobState::Running).await;
-                    limit = TimeLimit::new(self.options, self.servers);
+                    limit = self.start_limit();
                     continue;
                 }
-                (Err(error), Some(job))
-                    if error.is_outage() && self.options.may_be_repeated() && job.was_continued() =>
-                {
-                    continue;
-                }
+                (Err(error), Some(job)) if error.is_outage() && is_repeatable && job.was_continued() => continue,
                 // `elect` stands by, since the hosts may change.
-                (Err(error), _) if error.is_wrong_host() && self.options.retry == Some(Duration::MAX) => error,
+                (Err(error), _) if error.is_wrong_host() && self.retry == Some(Duration::MAX) => error,
                 (Err(error), _) if error.is_outage() => error,
                 (done, _) => return done,
             };
             if last.connected.is_some_and(|connected| connected.elapsed() >= STEADY_FROM) {
                 outage = Outage::default();
             }
-            let Some(pause) = self.options.retry.and_then(|retry| outage.next_pause(retry)) else { return Err(error) };
+            let Some(pause) = self.retry.and_then(|retry| outage.next_pause(retry)) else { return Err(error) };
             // The last attempt comes shortly before the end of the wait.
-            let left = limit.left().filter(|_| self.options.waits()).map(|left| left.saturating_sub(LAST_ATTEMPT));
+            let left = limit.left().filter(|_| self.waits()).map(|left| left.saturating_sub(LAST_ATTEMPT));
             let pause = left.map_or(pause, |left| pause.min(left));
             if pause.is_zero() {
                 return Err(error);
             }
-            if outage.is_new() {
+            if outage.attempts == 1 {
                 output::message(&escaped(&format!("{}; trying again", error.outage())));
             }
             tokio::time::sleep(pause).await;
-            if !self.options.waits() {
+            if !self.waits() {
                 // Without a wait, the limit is for one answer.
-                limit = TimeLimit::new(self.options, self.servers);
+                limit = self.start_limit();
             }
         }
     }
 
     /// Connects and acquires once. `last` is about the attempt before, and then about this one.
+    /// A wait that SIGSTOP has taken out of the queue starts over.
     pub(crate) async fn attempt(
         &self,
-        builder: Builder,
-        limit: &TimeLimit,
-        last: &mut LastDaemon,
-    ) -> Result<AcquiredLock, CommandError> {
-        let acquire = async |client, limit| acquire(client, self.options, &limit, self.audience).await;
-        let builder = |limit: &TimeLimit| pipelining(builder.clone(), self.options, limit);
-        self.attempt_by(&builder, &mut { *limit }, last, &acquire).await
-    }
-
-    /// A wait that SIGSTOP has taken out of the queue starts over.
-    async fn attempt_by(
-        &self,
-        builder: &dyn Fn(&TimeLimit) -> Builder,
         limit: &mut TimeLimit,
         last: &mut LastDaemon,
         acquire: &impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
-        let needs_monitor = self.suspension.is_none() && self.options.waits() && self.options.may_be_repeated();
+        let needs_monitor = self.suspension.is_none() && self.waits() && self.options.may_be_repeated();
         loop {
-            let client = self.connect(builder(limit), limit, last).await?;
+            last.connected = None;
+            let client = connect(pipelining(self, limit), &self.introduction, self.servers, limit).await?;
+            last.connected = Some(Instant::now());
+            last.compare_directory(&client);
+            let names = &self.options.names;
+            names.all_former().for_each(|former| client.alias(former, names.present(former)));
             let copy = needs_monitor.then(|| client.connection().try_clone_to_owned().ok()).flatten();
             let Some(copy) = copy else { return acquire(client, *limit).await };
             match stop_monitor::unless_stopped(copy, Box::pin(acquire(client, *limit))).await {
                 Some(acquired) => return acquired,
-                None => *limit = TimeLimit::new(self.options, self.servers),
+                None => *limit = self.start_limit(),
             }
         }
-    }
-
-    async fn connect(
-        &self,
-        builder: Builder,
-        limit: &TimeLimit,
-        last: &mut LastDaemon,
-    ) -> Result<Client, CommandError> {
-        last.connected = None;
-        let client = connect(builder, self.introduction, self.servers, limit).await?;
-        last.connected = Some(Instant::now());
-        last.compare_directory(&client);
-        let names = &self.options.names;
-        names.all_former().for_each(|former| client.alias(former, names.present(former)));
-        Ok(client)
     }
 }
 
@@ -225,11 +179,6 @@ impl Outage {
         let began = *self.began.get_or_insert_with(Instant::now);
         self.attempts += 1;
         pause_after(self.attempts, began.elapsed(), retry)
-    }
-
-    /// Whether only one attempt has failed.
-    fn is_new(&self) -> bool {
-        self.attempts == 1
     }
 }
 
@@ -261,23 +210,22 @@ impl LastDaemon {
     }
 }
 
-/// Acquires what the options ask for. A wait of more than a second is shown.
+/// Acquires the plan's locks on this connection. A wait of more than a second is shown.
 pub(crate) async fn acquire(
     client: Client,
-    options: &AcquireOptions,
+    plan: &LockPlan<'_>,
     limit: &TimeLimit,
-    audience: Audience<'_>,
 ) -> Result<AcquiredLock, CommandError> {
-    let began = Instant::now();
+    let (options, began) = (plan.options, Instant::now());
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
-    let request = async { tokio::join!(misuse::warn(&client, options), all_or_any(&client, options, limit)) };
+    let request = async { tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit)) };
     let acquired = limit.bound(async {
         tokio::select! {
             biased;
             ((), acquired) = request => Ok(acquired),
-            name = nesting_fallback::own_lock_in_the_way(&client, options) => Err(name),
-            never = waiting::show(&client, &names, &options.names, audience, options.verbose) => match never {},
+            name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(name),
+            never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
         }
     });
     let no_answer = || CommandError::NoAnswer {
@@ -288,11 +236,11 @@ pub(crate) async fn acquire(
     let held = match acquired.await.ok_or_else(no_answer)?.map_err(CommandError::OwnLock)? {
         Ok(held) => held,
         Err(error) => {
-            let error = nesting::expired_if_brief(error, options);
+            let error = nesting::expired_if_brief(error, plan);
             if let Some(name) = nesting::own_lock(&error, options) {
                 return Err(CommandError::OwnLock(name));
             }
-            let error = refusal::explained(&client, options, about(&options.names.0, error)).await;
+            let error = refusal::explained(&client, plan, about(&options.names.0, error)).await;
             if options.verbose && error.is_busy() {
                 say_who_holds(&client, options).await;
             }
@@ -305,8 +253,7 @@ pub(crate) async fn acquire(
     Ok(AcquiredLock { client, held })
 }
 
-/// The same refusal, with the lock that it is about: the daemon names it only if it is one of
-/// several.
+/// Adds its lock to a refusal: the daemon names it only if it is one of several.
 fn about(names: &[LockName], error: AcquireError) -> AcquireError {
     let [name] = names else { return error };
     match error {
@@ -316,26 +263,28 @@ fn about(names: &[LockName], error: AcquireError) -> AcquireError {
     }
 }
 
-async fn all_or_any(client: &Client, options: &AcquireOptions, limit: &TimeLimit) -> Result<Held, AcquireError> {
-    if options.any {
-        return any(client, options, limit).await;
+async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, AcquireError> {
+    if plan.options.any {
+        let one = |name: &LockName, waits: bool| {
+            let mut names = plan.options.names.both(name).map(|name| plan.wanted(name));
+            let with = |it| with_flags(it, plan, waits.then_some(limit));
+            UnderAllNames::new(client, names.next().into_iter(), names, with).acquire()
+        };
+        return one_of(client, plan, one).await;
     }
-    let try_with = async |prioritized: &dyn Fn(Acquire) -> Acquire| {
-        all(client, options, |acquire| prioritized(without_waiting(acquire, options))).acquire().await
-    };
-    if let Some(held) = nesting_fallback::pass_waiters(client, options, try_with).await {
+    let try_with =
+        async |priority| all(client, plan, true, |it| with_flags(it, plan, None).priority(priority)).acquire().await;
+    if let Some(held) = nesting_fallback::pass_waiters(client, plan, try_with).await {
         return Ok(held);
     }
-    let wait = async |options| all(client, options, |acquire| waiting_for(acquire, options, limit)).acquire().await;
-    match wait(options).await {
+    let wait = |marks_resources| all(client, plan, marks_resources, |it| with_flags(it, plan, Some(limit))).acquire();
+    match wait(true).await {
         Err(AcquireError::TooOld { option: "resource" }) => {
             output::message(
                 "the daemon is too old to tell a --lease from NAME, so --replace also ends the runs of other names that \
                  have the same --lease; upgrade distrilockd",
             );
-            let mut options = options.clone();
-            options.leases_are_names = true;
-            wait(&options).await
+            wait(false).await
         }
         acquired => acquired,
     }
@@ -343,35 +292,43 @@ async fn all_or_any(client: &Client, options: &AcquireOptions, limit: &TimeLimit
 
 /// Has the request of [`acquire`] sent with the hello, unless something else has to come first, or
 /// it could do harm at a server that was given up for its silence.
-fn pipelining(builder: Builder, options: &AcquireOptions, limit: &TimeLimit) -> Builder {
+fn pipelining(plan: &LockPlan<'_>, limit: &TimeLimit) -> Builder {
+    let (builder, options) = (plan.builder.clone(), plan.options);
     let is_first = !options.any && options.names.all_former().next().is_none() && !nesting::may_reenter(options);
-    if !is_first || options.replace.is_some() || options.sequence.is_some() {
+    if !plan.pipelines || !is_first || options.replace.is_some() || options.sequence.is_some() {
         return builder;
     }
-    let first = FirstAcquire::new(present_locks(options)).priority(options.priority.unwrap_or_default());
-    let first = first.wait_at_most(wait_left(options, limit));
+    let first = FirstAcquire::new(present_locks(plan, true)).priority(options.priority.unwrap_or_default());
+    let first = first.wait_at_most(plan.wait_left(limit));
     builder.pipelining(&if options.fence { first.fence() } else { first })
 }
 
-/// All locks of the request, under their present names.
-fn present_locks(options: &AcquireOptions) -> impl Iterator<Item = Wanted> {
-    let resource = |wanted: Wanted| if options.leases_are_names { wanted } else { wanted.resource() };
+/// All locks of the request, under their present names. An old daemon refuses `marks_resources`.
+fn present_locks(plan: &LockPlan<'_>, marks_resources: bool) -> impl Iterator<Item = Wanted> {
+    let options = plan.options;
+    let resource = move |wanted: Wanted| if marks_resources { wanted.resource() } else { wanted };
     let pool = options.pool_as_resource().map(|name| options.pool.of(Wanted::new(name.as_str())));
     let leased = options.leases.iter().map(SlotLease::wanted).chain(pool).map(resource);
-    let named = options.names.0.iter().map(|name| wanted(name, options));
-    let markers = options.markers.iter().map(move |name| resource(wanted(name, options)));
+    let named = options.names.0.iter().map(|name| plan.wanted(name));
+    let markers = plan.markers.iter().map(move |name| resource(plan.wanted(name)));
     // Unlike a former name, a marker is never left out: the job would run more than once.
     named.chain(leased).chain(markers)
 }
 
-fn all(client: &Client, options: &AcquireOptions, with: impl Fn(Acquire) -> Acquire) -> UnderAllNames {
+fn all(
+    client: &Client,
+    plan: &LockPlan<'_>,
+    marks_resources: bool,
+    with: impl Fn(Acquire) -> Acquire,
+) -> UnderAllNames {
+    let options = plan.options;
     // No release that uses former names has pools.
     let former = options.names.all_former().filter(|name| !options.pool.is(options.names.present(name)));
-    let former = former.map(|name| wanted(name, options));
+    let former = former.map(|name| plan.wanted(name));
     // A path has one number, however it is written.
     let former = former.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted });
-    let mut request = UnderAllNames::new(client, present_locks(options), former, with);
-    request.count -= options.markers.len();
+    let mut request = UnderAllNames::new(client, present_locks(plan, marks_resources), former, with);
+    request.count -= plan.markers.len();
     request
 }
 
@@ -411,52 +368,14 @@ impl UnderAllNames {
     }
 }
 
-async fn any(client: &Client, options: &AcquireOptions, limit: &TimeLimit) -> Result<Held, AcquireError> {
-    let one = |name: &LockName, waits: bool| {
-        let mut names = options.names.both(name).map(|name| wanted(name, options));
-        let with = |it| if waits { waiting_for(it, options, limit) } else { without_waiting(it, options) };
-        UnderAllNames::new(client, names.next().into_iter(), names, with).acquire()
-    };
-    one_of(client, options, one).await
-}
-
-/// How the options ask for one of the NAMEs.
-pub(crate) fn wanted(name: &LockName, options: &AcquireOptions) -> Wanted {
-    let wanted = Wanted::new(name.as_str());
-    let wanted = if options.tried.contains(name) { wanted.no_wait() } else { wanted };
-    match options.slots {
-        _ if options.pool.is(name) => options.pool.of(wanted),
-        Some(slots) => wanted.slots(slots),
-        None if options.shared => wanted.shared(),
-        None => wanted,
-    }
-}
-
-fn without_waiting(acquire: Acquire, options: &AcquireOptions) -> Acquire {
+/// Applies the flags to a request, which is a try unless it has a `limit` to wait within.
+fn with_flags(acquire: Acquire, plan @ LockPlan { options, .. }: &LockPlan<'_>, limit: Option<&TimeLimit>) -> Acquire {
     let acquire = acquire.priority(options.priority.unwrap_or_default());
     let acquire = options.sequence.into_iter().fold(acquire, Acquire::sequence);
-    if options.fence { acquire.fence() } else { acquire }
-}
-
-fn waiting_for(acquire: Acquire, options: &AcquireOptions, limit: &TimeLimit) -> Acquire {
-    let acquire = without_waiting(acquire, options);
-    let acquire = match options.replace.filter(|_| !nesting::is_held_by_own_job(options)) {
-        Some(whom) => acquire.replace(whom),
-        None => acquire,
-    };
-    acquire.wait_at_most(wait_left(options, limit))
-}
-
-/// How long a request may still wait: zero for a try, and `Duration::MAX` without a limit.
-fn wait_left(options: &AcquireOptions, limit: &TimeLimit) -> Duration {
-    // A wait stays one even if connecting has used up its time: a try replaces nobody, and is
-    // refused with the advice to wait.
-    let least = Duration::from_millis(1);
-    match options.wait {
-        _ if !options.waits() => Duration::ZERO,
-        Some(time) => time.saturating_sub(limit.elapsed()).max(least),
-        None => Duration::MAX,
-    }
+    let acquire = if options.fence { acquire.fence() } else { acquire };
+    let Some(limit) = limit else { return acquire };
+    let replace = options.replace.filter(|_| !nesting::is_held_by_own_job(options));
+    replace.into_iter().fold(acquire, Acquire::replace).wait_at_most(plan.wait_left(limit))
 }
 
 /// Says who holds the locks that were refused, as far as daemons know it. This has a time limit of

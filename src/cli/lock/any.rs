@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::plan::LockPlan;
 use crate::cli::options::AcquireOptions;
 use distrilock_client::{AcquireError, Client, Held, LockName};
 
@@ -20,7 +21,7 @@ type Acquired = Result<Held, AcquireError>;
 /// at the same time.
 pub(super) async fn one_of<F: Future<Output = Acquired>>(
     client: &Client,
-    options: &AcquireOptions,
+    plan @ LockPlan { options, .. }: &LockPlan<'_>,
     acquire: impl Fn(&LockName, bool) -> F,
 ) -> Acquired {
     let (mut requests, mut refusal) = (Vec::new(), None);
@@ -37,13 +38,13 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
                         refusal = Some(error);
                     }
                     Err(error @ AcquireError::WrongHost { .. }) => refusal = refusal.or(Some(error)),
-                    Err(AcquireError::Limit { .. }) if options.waits() => {
+                    Err(AcquireError::Limit { .. }) if plan.waits() => {
                         is_limited = true;
                         break 'names;
                     }
                     done => return done,
                 },
-                () = &mut queued, if options.waits() => break,
+                () = &mut queued, if plan.waits() => break,
             }
         }
     }

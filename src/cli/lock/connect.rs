@@ -1,7 +1,5 @@
 //! Connecting: which servers to try, and how this process introduces itself.
 
-use std::ffi::OsString;
-use std::future::Future;
 use std::time::Duration;
 
 use nix::unistd::Uid;
@@ -67,7 +65,7 @@ pub(crate) fn only_asking() -> Builder {
 
 /// Connects, for a verb that only asks and holds nothing.
 pub(crate) async fn connect_to_ask(servers: &ServerOptions) -> Result<Client, CommandError> {
-    connect(only_asking(), &introduction(None, None), servers, &TimeLimit::none()).await
+    connect(only_asking(), &introduction(None, None), servers, &TimeLimit::at_most(None)).await
 }
 
 /// Connects to this server, in place of those that are named, to ask it something in passing.
@@ -88,8 +86,7 @@ pub(crate) async fn connect(
     let servers = servers_of(options)?;
     let builder = with_credentials(builder, options)?.without_wait_checks();
     let began = Instant::now();
-    let within_limit = |builder: Builder| {
-        let mut builder = builder;
+    let within_limit = |mut builder: Builder| {
         if let Some(time) = options.connect_timeout {
             builder = builder.connect_within(time);
         }
@@ -126,12 +123,6 @@ pub(crate) fn introduction(note: Option<&str>, command: Option<&str>) -> Introdu
         command: command.map(|command| one_line(command, HELLO_COMMAND_BYTES_MAX)),
         ..process
     }
-}
-
-/// The words of a command as one text.
-pub(crate) fn command_line(words: &[OsString]) -> String {
-    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
-    words.join(" ")
 }
 
 /// The text on one line, cut to at most `bytes_max` bytes.

@@ -1,7 +1,7 @@
 //! How a verb comes to a lock, and what it learns about locks: everything that speaks with a daemon
 //! or with the guard of an outer `distrilock run`.
 //!
-//! - `connect` finds the daemon, and `acquire` turns options into a held lock, within a
+//! - `connect` finds the daemon, and `acquire` turns a `plan` into a held lock, within a
 //!   `time_limit`; `any` takes one of several names, and `waiting` shows the wait.
 //!   `suspension` deals with Ctrl-Z during it.
 //! - `account` gathers what is known of a name. `refusal` explains a busy lock with it, and
@@ -30,6 +30,7 @@ pub(super) mod nesting;
 mod nesting_fallback;
 pub(super) mod other_log;
 pub(super) mod other_servers;
+pub(super) mod plan;
 mod pool_environment;
 pub(super) mod refusal;
 pub(super) mod stop_monitor;

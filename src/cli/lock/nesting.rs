@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::environment::{LockEnvironment, OuterRun, Witness};
 use super::guard_socket;
 use super::holders::{ASK_INTERVAL, until_known};
+use super::plan::LockPlan;
 use crate::cli::options::AcquireOptions;
 use crate::cli::process::process_list;
 use crate::cli::status;
@@ -23,8 +24,8 @@ use distrilock_protocol::v1::is_held_around;
 
 /// A refusal for an outer run's lock counts as an expired `-w` if that is no longer than a daemon
 /// without jobs lets such a request wait: scripts use a short wait like `-n`.
-pub(crate) fn expired_if_brief(error: AcquireError, options: &AcquireOptions) -> AcquireError {
-    let is_brief = options.wait.is_some_and(|time| time <= ASK_INTERVAL);
+pub(crate) fn expired_if_brief(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
+    let is_brief = plan.wait.is_some_and(|time| time <= ASK_INTERVAL);
     match error {
         AcquireError::Deadlock { message, lock } if is_brief && is_held_around(&message) => {
             AcquireError::Timeout { message, lock }
@@ -62,8 +63,11 @@ pub(super) fn is_of(run: &OuterRun, holder: &SessionInfo, name: &str) -> bool {
 
 /// Whether an outer run may hold the names, so that [`reenter`] is worth a question.
 pub(crate) fn may_reenter(options: &AcquireOptions) -> bool {
-    let holds_all = |run: &OuterRun| options.names.0.iter().all(|name| run.holds(name.as_str()));
-    OuterRun::all().iter().any(holds_all)
+    run_holding_all(options).is_some()
+}
+
+fn run_holding_all(options: &AcquireOptions) -> Option<OuterRun> {
+    OuterRun::all().into_iter().find(|run| options.names.0.iter().all(|name| run.holds(name.as_str())))
 }
 
 /// If one outer run holds all the names as these options want them, returns what CMD has to know.
@@ -71,9 +75,7 @@ pub(crate) async fn reenter(
     client: &Client,
     options: &AcquireOptions,
 ) -> Result<Option<LockEnvironment>, RequestError> {
-    let runs = OuterRun::all();
-    let mut able = runs.iter().filter(|run| options.names.0.iter().all(|name| run.holds(name.as_str())));
-    let Some(run) = able.next() else { return Ok(None) };
+    let Some(run) = &run_holding_all(options) else { return Ok(None) };
     let Some(held) = held_by(run, client, options).await? else { return Ok(None) };
     // The lock may be lost although the daemon has not noticed.
     let is_real = match run.witness.clone() {

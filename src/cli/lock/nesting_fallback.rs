@@ -7,19 +7,20 @@ use tokio::time::{Instant, sleep};
 use super::environment::OuterRun;
 use super::holders::{ASK_INTERVAL, SHOWN_WITHIN};
 use super::nesting::{is_of, may_reenter};
+use super::plan::LockPlan;
 use crate::cli::options::AcquireOptions;
-use distrilock_client::{Acquire, AcquireError, Client, Held, LockName, ModeWord, Peeked, SessionInfo, job};
+use distrilock_client::{AcquireError, Client, Held, LockName, ModeWord, Peeked, SessionInfo, job};
 use distrilock_protocol::limits::PRIORITY_MAX;
 
 /// If these options would wait for names that they can hold together with an outer run, tries to
 /// get them past the waiters, who wait for that run. A try passes those at other daemons, and with
-/// a priority those at this one. `try_with` makes one, with what it is given to set the priority.
+/// a priority those at this one. `try_with` makes one with the given priority.
 pub(crate) async fn pass_waiters(
     client: &Client,
-    options: &AcquireOptions,
-    try_with: impl AsyncFn(&dyn Fn(Acquire) -> Acquire) -> Result<Held, AcquireError>,
+    plan @ LockPlan { options, .. }: &LockPlan<'_>,
+    try_with: impl AsyncFn(i8) -> Result<Held, AcquireError>,
 ) -> Option<Held> {
-    let can_join = (options.shared || options.slots.is_some()) && options.waits() && options.replace.is_none();
+    let can_join = (options.shared || options.slots.is_some()) && plan.waits() && options.replace.is_none();
     let is_known = || client.knows_outer_runs() && job::runs_known_everywhere() >= OuterRun::all().len();
     // The outer run may be at another daemon, and `-w` may not leave time to find that out. But a
     // try would pass the waiters for a lease too, who do not wait for this job.
@@ -28,7 +29,7 @@ pub(crate) async fn pass_waiters(
         return None;
     }
     for priority in [0, PRIORITY_MAX] {
-        match try_with(&|acquire| acquire.priority(priority)).await {
+        match try_with(priority).await {
             Err(AcquireError::Busy { .. }) => {}
             tried => return tried.ok(),
         }
@@ -38,7 +39,7 @@ pub(crate) async fn pass_waiters(
 
 /// Waits until it is certain that a lock of an outer run is in the way of these options, and
 /// returns its name. If none is, this never ends.
-pub(crate) async fn own_lock_in_the_way(client: &Client, options: &AcquireOptions) -> LockName {
+pub(crate) async fn own_lock_in_the_way(client: &Client, plan @ LockPlan { options, .. }: &LockPlan<'_>) -> LockName {
     let runs = OuterRun::all();
     // Runs of release 0.2 hold former names.
     let held_by_runs = |name: &&LockName| runs.iter().any(|run| run.holds(name.as_str()));
@@ -46,7 +47,7 @@ pub(crate) async fn own_lock_in_the_way(client: &Client, options: &AcquireOption
         options.names.0.iter().filter_map(|name| Some((name, options.names.both(name).find(held_by_runs)?))).collect();
     let began = Instant::now();
     let mut suspect = None;
-    let has_to_ask = !names.is_empty() && options.waits() && !client.knows_outer_runs();
+    let has_to_ask = !names.is_empty() && plan.waits() && !client.knows_outer_runs();
     while has_to_ask && began.elapsed() < 2 * SHOWN_WITHIN {
         let mut in_the_way = Vec::new();
         for (name, held) in &names {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::account::Account;
+use super::plan::LockPlan;
 use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
@@ -20,14 +21,14 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
 /// The command's error for a refusal of the daemon.
-pub(crate) async fn explained(client: &Client, options: &AcquireOptions, mut error: AcquireError) -> CommandError {
-    let mut closed = None;
+pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: AcquireError) -> CommandError {
+    let (options, mut closed) = (plan.options, None);
     if !error.is_paused()
         && let AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } = &mut error
     {
         let mut names = lock.clone().map_or_else(|| options.names.0.clone(), |lock| vec![lock]);
         // A busy NAME must not hide a paused member, except from a run that it skips anyway.
-        names.extend(options.pool.name.clone().filter(|pool| options.tried.is_empty() && !names.contains(pool)));
+        names.extend(options.pool.name.clone().filter(|pool| plan.tried.is_empty() && !names.contains(pool)));
         let found = timeout(EXPLAINED_WITHIN, obstacles(client, options, &names)).await.unwrap_or_default();
         let (of_closed, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, obstacle)| {
             matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)

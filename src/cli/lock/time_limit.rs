@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cli::options::{AcquireOptions, ServerOptions};
-
 /// A daemon has at least this long to answer: a shorter limit would call one unreachable that is
 /// merely far away, or that lost the first packet (a second until it is sent again, RFC 6298).
-const ANSWER_TIME_MIN: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// How much later than at the end of the wait a daemon's answer may come: its own word that the
 /// time is over is better than ours.
@@ -23,20 +21,6 @@ pub(crate) struct TimeLimit {
 }
 
 impl TimeLimit {
-    /// No limit.
-    pub(crate) fn none() -> Self {
-        Self { began: Instant::now(), time: None }
-    }
-
-    /// The limit that `-n` or `-w` sets, from now on.
-    pub(crate) fn new(options: &AcquireOptions, servers: &ServerOptions) -> Self {
-        let time = match options.wait {
-            _ if !options.waits() => Some(servers.connect_timeout.unwrap_or(ANSWER_TIME_MIN)),
-            wait => wait,
-        };
-        Self::at_most(time)
-    }
-
     /// This limit, from now on.
     pub(crate) fn at_most(time: Option<Duration>) -> Self {
         Self { began: Instant::now(), time: time.map(|time| time.max(ANSWER_TIME_MIN)) }

@@ -31,14 +31,6 @@ pub(crate) struct AcquireOptions {
     #[arg(short, long = "nonblock", visible_aliases = ["nb", "nonblocking"], aliases = ["nowait", "no-wait"], conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
-    /// More locks to take with the NAMEs. `--skip-if-busy` sets this.
-    #[arg(skip)]
-    pub(crate) markers: Vec<LockName>,
-
-    /// The locks that are only tried, even if the request waits. `--skip-if-busy` sets this.
-    #[arg(skip)]
-    pub(crate) tried: Vec<LockName>,
-
     /// Wait for at most this time: seconds, or with units, as in 500ms, 10s, 5m, 1h30m; 0 is the
     /// same as -n
     #[arg(short, long, visible_alias = "timeout", value_name = "TIME", value_parser = values::time)]
@@ -80,10 +72,6 @@ pub(crate) struct AcquireOptions {
     #[command(flatten)]
     pub(crate) pool: PoolChoice,
 
-    /// The daemon is too old to tell the leases from the names.
-    #[arg(skip)]
-    pub(crate) leases_are_names: bool,
-
     /// Take only one of the names: the first that is free, or else the one that comes first
     #[arg(long, conflicts_with = "leases")]
     pub(crate) any: bool,
@@ -109,11 +97,6 @@ pub(crate) struct AcquireOptions {
 }
 
 impl AcquireOptions {
-    /// Whether the request may wait.
-    pub(crate) fn waits(&self) -> bool {
-        !self.nonblock && self.wait != Some(Duration::ZERO)
-    }
-
     /// Whether the request can be made again later. Without a number, it would then count as newer
     /// than the runs that came meanwhile, and replace them. With one, `--replace=all` would
     /// still end a running job of the same number.
@@ -170,7 +153,7 @@ impl AcquireOptions {
         if self.shared && (self.slots.is_some() || !self.leases.is_empty()) {
             return Err(UsageError::SharedSlots);
         }
-        if self.replace.is_some() && !self.waits() {
+        if self.replace.is_some() && (self.nonblock || self.wait == Some(Duration::ZERO)) {
             return Err(UsageError::ReplaceWaits);
         }
         if self.name_is_pool() && self.slots.is_some() {

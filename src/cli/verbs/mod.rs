@@ -46,8 +46,8 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     warnings::warn(&line, arguments);
     let servers = &line.servers;
     let ended = match line.verb {
-        Verb::Run(options) => return run::main(&options, servers, &arguments[1..]),
-        Verb::Elect(options) => return run::main_of_elect(&options, servers, &arguments[1..]),
+        Verb::Run(options) => return run::main(&options, servers, &arguments[1..], false),
+        Verb::Elect(options) => return run::main(&options, servers, &arguments[1..], true),
         Verb::Lock(options) => lock::main(&options, servers),
         Verb::Try(options) => lock::main_of_try(options, servers),
         Verb::Hold(options) => hold::main(&options, servers),

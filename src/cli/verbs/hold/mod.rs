@@ -29,11 +29,11 @@ use tokio::time::sleep;
 
 use crate::base::clock::millis;
 use crate::cli::error::CommandError;
-use crate::cli::lock::acquire::{AcquiredLock, LastDaemon, Request};
-use crate::cli::lock::connect::{block_on, introduction};
+use crate::cli::lock::acquire::{AcquiredLock, LastDaemon, acquire};
+use crate::cli::lock::connect::block_on;
 use crate::cli::lock::environment::LockEnvironment;
+use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::stop_time::{self, StopClock};
-use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::waiting::Audience;
 use crate::cli::options::names::shown;
 use crate::cli::options::usage_error::UsageError;
@@ -96,7 +96,7 @@ impl Hold<'_> {
         tokio::select! {
             biased;
             _ = stop.recv() => return Ok(status::DONE),
-            lost = lock.held.lost() => return Err(CommandError::Lost { server: lock.client.server().clone(), lost }),
+            lost = lock.lost() => return Err(lost),
             succeeded = succession::begin(&lock, self.options, |text| self.status(text)) => succeeded?,
         }
         write_environment(&lock).map_err(CommandError::system("write to $RUNTIME_DIRECTORY"))?;
@@ -130,10 +130,15 @@ impl Hold<'_> {
     /// Waits for the lock as long as it takes: a daemon that is away, or goes away meanwhile, is
     /// tried again.
     async fn wait(&self) -> Result<AcquiredLock, CommandError> {
+        let status = |text: &str| self.status(text);
+        let builder = stop_time::tell(Client::builder(), self.options.kill_after);
+        let plan = LockPlan::new(&self.options.acquire, self.servers, builder, Some(&self.options.unit));
+        let plan = LockPlan { audience: Audience::ServiceManager(&status), ..plan };
+        let acquire = async |client, limit| acquire(client, &plan, &limit).await;
         let mut complaint = String::new();
         let mut last = LastDaemon::default();
         loop {
-            let error = match self.wait_once(&mut last).await {
+            let error = match plan.attempt(&mut plan.start_limit(), &mut last, &acquire).await {
                 Err(error) if [status::UNREACHABLE, status::SYSTEM].contains(&error.status(status::BUSY)) => error,
                 // The hosts may change.
                 Err(error) if error.is_wrong_host() => error,
@@ -147,17 +152,6 @@ impl Hold<'_> {
             }
             sleep(RETRY_INTERVAL).await;
         }
-    }
-
-    async fn wait_once(&self, last: &mut LastDaemon) -> Result<AcquiredLock, CommandError> {
-        let options = &self.options.acquire;
-        let introduction = introduction(options.note.as_deref(), Some(&self.options.unit));
-        let status = |text: &str| self.status(text);
-        let audience = Audience::ServiceManager(&status);
-        let request =
-            Request { options, servers: self.servers, introduction: &introduction, audience, suspension: None };
-        let builder = stop_time::tell(Client::builder(), self.options.kill_after);
-        request.attempt(builder, &TimeLimit::new(options, self.servers), last).await
     }
 
     /// Keeps the lock, and says how it stands. Returns why it was lost, or `None` if the unit has

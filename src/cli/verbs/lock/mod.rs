@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::acquire::{AcquiredLock, Request};
-use crate::cli::lock::connect::{block_on, introduction};
+use crate::cli::lock::acquire::AcquiredLock;
+use crate::cli::lock::connect::block_on;
+use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::suspension::StopSignals;
-use crate::cli::lock::waiting::Audience;
 use crate::cli::options::names::shown;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
@@ -55,7 +55,7 @@ pub(super) fn main(options: &LockOptions, servers: &ServerOptions) -> Result<u8,
     }
 }
 
-/// `try`: the same without waiting.
+/// `try` is another way to write `lock -n`.
 pub(super) fn main_of_try(mut options: LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     if let Some(wait) = options.acquire.wait {
         return Err(UsageError::TryWaits { locks: typed(&options), wait }.into());
@@ -86,11 +86,8 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     let process = options.pid.map(GivenProcess::open).transpose()?;
     let reads_input = !options.until_signal && !options.until_closed && process.is_none();
     let mut hold_end = watch(options, process.as_ref()).map_err(CommandError::system("start a thread that waits"))?;
-    let introduction = introduction(options.acquire.note.as_deref(), None);
-    let audience = Audience::Job(getpgrp());
-    let request =
-        Request { options: &options.acquire, servers, introduction: &introduction, audience, suspension: None };
-    let wait = async || request.obtain(Client::builder()).await;
+    let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);
+    let wait = async || plan.obtain().await;
     let acquired = async {
         match stop_signals {
             Some(stop_signals) => stop_signals.around(wait).await,

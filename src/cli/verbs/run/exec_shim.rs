@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::RawFd;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 
-use crate::cli::process::exec::{become_program, close_inherited, report_not_run, take_inherited};
+use crate::cli::process::exec::{OWN_PROGRAM, become_program, close_inherited, report_not_run, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
 use crate::cli::text::output;
@@ -19,27 +20,13 @@ use crate::cli::text::output;
 /// The first argument that makes a process of our program an exec shim. Users do not type it.
 pub(super) const WORD: &str = "run:start";
 
-/// What an exec shim is told.
-pub(super) struct ExecShim<'a> {
-    /// The signals as `distrilock run` found them.
-    pub(super) given_signals: GivenSignals,
-    /// An inherited end of a pipe, which the shim closes when only the gate is left.
-    pub(super) ready: RawFd,
-    /// An inherited end of a pipe: CMD starts when the other end is closed.
-    pub(super) gate: RawFd,
-    /// CMD and its arguments.
-    pub(super) words: &'a [OsString],
-}
-
-impl ExecShim<'_> {
-    /// The arguments that follow the program's name.
-    pub(super) fn arguments(&self) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = vec![WORD.into(), self.given_signals.to_text().into()];
-        arguments.extend([self.ready, self.gate].map(|pipe| pipe.to_string().into()));
-        arguments.push(Pid::this().to_string().into());
-        arguments.extend_from_slice(self.words);
-        arguments
-    }
+/// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it closes
+/// `ready` when only the gate is left, and becomes CMD when the other end of `gate` is closed.
+pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) -> Command {
+    let mut command = Command::new(OWN_PROGRAM);
+    command.arg0("distrilock").args([WORD, &given_signals.to_text()]);
+    command.args([ready, gate, Pid::this().as_raw()].map(|number| number.to_string()));
+    command
 }
 
 /// Becomes CMD. Returns only if that fails, with the exit status.

@@ -2,11 +2,8 @@
 //! process group and a subreaper, so that no descendant of CMD can leave it.
 
 use std::ffi::OsString;
-use std::future::Future;
 use std::io;
 use std::os::fd::RawFd;
-use std::process::Stdio;
-use std::rc::Rc;
 use std::time::Duration;
 
 use nix::sys::prctl::{set_child_subreaper, set_name};
@@ -17,32 +14,32 @@ use tokio::time::{Instant, sleep};
 use super::children::{self, Ending};
 use super::connection_copy;
 use super::guarded_lock::GuardedLock;
-use super::job::{Job, JobSpec};
-use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink, Pipes};
+use super::job::Job;
+use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::no_fork::{empty_stdin, report_not_acquired};
-use super::random::jitter;
+use super::plan::RunPlan;
 use super::report::GuardAfterwards;
 use super::signal_forwarding::EchoTime;
 use super::supervisor::{Supervisor, kill_all};
 use super::{once, skip};
 use crate::base::omit::is_omitted;
 use crate::cli::error::CommandError;
-use crate::cli::lock::acquire::{AcquiredLock, Request};
-use crate::cli::lock::connect::{block_on, command_line, connect, introduction};
+use crate::cli::lock::acquire::AcquiredLock;
+use crate::cli::lock::connect::{block_on, connect};
 use crate::cli::lock::environment::LockEnvironment;
+use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::suspension::{JobState, Suspension};
-use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::waiting::Audience;
 use crate::cli::lock::{nesting, stop_time};
 use crate::cli::options::invocation::DISTRILOCK;
-use crate::cli::options::{CommandLine, RunOptions, ServerOptions, Verb};
+use crate::cli::options::{CommandLine, Verb};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::process_list::is_parent_stopped;
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job::HoldsUntil;
-use distrilock_client::{BootTime, Client, Standing};
+use distrilock_client::{Client, Standing};
 
 /// The first argument that makes a process of our program a guard. Users do not type it.
 pub(super) const WORD: &str = "run:guard";
@@ -58,28 +55,36 @@ pub(super) fn main(arguments: &[OsString]) -> u8 {
     };
     output::be_quiet(arguments.line.quiet);
     DISTRILOCK.set_options(arguments.line.servers.typed());
-    let Pipes { report_writer, signal_reader } = arguments.pipes;
     let ended = open_descriptors().map_err(CommandError::system("guard the command")).and_then(|mut inherited| {
-        inherited.retain(|descriptor| ![report_writer, signal_reader, arguments.copy_sender].contains(descriptor));
-        block_on(guard(arguments, inherited))
+        inherited.retain(|descriptor| !arguments.descriptors.contains(descriptor));
+        block_on(async { guard(&arguments, &inherited).await.map_err(CommandError::system("guard the command")) })
     });
-    match ended {
-        Ok(()) => status::DONE,
-        Err(error) => output::report(&error, status::BUSY),
-    }
+    ended.map_or_else(|error| output::report(&error, status::BUSY), |()| status::DONE)
 }
 
-async fn guard(arguments: GuardArguments, inherited: Vec<RawFd>) -> Result<(), CommandError> {
-    let mut guard = Guard::new(arguments, inherited).map_err(CommandError::system("guard the command"))?;
-    let Err(error) = guard.run().await else { return Ok(()) };
-    let _ = guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends);
-    Err(CommandError::system("guard the command")(error))
+async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {
+    let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, ref line } = *arguments;
+    // For killall(1), which looks for this name; pkill -f looks for the first argument.
+    let _ = set_name(c"lock-guard");
+    set_child_subreaper(true)?;
+    let link = LauncherLink::open(launcher, reports, signals)?;
+    let (Verb::Run(options) | Verb::Elect(options)) = &line.verb else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let elects = matches!(line.verb, Verb::Elect(_));
+    if elects {
+        // A key at the terminal then ends all of us, and not CMD alone.
+        empty_stdin()?;
+    }
+    let plan = RunPlan::new(options, &line.servers, elects).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let mut guard = Guard { plan, given_signals, inherited, copy_sender, link, suspension: Suspension::new() };
+    guard.run().await.inspect_err(|_| drop(guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends)))
 }
 
 /// What the launcher passes to the guard.
 struct GuardArguments {
-    pipes: Pipes,
-    copy_sender: RawFd,
+    /// The pipe for the report, the pipe for signals, and the socket for a copy of the connection.
+    descriptors: [RawFd; 3],
     given_signals: GivenSignals,
     launcher: Pid,
     line: CommandLine,
@@ -87,29 +92,15 @@ struct GuardArguments {
 
 impl GuardArguments {
     fn parse(arguments: &[OsString]) -> Option<Self> {
-        let [report_writer, signal_reader, copy_sender, given_signals, launcher, rest @ ..] = arguments else {
-            return None;
-        };
-        let program = [OsString::from("distrilock")];
+        let [reports, signals, copy_sender, given_signals, launcher, rest @ ..] = arguments else { return None };
+        let number = |text: &OsString| text.to_str()?.parse::<i32>().ok();
         Some(Self {
-            pipes: Pipes {
-                report_writer: report_writer.to_str()?.parse().ok()?,
-                signal_reader: signal_reader.to_str()?.parse().ok()?,
-            },
-            copy_sender: copy_sender.to_str()?.parse().ok()?,
+            descriptors: [number(reports)?, number(signals)?, number(copy_sender)?],
             given_signals: GivenSignals::from_text(given_signals.to_str()?)?,
-            launcher: Pid::from_raw(launcher.to_str()?.parse().ok()?),
-            line: CommandLine::parse_run_first(&[&program, rest].concat()).ok()?,
+            launcher: Pid::from_raw(number(launcher)?),
+            line: CommandLine::parse_run_first(&[&[OsString::from("distrilock")], rest].concat()).ok()?,
         })
     }
-}
-
-/// The lock that CMD runs under.
-enum Taken<T> {
-    /// This process holds it.
-    Own(T),
-    /// An outer run holds it (`--reenter`), and these variables describe it.
-    Outer(LockEnvironment),
 }
 
 /// Why CMD is not started.
@@ -121,81 +112,28 @@ enum NotStarted {
 }
 
 /// See the module.
-struct Guard {
-    /// Whether this is `elect`.
-    elects: bool,
-    options: RunOptions,
-    words: Vec<OsString>,
-    servers: ServerOptions,
+struct Guard<'a> {
+    plan: RunPlan<'a>,
     given_signals: GivenSignals,
     /// The descriptors that are CMD's, and that this process closes when CMD has them.
-    inherited: Vec<RawFd>,
+    inherited: &'a [RawFd],
     /// Where the launcher takes a copy of the connection.
     copy_sender: RawFd,
     link: LauncherLink,
-    /// What the last SIGTSTP or SIGCONT before CMD's start has made of the user's job.
-    user_job: JobState,
-    suspension: Rc<Suspension>,
-    /// Whether the answer to [`LauncherLink::catch_up`] is still to come.
-    is_launcher_asked: bool,
-    /// CMD inherits a copy of the connection.
-    shares_connection: bool,
-    /// When this process began.
-    began: BootTime,
+    suspension: Suspension,
 }
 
-impl Guard {
-    fn new(arguments: GuardArguments, inherited: Vec<RawFd>) -> io::Result<Self> {
-        // For killall(1), which looks for this name; pkill -f looks for the first argument.
-        let _ = set_name(c"lock-guard");
-        set_child_subreaper(true)?;
-        let link = LauncherLink::open(arguments.launcher, arguments.pipes)?;
-        let elects = matches!(arguments.line.verb, Verb::Elect(_));
-        let options = match arguments.line.verb {
-            Verb::Run(options) => options,
-            Verb::Elect(mut options) => {
-                // A key at the terminal then ends all of us, and not CMD alone.
-                empty_stdin()?;
-                options.acquire.retry = Some(Duration::MAX);
-                options
-            }
-            _ => return Err(io::ErrorKind::InvalidInput.into()),
-        };
-        let words = options.words().map_err(|_| io::ErrorKind::InvalidInput)?;
-        Ok(Self {
-            elects,
-            options: *options,
-            words,
-            servers: arguments.line.servers,
-            given_signals: arguments.given_signals,
-            inherited,
-            copy_sender: arguments.copy_sender,
-            link,
-            user_job: JobState::Running,
-            suspension: Rc::new(Suspension::new()),
-            is_launcher_asked: false,
-            shares_connection: false,
-            began: BootTime::now(),
-        })
-    }
-
+impl Guard<'_> {
     /// Acquires the lock, runs CMD, and reports.
     async fn run(&mut self) -> io::Result<()> {
-        let (lock, environment) = match self.acquire().await {
-            Ok(Taken::Own(lock)) => {
-                connection_copy::send(self.copy_sender, &lock.acquired().client);
-                let environment = lock.environment();
-                (Some(lock), environment)
-            }
-            // The outer run's guard ends CMD, and this process, if that lock is lost.
-            Ok(Taken::Outer(environment)) => (None, environment),
+        let options = self.plan.options;
+        let (lock, environment) = match self.attend_signals_during(self.acquire()).await {
+            Ok(acquired) => acquired,
             Err(NotStarted::LauncherDied) => return Ok(()),
-            Err(NotStarted::Signal(signal)) => {
-                return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends);
-            }
+            Err(NotStarted::Signal(signal)) => return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends),
             Err(NotStarted::Error(error)) => {
-                let status = report_not_acquired(&self.options, &error);
-                if !self.options.run_anyway || error.is_replaced() || error.may_be_paused() || error.is_wrong_host() {
+                let status = report_not_acquired(options, &error);
+                if !options.run_anyway || error.is_replaced() || error.may_be_paused() || error.is_wrong_host() {
                     return self.link.report(Ending::Status(status), GuardAfterwards::Ends);
                 }
                 output::message("running the command without the lock, as --run-anyway says");
@@ -214,7 +152,7 @@ impl Guard {
             }
         };
         // CMD has them now, and decides how long files stay open and directories are in use.
-        close_inherited(&std::mem::take(&mut self.inherited));
+        close_inherited(self.inherited);
         let _ = chdir("/");
         if let Err(not_started) = self.confirm_start(lock.as_ref()).await {
             // The gate opens when the job is dropped.
@@ -226,15 +164,15 @@ impl Guard {
             let ending = match not_started {
                 NotStarted::LauncherDied => return Ok(()),
                 NotStarted::Signal(signal) => Ending::Signal(signal),
-                NotStarted::Error(error) => Ending::Status(match (report_not_acquired(&self.options, &error), error) {
-                    (_, CommandError::Lost { lost, .. }) => self.options.lost_status(&lost),
+                NotStarted::Error(error) => Ending::Status(match (report_not_acquired(options, &error), error) {
+                    (_, CommandError::Lost { lost, .. }) => options.lost_status(&lost),
                     (status, _) => status,
                 }),
             };
             return self.link.report(ending, GuardAfterwards::Ends);
         }
         job.open_gate();
-        Supervisor::new(&self.options, &mut self.link, job, lock, (self.began, granted_at)).run().await
+        Supervisor::new(options, &mut self.link, job, lock, (self.plan.began, granted_at)).run().await
     }
 
     async fn prepare_job(&self, environment: LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
@@ -244,69 +182,49 @@ impl Guard {
         }
         // CMD may unmount /proc.
         children::pid_max();
-        let lock = lock.filter(|_| self.shares_connection && !is_omitted("copy"));
+        let lock = lock.filter(|lock| lock.is_restricted && !is_omitted("copy"));
         let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired().client));
-        let stdin = self.options.no_stdin.then(Stdio::null);
-        let spec = JobSpec { words: &self.words, given_signals: self.given_signals, environment, stdin };
-        Job::prepare(self.link.user_job(), spec).await
+        Job::prepare(self.link.user_job(), &self.plan, self.given_signals, &environment).await
     }
 
-    /// Connects and acquires, unless a signal ends the wait.
-    async fn acquire(&mut self) -> Result<Taken<GuardedLock>, NotStarted> {
-        let options = self.options.clone();
-        let (servers, began) = (self.servers.clone(), self.began);
+    /// Connects and acquires. Returns no lock if an outer run holds it (`--reenter`): that run's
+    /// guard ends CMD, and this process, after a loss.
+    async fn acquire(&self) -> Result<(Option<GuardedLock>, LockEnvironment), CommandError> {
+        let options = self.plan.options;
+        self.plan.jitter().await;
+        let until = if options.close { HoldsUntil::CommandHasEnded } else { HoldsUntil::AllHaveEnded };
+        let builder = stop_time::tell(Client::builder().enclosing(until), options.kill_after);
         let audience = Audience::Job(self.link.user_job().group);
-        let shown_command = (!options.no_argv).then(|| command_line(&self.words));
-        let suspension = Rc::clone(&self.suspension);
-        let work = async move {
-            jitter(options.jitter).await;
-            let introduction = introduction(options.acquire.note.as_deref(), shown_command.as_deref());
-            let until = if options.close { HoldsUntil::CommandHasEnded } else { HoldsUntil::AllHaveEnded };
-            let builder = stop_time::tell(Client::builder().enclosing(until), options.kill_after);
-            if options.reenter && nesting::may_reenter(&options.acquire) {
-                let limit = TimeLimit::new(&options.acquire, &servers);
-                let client = connect(builder.clone(), &introduction, &servers, &limit).await?;
-                let outer = nesting::reenter(&client, &options.acquire).await;
-                if let Some(environment) = outer.map_err(CommandError::request(&client))? {
-                    return Ok(Taken::Outer(environment));
-                }
+        let locks = LockPlan { audience, suspension: Some(&self.suspension), ..self.plan.locks(builder) };
+        if options.reenter && nesting::may_reenter(&options.acquire) {
+            let client =
+                connect(locks.builder.clone(), &locks.introduction, locks.servers, &locks.start_limit()).await?;
+            let outer = nesting::reenter(&client, &options.acquire).await;
+            if let Some(environment) = outer.map_err(CommandError::request(&client))? {
+                return Ok((None, environment));
             }
-            let request = Request {
-                options: &options.acquire,
-                servers: &servers,
-                introduction: &introduction,
-                audience,
-                suspension: Some(&suspension),
-            };
-            let lock = match options.once() {
-                Some(once) => once::obtain(request, builder, &options, once, began).await,
-                None if options.skip_if_busy => skip::obtain(request, builder, &options).await,
-                None => request.obtain(builder).await,
-            };
-            lock.map(Taken::Own)
-        };
-        match self.attend_signals_during(work).await?.map_err(NotStarted::Error)? {
-            Taken::Own(lock) => {
-                self.shares_connection = self.restrict(&lock).await?;
-                Ok(Taken::Own(GuardedLock::new(lock)))
-            }
-            Taken::Outer(environment) => Ok(Taken::Outer(environment)),
         }
+        let lock = match options.once() {
+            Some(once) => once::obtain(locks, &self.plan, once).await?,
+            None if options.skip_if_busy => skip::obtain(locks, options).await?,
+            None => locks.obtain().await?,
+        };
+        let is_restricted = self.restrict(&lock).await?;
+        connection_copy::send(self.copy_sender, &lock.client);
+        let lock = GuardedLock::new(lock, is_restricted);
+        let environment = lock.environment();
+        Ok((Some(lock), environment))
     }
 
     /// Takes the session's rights away, since CMD may become another user. Returns whether CMD gets
     /// a copy of the connection. With -o, only CMD itself needs the lock, and it dies with this
     /// process.
-    async fn restrict(&mut self, AcquiredLock { client, held }: &AcquiredLock) -> Result<bool, NotStarted> {
-        if self.options.close || client.lock_delay().is_none() {
+    async fn restrict(&self, lock: &AcquiredLock) -> Result<bool, CommandError> {
+        if self.plan.options.close || lock.client.lock_delay().is_none() {
             return Ok(false);
         }
-        let is_restricted = self.attend_signals_during(client.restrict()).await?.is_ok();
-        if client.ended().is_some() {
-            let lost = held.lost().await;
-            return Err(NotStarted::Error(CommandError::Lost { server: client.server().clone(), lost }));
-        }
-        Ok(is_restricted)
+        let is_restricted = lock.client.restrict().await.is_ok();
+        if lock.client.ended().is_some() { Err(lock.lost().await) } else { Ok(is_restricted) }
     }
 
     /// Makes sure, at the last moment, that the user still wants CMD and that the lock is held.
@@ -314,7 +232,7 @@ impl Guard {
     async fn confirm_start(&self, lock: Option<&GuardedLock>) -> Result<(), NotStarted> {
         let lost = async {
             let Some(lock) = lock else { return std::future::pending().await };
-            CommandError::Lost { server: lock.server().clone(), lost: lock.held().lost().await }
+            lock.acquired().lost().await
         };
         let mut lost = std::pin::pin!(lost);
         let mut for_later = Vec::new();
@@ -339,52 +257,45 @@ impl Guard {
     }
 
     /// Does this work before CMD runs, and attends to signals meanwhile.
-    async fn attend_signals_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, NotStarted> {
+    async fn attend_signals_during<T>(
+        &self,
+        work: impl Future<Output = Result<T, CommandError>>,
+    ) -> Result<T, NotStarted> {
         let mut work = std::pin::pin!(work);
+        // What the last SIGTSTP or SIGCONT has made of the user's job.
+        let mut user_job = JobState::Running;
+        let mut is_launcher_asked = false;
         loop {
-            if let Some(done) = self.attend_signal_or(work.as_mut()).await? {
-                return Ok(done);
-            }
-        }
-    }
-
-    /// Attends to one signal and returns `None`, or returns the result of the work.
-    async fn attend_signal_or<T>(&mut self, work: impl Future<Output = T>) -> Result<Option<T>, NotStarted> {
-        let received = tokio::select! {
-            biased;
-            received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
-            () = self.suspension.becomes(JobState::Asked), if !self.is_launcher_asked => {
-                self.is_launcher_asked = true;
-                self.link.catch_up();
-                return Ok(None);
-            }
-            // Nothing tells us of SIGSTOP.
-            () = sleep(ANSWER_INTERVAL), if self.is_launcher_asked && self.suspension.state() == JobState::Asked => {
-                if is_parent_stopped() {
-                    self.suspension.set(JobState::Suspended);
+            let received = tokio::select! {
+                biased;
+                received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
+                () = self.suspension.becomes(JobState::Asked), if !is_launcher_asked => {
+                    is_launcher_asked = true;
+                    self.link.catch_up();
+                    continue;
                 }
-                return Ok(None);
-            }
-            done = work => return Ok(Some(done)),
-        };
-        self.prevents_start(received)?;
-        match received.signal {
-            _ if received.is_caught_up() => {
-                self.is_launcher_asked = false;
-                self.suspension.set(self.user_job);
-            }
-            Signal::SIGTSTP => {
-                self.user_job = JobState::Suspended;
-                self.suspension.set(JobState::Suspended);
+                // Nothing tells us of SIGSTOP.
+                () = sleep(ANSWER_INTERVAL), if is_launcher_asked && self.suspension.state() == JobState::Asked => {
+                    if is_parent_stopped() {
+                        self.suspension.set(JobState::Suspended);
+                    }
+                    continue;
+                }
+                done = &mut work => return done.map_err(NotStarted::Error),
+            };
+            self.prevents_start(received)?;
+            if received.is_caught_up() {
+                is_launcher_asked = false;
+                self.suspension.set(user_job);
+            } else if received.signal == Signal::SIGTSTP {
+                user_job = JobState::Suspended;
+                self.suspension.set(user_job);
                 self.link.stop_launcher();
-            }
-            Signal::SIGCONT => {
-                self.user_job = JobState::Running;
+            } else if received.signal == Signal::SIGCONT {
+                user_job = JobState::Running;
                 self.suspension.continued();
             }
-            _ => {}
         }
-        Ok(None)
     }
 
     /// Returns an error if this signal means that CMD must not start.
@@ -394,7 +305,7 @@ impl Guard {
         match received.signal {
             LAUNCHER_DIED if self.link.launcher_died() => Err(NotStarted::LauncherDied),
             // They are for CMD, on the host that leads.
-            Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.elects && !by_kernel => Ok(()),
+            Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.plan.elects && !by_kernel => Ok(()),
             Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGQUIT | Signal::SIGUSR1 | Signal::SIGUSR2 => {
                 Err(NotStarted::Signal(received.signal))
             }

@@ -35,6 +35,8 @@ pub(super) struct GuardedLock {
     lock: Arc<AcquiredLock>,
     verify_socket: Option<VerifySocket>,
     clock: StopClock,
+    /// Whether the session has given up its rights, so that CMD may inherit the connection.
+    pub(super) is_restricted: bool,
 }
 
 /// Where processes ask whether the lock is real.
@@ -45,13 +47,13 @@ struct VerifySocket {
 
 impl GuardedLock {
     /// Starts to answer. If that fails, CMD still runs, but cannot ask.
-    pub(super) fn new(lock: AcquiredLock) -> Self {
+    pub(super) fn new(lock: AcquiredLock, is_restricted: bool) -> Self {
         let lock = Arc::new(lock);
         let verify_socket = listen().ok().map(|(address, listener)| VerifySocket {
             address,
             task: tokio::spawn(answer_all(listener, Arc::clone(&lock))),
         });
-        Self { lock, verify_socket, clock: StopClock::start() }
+        Self { lock, verify_socket, clock: StopClock::start(), is_restricted }
     }
 
     /// What is held, and the connection that it lives by.

@@ -2,11 +2,10 @@
 //! stops and ends.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::OFlag;
@@ -15,12 +14,13 @@ use nix::unistd::{Pid, pipe2};
 use tokio::net::unix::pipe::Receiver;
 
 use super::children::Ending;
-use super::exec_shim::ExecShim;
+use super::exec_shim;
+use super::plan::RunPlan;
 use super::process_tree;
 use super::terminal::{Placement, Terminal};
 use super::witness::Witness;
 use crate::cli::lock::environment::LockEnvironment;
-use crate::cli::process::exec::{OWN_PROGRAM, make_inheritable};
+use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::signals::catch_child_ends;
 
@@ -29,17 +29,6 @@ use crate::cli::process::signals::catch_child_ends;
 pub(super) struct UserJob {
     pub(super) launcher: Pid,
     pub(super) group: Pid,
-}
-
-/// What to run, and how.
-pub(super) struct JobSpec<'a> {
-    /// CMD and its arguments.
-    pub(super) words: &'a [OsString],
-    /// The signals as `distrilock run` found them.
-    pub(super) given_signals: GivenSignals,
-    pub(super) environment: LockEnvironment,
-    /// `None` leaves CMD our stdin.
-    pub(super) stdin: Option<Stdio>,
 }
 
 /// Which of CMD's processes have had a signal.
@@ -77,27 +66,25 @@ pub(super) struct Job {
 impl Job {
     /// Starts the exec shim in its own process group, and waits until it is about to become CMD. It
     /// does that at [`Job::open_gate`].
-    pub(super) async fn prepare(user_job: UserJob, spec: JobSpec<'_>) -> io::Result<Self> {
+    pub(super) async fn prepare(
+        user_job: UserJob,
+        plan: &RunPlan<'_>,
+        given_signals: GivenSignals,
+        environment: &LockEnvironment,
+    ) -> io::Result<Self> {
         let ((ready, ready_end), (gate_end, gate)) = (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
         let ready = Receiver::from_owned_fd(ready)?;
         [&ready_end, &gate_end].into_iter().try_for_each(make_inheritable)?;
-        let shim = ExecShim {
-            given_signals: spec.given_signals,
-            ready: ready_end.as_raw_fd(),
-            gate: gate_end.as_raw_fd(),
-            words: spec.words,
-        };
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0("distrilock").args(shim.arguments()).process_group(0);
-        spec.environment.apply(&mut command);
-        if let Some(stdin) = spec.stdin {
-            command.stdin(stdin);
+        let mut command = exec_shim::command(given_signals, [ready_end.as_raw_fd(), gate_end.as_raw_fd()]);
+        environment.apply(command.args(&plan.words).process_group(0));
+        if plan.options.no_stdin {
+            command.stdin(Stdio::null());
         }
         let pid = Pid::from_raw(i32::try_from(command.spawn()?.id()).expect("process numbers are below 2^22"));
         drop((ready_end, gate_end));
         // If SIGCHLD is ignored, CMD must be started with that, and yet this process has to notice
         // its end.
-        if spec.given_signals.is_ignored(Signal::SIGCHLD) {
+        if given_signals.is_ignored(Signal::SIGCHLD) {
             catch_child_ends()?;
         }
         ready.readable().await?;

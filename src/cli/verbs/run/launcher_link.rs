@@ -27,13 +27,6 @@ use distrilock_client::readiness::watched;
 /// [`LauncherLink::launcher_died`].
 pub(super) const LAUNCHER_DIED: Signal = Signal::SIGURG;
 
-/// The inherited ends of the launcher's pipes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Pipes {
-    pub(super) report_writer: RawFd,
-    pub(super) signal_reader: RawFd,
-}
-
 /// A signal that the guard has to attend to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ArrivedSignal {
@@ -64,21 +57,21 @@ pub(super) struct LauncherLink {
 }
 
 impl LauncherLink {
-    /// Sets the link up. `launcher` is the process that has to be our parent, and `pipes` are the
+    /// Sets the link up. `launcher` is the process that has to be our parent, and the others are
     /// inherited ends of its pipes.
     ///
     /// # Errors
     /// If a system call fails, or if the launcher is already dead.
-    pub(super) fn open(launcher: Pid, pipes: Pipes) -> io::Result<Self> {
+    pub(super) fn open(launcher: Pid, report_writer: RawFd, signal_reader: RawFd) -> io::Result<Self> {
         // SIGTTOU would stop us when we give the terminal away from the background (tcsetpgrp(3)).
         let signals = SignalReader::block(&[Signal::SIGCHLD, Signal::SIGTTIN, Signal::SIGTTOU, LAUNCHER_DIED])?;
         set_pdeathsig(LAUNCHER_DIED)?;
         if getppid() != launcher {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let reports = take_inherited(pipes.report_writer, File::options().write(true))?;
+        let reports = take_inherited(report_writer, File::options().write(true))?;
         let nonblocking = OFlag::O_NONBLOCK.bits();
-        let passed_on = take_inherited(pipes.signal_reader, File::options().read(true).custom_flags(nonblocking))?;
+        let passed_on = take_inherited(signal_reader, File::options().read(true).custom_flags(nonblocking))?;
         let user_job = UserJob { launcher, group: getpgid(Some(launcher)).unwrap_or(launcher) };
         Ok(Self {
             signals: watched(signals)?,

@@ -20,6 +20,7 @@
 //!  CMD's tree  all that CMD starts, whatever its process group, session or parent
 //! ```
 //!
+//! - `plan` is the checked command line.
 //! - `launcher`, `guard` and `exec_shim` are the three processes. `launcher_link` is the guard's
 //!   side of what joins it to the launcher; `report` is what goes through the pipe.
 //! - The guard acquires the lock (`guarded_lock`); its `supervisor` attends to CMD, as a `job` of
@@ -46,8 +47,8 @@ mod launcher_link;
 mod no_fork;
 mod once;
 mod other_host;
+mod plan;
 mod process_tree;
-mod random;
 mod report;
 mod signal_forwarding;
 mod skip;
@@ -66,6 +67,7 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
+use plan::RunPlan;
 
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
 pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
@@ -79,21 +81,12 @@ pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 }
 
 /// Runs CMD under a lock. `arguments` are those of the whole command; the guard parses them again.
-pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString]) -> ExitCode {
-    run(options, servers, arguments, false)
-}
-
-/// Runs CMD whenever the lock can be had, until a signal ends that.
-pub(super) fn main_of_elect(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString]) -> ExitCode {
-    run(options, servers, arguments, true)
-}
-
-fn run(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], elects: bool) -> ExitCode {
-    let (verb, fits) = if elects { ("elect", options.check_elect()) } else { ("run", Ok(())) };
-    let checked = options.check().and(fits).and_then(|()| options.words());
-    let words = match checked {
-        Ok(words) => words,
+/// If it `elects`, CMD runs whenever the lock can be acquired, until a signal ends that.
+pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], elects: bool) -> ExitCode {
+    let plan = match RunPlan::new(options, servers, elects) {
+        Ok(plan) => plan,
         Err(error) => {
+            let verb = if elects { "elect" } else { "run" };
             output::complain(&format!("{error}; see distrilock {verb} --help"));
             return ExitCode::from(status::USAGE);
         }
@@ -108,7 +101,7 @@ fn run(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], el
     }
     let ended = match (elects, options.no_fork) {
         (true, _) => launcher::elect(arguments),
-        (false, true) => return no_fork::main(options, &words, servers),
+        (false, true) => return no_fork::main(&plan),
         (false, false) => launcher::main(arguments),
     };
     ended.unwrap_or_else(|error| ExitCode::from(output::report(&error, options.busy_status())))

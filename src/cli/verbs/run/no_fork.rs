@@ -2,26 +2,24 @@
 //! any process that inherits it, like a descriptor under flock(1). No process is left to send
 //! heartbeats, to notice a loss, or to end CMD.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use nix::unistd::{dup2_stdin, getpgrp};
+use nix::unistd::dup2_stdin;
 use tokio::time::{sleep, timeout};
 
 use super::blocked::BlockedError;
 use super::other_host;
-use super::random::jitter;
+use super::plan::RunPlan;
 use crate::cli::error::CommandError;
-use crate::cli::lock::acquire::{AcquiredLock, Request};
-use crate::cli::lock::connect::{block_on, command_line, introduction};
+use crate::cli::lock::acquire::AcquiredLock;
+use crate::cli::lock::connect::block_on;
 use crate::cli::lock::environment::{DESCRIPTOR, LockEnvironment};
 use crate::cli::lock::suspension::StopSignals;
-use crate::cli::lock::waiting::Audience;
-use crate::cli::options::{RunOptions, ServerOptions};
+use crate::cli::options::RunOptions;
 use crate::cli::process::exec::{become_program, make_blocking, make_inheritable, report_not_run};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
@@ -36,18 +34,13 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Acquires the lock and becomes CMD. Returns only if that fails.
-pub(super) fn main(options: &RunOptions, words: &[OsString], servers: &ServerOptions) -> ExitCode {
+pub(super) fn main(plan @ RunPlan { options, words, .. }: &RunPlan<'_>) -> ExitCode {
     let not_run = block_on(async {
-        jitter(options.jitter).await;
-        let shown_command = (!options.no_argv).then(|| command_line(words));
-        let introduction = introduction(options.acquire.note.as_deref(), shown_command.as_deref());
-        let audience = Audience::Job(getpgrp());
-        let request =
-            Request { options: &options.acquire, servers, introduction: &introduction, audience, suspension: None };
+        plan.jitter().await;
         // CMD has no deadline that the daemon could wait for, and says no bye: behind a proxy, each
         // of its ends would delay the lock.
-        let builder = Client::builder().without_lock_delay().enclosing(HoldsUntil::ConnectionIsClosed);
-        let wait = async || request.obtain(builder.clone()).await;
+        let locks = plan.locks(Client::builder().without_lock_delay().enclosing(HoldsUntil::ConnectionIsClosed));
+        let wait = async || locks.obtain().await;
         let lock = StopSignals::block().map_err(CommandError::system("wait for signals"))?.around(wait).await?;
         settle(&lock).await?;
         // From here on, nothing is awaited, so nothing is sent.

@@ -12,20 +12,19 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::blocked::BlockedError;
+use super::plan::RunPlan;
 use crate::base::clock::millis;
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::lock::acquire::{AcquiredLock, Request, acquire};
+use crate::cli::lock::acquire::{AcquiredLock, acquire};
 use crate::cli::lock::holders::{self, SHOWN_WITHIN};
+use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::time_limit::TimeLimit;
-use crate::cli::lock::waiting::Audience;
 use crate::cli::options::names::{Names, shown};
-use crate::cli::options::{AcquireOptions, Once, RunOptions};
+use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
 use crate::cli::text::output::duration;
 use crate::cli::text::pause;
-use distrilock_client::{
-    AcquireError, BootTime, Builder, Client, ErrorWord, JobRuns, JobState, RequestError, RunRecord,
-};
+use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobRuns, JobState, RequestError, RunRecord};
 
 /// How long a daemon may take to read a record or to write one.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -81,33 +80,20 @@ impl Once {
 }
 
 /// Acquires the locks if CMD is due, and records its start.
-///
-/// What counts is when this process `began`, not when it came to the lock: `--jitter`, a wait and a
-/// slow daemon move the start of CMD, but not the schedule.
-pub(super) async fn obtain(
-    request: Request<'_>,
-    builder: Builder,
-    options: &RunOptions,
-    once: Once,
-    began: BootTime,
-) -> Result<AcquiredLock, CommandError> {
+pub(super) async fn obtain(asked: LockPlan<'_>, plan: &RunPlan<'_>, once: Once) -> Result<AcquiredLock, CommandError> {
+    let &RunPlan { options, began, .. } = plan;
     let run = Run { options, once, began, asked: BootTime::now(), saw_no_end: Cell::new(false) };
-    let asked = &options.acquire;
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
     // The time that a run may wait in a queue is too long to wait for a connection.
-    let mut connecting = asked.clone();
-    connecting.nonblock = !has_own_limit;
-    let request = Request { options: &connecting, ..request };
-    let acquired = request.obtain_by(builder, async |client, limit| {
+    let connecting = LockPlan { nonblock: !has_own_limit, pipelines: false, ..asked.clone() };
+    let acquired = connecting.obtain_by(async |client, limit| {
         if has_own_limit {
-            return run.acquire(client, asked, &limit, request.audience).await;
+            return run.acquire(client, &asked, &limit).await;
         }
         // Even -n waits for as long as an answer may take: `last-run --forget` has the lock for a
         // moment, and a run that has it has to be recorded first.
         let wait = if asked.waits() { Some(once.wait_max()) } else { limit.left() };
-        let mut waiting = asked.clone();
-        (waiting.nonblock, waiting.wait) = (false, wait);
-        run.acquire(client, &waiting, &TimeLimit::at_most(wait), request.audience).await
+        run.acquire(client, &LockPlan { nonblock: false, wait, ..asked.clone() }, &TimeLimit::at_most(wait)).await
     });
     let lock = acquired.await?;
     let Err(error) = run.begin(&lock.client).await else { return Ok(lock) };
@@ -131,14 +117,13 @@ impl Run<'_> {
     async fn acquire(
         &self,
         client: Client,
-        options: &AcquireOptions,
+        plan @ LockPlan { options, .. }: &LockPlan<'_>,
         limit: &TimeLimit,
-        audience: Audience<'_>,
     ) -> Result<AcquiredLock, CommandError> {
         let runs = runs(&client, &options.names);
         let error = tokio::select! {
             biased;
-            acquired = acquire(client.clone(), options, limit, audience) => match acquired {
+            acquired = acquire(client.clone(), plan, limit) => match acquired {
                 Err(error) if is_in_the_way(&error) => error,
                 acquired => return acquired,
             },

@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::blocked::BlockedError;
 use crate::base::checksum::fnv1a;
 use crate::cli::error::CommandError;
-use crate::cli::lock::acquire::{AcquiredLock, Request, acquire, wanted};
+use crate::cli::lock::acquire::{AcquiredLock, acquire};
+use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::refusal;
 use crate::cli::lock::time_limit::TimeLimit;
-use crate::cli::options::{AcquireOptions, RunOptions};
-use distrilock_client::{AcquireError, Builder, Client, LockName};
+use crate::cli::options::RunOptions;
+use distrilock_client::{AcquireError, Client, LockName};
 use distrilock_protocol::name::NAME_BYTES_MAX;
 
 /// What the name of a marker ends with. Rules that allow `build*` allow the marker of `build`.
@@ -28,48 +29,37 @@ const DELAY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Acquires the locks. The error is a busy lock if the job is skipped. A lock delay does not mean
 /// that the job is running, so the run waits for its end.
-pub(super) async fn obtain(
-    request: Request<'_>,
-    builder: Builder,
-    run: &RunOptions,
-) -> Result<AcquiredLock, CommandError> {
-    let (began, mut options) = (Instant::now(), run.acquire.clone());
+pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<AcquiredLock, CommandError> {
+    let options = plan.options;
+    let names: &[_] = &Vec::from_iter(options.names.0.iter().chain(options.names.all_former()).cloned());
+    let markers: &[_] = &Vec::from_iter(options.names.0.iter().map(marker));
+    let plan = LockPlan { nonblock: options.resources().next().is_none(), pipelines: false, ..plan };
+    // Whichever of the two the request does not try has to be free all the same.
+    let (plan, others) = match options.resources().all(|resource| names.iter().all(|name| name < resource)) {
+        true => (LockPlan { tried: names, ..plan }, markers),
+        false => (LockPlan { tried: markers, markers, ..plan }, names),
+    };
+    let (began, mut wait) = (Instant::now(), plan.wait);
     loop {
-        let error = match attempt(request, builder.clone(), run, options.clone()).await {
+        let error = match attempt(&LockPlan { wait, ..plan.clone() }, others, run).await {
             Err(error) if error.is_closed() && !error.is_paused() => error,
             done => return done,
         };
-        let left = run.acquire.wait.unwrap_or(DELAY_WAIT_MAX).checked_sub(began.elapsed() + DELAY_INTERVAL);
-        options.wait = options.wait.and(Some(left.ok_or(error)?));
+        let left = plan.wait.unwrap_or(DELAY_WAIT_MAX).checked_sub(began.elapsed() + DELAY_INTERVAL);
+        wait = wait.and(Some(left.ok_or(error)?));
         sleep(DELAY_INTERVAL).await;
     }
 }
 
-async fn attempt(
-    request: Request<'_>,
-    builder: Builder,
-    run: &RunOptions,
-    mut options: AcquireOptions,
-) -> Result<AcquiredLock, CommandError> {
-    let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
-    let markers: Vec<LockName> = options.names.0.iter().map(marker).collect();
-    // Whichever of the two the request does not try has to be free all the same.
-    let others;
-    if options.resources().all(|resource| names.iter().all(|name| name < resource)) {
-        (options.tried, others) = (names, markers);
-    } else {
-        (options.tried, options.markers, others) = (markers.clone(), markers, names);
-    }
-    options.nonblock = run.acquire.resources().next().is_none();
-    let request = Request { options: &options, ..request };
-    let acquired = request.obtain_by(builder, async |client, limit| {
-        check_free(&client, &others, &options, &limit).await?;
-        acquire(client, &options, &limit, request.audience).await
+async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> Result<AcquiredLock, CommandError> {
+    let acquired = plan.obtain_by(async |client, limit| {
+        check_free(&client, others, plan, &limit).await?;
+        acquire(client, plan, &limit).await
     });
     acquired.await.map_err(|error| match &error {
         _ if error.is_closed() => error,
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. }
-            if options.resources().all(|resource| Some(resource) != lock.as_ref()) =>
+            if plan.options.resources().all(|resource| Some(resource) != lock.as_ref()) =>
         {
             error
         }
@@ -86,7 +76,7 @@ async fn attempt(
 async fn check_free(
     client: &Client,
     names: &[LockName],
-    options: &AcquireOptions,
+    plan @ LockPlan { options, .. }: &LockPlan<'_>,
     limit: &TimeLimit,
 ) -> Result<(), CommandError> {
     let tried = async {
@@ -95,13 +85,13 @@ async fn check_free(
                 return Err(AcquireError::WrongHost { message, lock: Some(lock.clone()) });
             }
         }
-        let held = client.locks(names.iter().map(|name| wanted(name, options))).acquire().await?;
+        let held = client.locks(names.iter().map(|name| plan.wanted(name))).acquire().await?;
         let _ = held.release().await;
         Ok(())
     };
     match limit.bound(tried).await {
         Some(Err(error @ (AcquireError::Busy { .. } | AcquireError::WrongHost { .. }))) => {
-            Err(refusal::explained(client, options, error).await)
+            Err(refusal::explained(client, plan, error).await)
         }
         // If anything else is wrong with the job's own locks, the request itself reports it.
         _ => Ok(()),

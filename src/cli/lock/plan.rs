@@ -1,0 +1,118 @@
+//! [`LockPlan`]: how a verb acquires its locks, derived from the flags.
+
+use std::time::Duration;
+
+use nix::unistd::getpgrp;
+
+use super::connect::introduction;
+use super::suspension::Suspension;
+use super::time_limit::{ANSWER_TIME_MIN, TimeLimit};
+use super::waiting::Audience;
+use crate::cli::options::{AcquireOptions, ServerOptions};
+use distrilock_client::{Builder, Introduction, LockName, Wanted};
+
+/// What every attempt to acquire the locks needs. Neither a plan nor its flags ever change: a verb
+/// that waits by other rules derives another plan.
+#[derive(Clone)]
+pub(crate) struct LockPlan<'a> {
+    /// Which locks to take. The fields below override its `-n`, `-w` and `--retry`.
+    pub(crate) options: &'a AcquireOptions,
+    pub(crate) nonblock: bool,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) retry: Option<Duration>,
+    /// Further locks to take, of which CMD is not told.
+    pub(crate) markers: &'a [LockName],
+    /// The locks that are only tried, even if the request waits.
+    pub(crate) tried: &'a [LockName],
+    pub(crate) servers: &'a ServerOptions,
+    pub(crate) builder: Builder,
+    pub(crate) introduction: Introduction,
+    /// Whether the acquire is the verb's first request, and so may travel with the hello.
+    pub(crate) pipelines: bool,
+    /// Who sees the wait.
+    pub(crate) audience: Audience<'a>,
+    /// The user's job, if that can be suspended while this process goes on.
+    pub(crate) suspension: Option<&'a Suspension>,
+}
+
+impl<'a> LockPlan<'a> {
+    /// Plans what the flags say. `command` is what others see this session run.
+    pub(crate) fn new(
+        options: &'a AcquireOptions,
+        servers: &'a ServerOptions,
+        builder: Builder,
+        command: Option<&str>,
+    ) -> Self {
+        Self {
+            options,
+            nonblock: options.nonblock,
+            wait: options.wait,
+            retry: options.retry,
+            markers: &[],
+            tried: &[],
+            servers,
+            builder,
+            introduction: introduction(options.note.as_deref(), command),
+            pipelines: true,
+            audience: Audience::Job(getpgrp()),
+            suspension: None,
+        }
+    }
+
+    /// Whether the request may wait.
+    pub(crate) fn waits(&self) -> bool {
+        !self.nonblock && self.wait != Some(Duration::ZERO)
+    }
+
+    /// Starts the time limit: that of the wait, or for a try that of one answer.
+    pub(crate) fn start_limit(&self) -> TimeLimit {
+        let answer_time = self.servers.connect_timeout.unwrap_or(ANSWER_TIME_MIN);
+        TimeLimit::at_most(if self.waits() { self.wait } else { Some(answer_time) })
+    }
+
+    /// How long a request may still wait: zero for a try, and `Duration::MAX` without a limit.
+    pub(super) fn wait_left(&self, limit: &TimeLimit) -> Duration {
+        match self.wait {
+            _ if !self.waits() => Duration::ZERO,
+            // A wait stays one even if connecting has used up its time: a try replaces nobody, and
+            // is refused with the advice to wait.
+            Some(time) => time.saturating_sub(limit.elapsed()).max(Duration::from_millis(1)),
+            None => Duration::MAX,
+        }
+    }
+
+    /// How to ask for one of the NAMEs.
+    pub(crate) fn wanted(&self, name: &LockName) -> Wanted {
+        let wanted = Wanted::new(name.as_str());
+        let wanted = if self.tried.contains(name) { wanted.no_wait() } else { wanted };
+        match self.options.slots {
+            _ if self.options.pool.is(name) => self.options.pool.of(wanted),
+            Some(slots) => wanted.slots(slots),
+            None if self.options.shared => wanted.shared(),
+            None => wanted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::options::{CommandLine, Verb};
+    use distrilock_client::Client;
+
+    /// `-n` and `-w 0` are tries, but a wait whose time has run out is still sent as a wait.
+    #[test]
+    fn only_a_try_is_sent_without_a_wait() {
+        let (zero, least) = (Duration::ZERO, Duration::from_millis(1));
+        for (flag, left) in [("-n", zero), ("-w0", zero), ("-w1ms", least), ("-x", Duration::MAX)] {
+            let line = CommandLine::try_parse_from(["distrilock", "lock", flag, "a"]).unwrap();
+            let Verb::Lock(options) = &line.verb else { panic!("{line:?}") };
+            let plan = LockPlan::new(&options.acquire, &line.servers, Client::builder(), None);
+            let limit = plan.start_limit();
+            assert_eq!((plan.wait_left(&limit), limit.left().is_some()), (left, flag != "-x"), "{flag}");
+            assert_eq!(LockPlan { nonblock: true, ..plan }.wait_left(&limit), zero);
+        }
+    }
+}

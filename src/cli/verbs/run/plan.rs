@@ -1,0 +1,45 @@
+//! [`RunPlan`]: a checked command line of `run` or `elect`, which never changes.
+
+use std::ffi::{OsStr, OsString};
+use std::time::Duration;
+
+use crate::cli::lock::plan::LockPlan;
+use crate::cli::options::usage_error::UsageError;
+use crate::cli::options::{RunOptions, ServerOptions};
+use distrilock_client::{BootTime, Builder};
+
+/// What to run, and under which locks.
+pub(super) struct RunPlan<'a> {
+    pub(super) options: &'a RunOptions,
+    servers: &'a ServerOptions,
+    /// Whether the verb is `elect`.
+    pub(super) elects: bool,
+    /// CMD and its arguments.
+    pub(super) words: Vec<OsString>,
+    /// The time that counts for `--once-per`: `--jitter`, a wait and a slow daemon move the start
+    /// of CMD, but not the schedule.
+    pub(super) began: BootTime,
+}
+
+impl<'a> RunPlan<'a> {
+    pub(super) fn new(options: &'a RunOptions, servers: &'a ServerOptions, elects: bool) -> Result<Self, UsageError> {
+        options.check().and(if elects { options.check_elect() } else { Ok(()) })?;
+        Ok(Self { options, servers, elects, words: options.words()?, began: BootTime::now() })
+    }
+
+    /// Waits for `--jitter`, so that hosts that start together do not all ask at once.
+    pub(super) async fn jitter(&self) {
+        // The runtime counts in milliseconds, and would wait for one even with nothing to wait for.
+        if let Some(time_max) = self.options.jitter {
+            tokio::time::sleep(time_max.mul_f64(rand::random())).await;
+        }
+    }
+
+    /// How the locks are acquired. `elect` never gives up on a daemon.
+    pub(super) fn locks(&self, builder: Builder) -> LockPlan<'a> {
+        let command = self.words.join(OsStr::new(" "));
+        let shown = (!self.options.no_argv).then(|| command.to_string_lossy());
+        let plan = LockPlan::new(&self.options.acquire, self.servers, builder, shown.as_deref());
+        LockPlan { retry: if self.elects { Some(Duration::MAX) } else { plan.retry }, ..plan }
+    }
+}
