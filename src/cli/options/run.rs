@@ -202,6 +202,14 @@ impl RunOptions {
         if self.ok_if_busy { status::DONE } else { self.acquire.busy_status() }
     }
 
+    pub(crate) fn on_lost(&self) -> OnLost {
+        self.on_lost.unwrap_or(OnLost::Kill)
+    }
+
+    pub(crate) fn term_signal(&self) -> Signal {
+        self.term_signal.unwrap_or(Signal::SIGTERM)
+    }
+
     pub(crate) fn lost_status(&self, lost: &LostError) -> u8 {
         match lost {
             LostError::Replaced { .. } => status::REPLACED,

@@ -27,7 +27,7 @@ pub(super) enum ChildEvent {
 }
 
 /// How a process ended, or has to end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Ending {
     /// With this exit status.
     Status(u8),

@@ -18,9 +18,10 @@ use super::job::Job;
 use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::no_fork::{empty_stdin, report_not_acquired};
 use super::plan::RunPlan;
+use super::process_tree::kill_all;
 use super::report::GuardAfterwards;
 use super::signal_forwarding::EchoTime;
-use super::supervisor::{Supervisor, kill_all};
+use super::supervisor::Supervisor;
 use super::{once, skip};
 use crate::base::omit::is_omitted;
 use crate::cli::error::CommandError;
@@ -146,7 +147,7 @@ impl Guard<'_> {
             Ok(job) => job,
             Err(error) => {
                 if let Some(lock) = lock {
-                    lock.release().await;
+                    lock.release(false).await;
                 }
                 return Err(error);
             }
@@ -159,7 +160,7 @@ impl Guard<'_> {
             job.kill();
             kill_all().await?;
             if let Some(lock) = lock {
-                lock.release().await;
+                lock.release(false).await;
             }
             let ending = match not_started {
                 NotStarted::LauncherDied => return Ok(()),
@@ -172,7 +173,7 @@ impl Guard<'_> {
             return self.link.report(ending, GuardAfterwards::Ends);
         }
         job.open_gate();
-        Supervisor::new(options, &mut self.link, job, lock, (self.plan.began, granted_at)).run().await
+        Supervisor::new(&self.plan, &mut self.link, job, lock, granted_at).run().await
     }
 
     async fn prepare_job(&self, environment: LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
@@ -183,7 +184,7 @@ impl Guard<'_> {
         // CMD may unmount /proc.
         children::pid_max();
         let lock = lock.filter(|lock| lock.is_restricted && !is_omitted("copy"));
-        let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired().client));
+        let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
         Job::prepare(self.link.user_job(), &self.plan, self.given_signals, &environment).await
     }
 
@@ -232,7 +233,7 @@ impl Guard<'_> {
     async fn confirm_start(&self, lock: Option<&GuardedLock>) -> Result<(), NotStarted> {
         let lost = async {
             let Some(lock) = lock else { return std::future::pending().await };
-            lock.acquired().lost().await
+            lock.acquired.lost().await
         };
         let mut lost = std::pin::pin!(lost);
         let mut for_later = Vec::new();

@@ -16,10 +16,10 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::lock::guard_socket::{self, GuardAddress, Verdict};
-use crate::cli::lock::stop_time::{StopClock, StopTime};
+use crate::cli::lock::stop_time::StopClock;
 use crate::cli::process::process_list::is_descendant;
 use crate::cli::status;
-use distrilock_client::{Held, LostError, Server, Standing};
+use distrilock_client::{Held, LostError, Standing};
 
 /// The pause after a failed accept, for example when descriptors run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -32,9 +32,9 @@ const QUESTIONS_MAX: usize = 64;
 
 /// A held lock, and the task that answers for it.
 pub(super) struct GuardedLock {
-    lock: Arc<AcquiredLock>,
+    pub(super) acquired: Arc<AcquiredLock>,
     verify_socket: Option<VerifySocket>,
-    clock: StopClock,
+    pub(super) clock: StopClock,
     /// Whether the session has given up its rights, so that CMD may inherit the connection.
     pub(super) is_restricted: bool,
 }
@@ -53,27 +53,12 @@ impl GuardedLock {
             address,
             task: tokio::spawn(answer_all(listener, Arc::clone(&lock))),
         });
-        Self { lock, verify_socket, clock: StopClock::start(), is_restricted }
-    }
-
-    /// What is held, and the connection that it lives by.
-    pub(super) fn acquired(&self) -> &AcquiredLock {
-        &self.lock
+        Self { acquired: lock, verify_socket, clock: StopClock::start(), is_restricted }
     }
 
     /// What is held.
     pub(super) fn held(&self) -> &Held {
-        &self.lock.held
-    }
-
-    /// How long it may take to stop CMD once the lock is lost.
-    pub(super) fn stop_within(&self) -> Duration {
-        self.lock.client.stop_within()
-    }
-
-    /// The time to stop after a loss that was noticed just now.
-    pub(super) fn stop_time(&self, lost: &LostError) -> StopTime {
-        self.clock.after(lost)
+        &self.acquired.held
     }
 
     /// Asks the daemon whether the session has lasted until now: a revocation may be on its way,
@@ -82,7 +67,7 @@ impl GuardedLock {
     /// # Errors
     /// If others may have had the lock.
     pub(super) async fn confirm(&self) -> Result<(), LostError> {
-        let mut answer = pin!(self.lock.client.ping());
+        let mut answer = pin!(self.acquired.client.ping());
         let answer = tokio::select! {
             biased;
             answer = &mut answer => answer,
@@ -98,40 +83,23 @@ impl GuardedLock {
         }
     }
 
-    /// The server that granted the lock.
-    pub(super) fn server(&self) -> &Server {
-        self.lock.client.server()
-    }
-
     /// What CMD learns about the lock.
     pub(super) fn environment(&self) -> LockEnvironment {
-        let environment = LockEnvironment::held(&self.lock.client, &self.lock.held);
+        let environment = LockEnvironment::held(&self.acquired.client, &self.acquired.held);
         match &self.verify_socket {
             Some(socket) => environment.with(guard_socket::VARIABLE, socket.address.variable()),
             None => environment,
         }
     }
 
-    /// Stops answering and releases the lock.
-    pub(super) async fn release(self) {
-        if let Some(lock) = self.stop_answering().await {
-            lock.release().await;
-        }
-    }
-
-    /// The same when no process of the job is left, which also ends a lock delay.
-    pub(super) async fn release_stopped(self) {
-        if let Some(lock) = self.stop_answering().await {
-            lock.release_stopped(async |_| {}).await;
-        }
-    }
-
-    async fn stop_answering(self) -> Option<AcquiredLock> {
+    /// Stops answering and releases the lock. If the job `has_stopped`, this ends a lock delay.
+    pub(super) async fn release(self, has_stopped: bool) {
         if let Some(socket) = self.verify_socket {
             socket.task.abort();
             let _ = socket.task.await;
         }
-        Arc::into_inner(self.lock)
+        let Some(lock) = Arc::into_inner(self.acquired) else { return };
+        if has_stopped { lock.release_stopped(async |_| {}).await } else { lock.release().await }
     }
 }
 

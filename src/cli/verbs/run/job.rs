@@ -149,6 +149,10 @@ impl Job {
         }
     }
 
+    pub(super) fn is_reaped(&self) -> bool {
+        self.reaped
+    }
+
     /// Whether this child is CMD itself. A process that CMD left behind may have its number later.
     pub(super) fn is(&self, child: Pid) -> bool {
         !self.reaped && self.pid == child

@@ -22,7 +22,7 @@ use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
 use super::connection_copy::ConnectionCopy;
-use super::process_tree::{KillAll, KillAttempt, report_survivors};
+use super::process_tree::KillAll;
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
 use super::terminal::Terminal;
@@ -319,15 +319,10 @@ impl Launcher {
             }
         };
         let mut kill_all = KillAll::without(std::mem::take(&mut self.others));
-        loop {
-            match kill_all.attempt()? {
-                KillAttempt::Again(pause) => thread::sleep(pause),
-                KillAttempt::Done { survivors } => {
-                    report_survivors(&survivors);
-                    return Ok(Report { ending: Ending::Status(status), guard: GuardAfterwards::Ends });
-                }
-            }
+        while let Some(pause) = kill_all.attempt()? {
+            thread::sleep(pause);
         }
+        Ok(Report { ending: Ending::Status(status), guard: GuardAfterwards::Ends })
     }
 }
 

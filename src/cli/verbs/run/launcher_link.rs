@@ -28,7 +28,7 @@ use distrilock_client::readiness::watched;
 pub(super) const LAUNCHER_DIED: Signal = Signal::SIGURG;
 
 /// A signal that the guard has to attend to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ArrivedSignal {
     pub(super) signal: Signal,
     pub(super) source: Source,

@@ -20,7 +20,7 @@
 //!  CMD's tree  all that CMD starts, whatever its process group, session or parent
 //! ```
 //!
-//! - `plan` is the checked command line.
+//! - `plan` is the checked command line, and `phase` the state machine from CMD's start on.
 //! - `launcher`, `guard` and `exec_shim` are the three processes. `launcher_link` is the guard's
 //!   side of what joins it to the launcher; `report` is what goes through the pipe.
 //! - The guard acquires the lock (`guarded_lock`); its `supervisor` attends to CMD, as a `job` of
@@ -47,6 +47,7 @@ mod launcher_link;
 mod no_fork;
 mod once;
 mod other_host;
+mod phase;
 mod plan;
 mod process_tree;
 mod report;

@@ -71,14 +71,6 @@ pub(super) struct KillAll {
     hidden: Vec<Pid>,
 }
 
-/// The result of an attempt to kill everything.
-pub(super) enum KillAttempt {
-    /// Descendants are left; try again after this time.
-    Again(Duration),
-    /// Everything has been killed but these.
-    Done { survivors: Vec<Pid> },
-}
-
 /// The pause between two attempts, at first and later.
 const PAUSES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(50)];
 
@@ -101,8 +93,9 @@ impl KillAll {
         Self { others, ..Self::default() }
     }
 
-    /// Sends SIGKILL to every descendant, and reaps the children among them.
-    pub(super) fn attempt(&mut self) -> Result<KillAttempt, Errno> {
+    /// Sends SIGKILL to every descendant, and reaps the children among them. Returns the pause
+    /// before the next attempt, or `None` if only those are left that cannot be killed.
+    pub(super) fn attempt(&mut self) -> Result<Option<Duration>, Errno> {
         self.attempts += 1;
         let (mut killed, mut refused) = (Vec::new(), Vec::new());
         for process in descendants_without(&self.others).unwrap_or_default() {
@@ -113,7 +106,7 @@ impl KillAll {
             }
         }
         if children::reap()? {
-            return Ok(KillAttempt::Done { survivors: Vec::new() });
+            return Ok(None);
         }
         self.hidden.retain(|pid| children::is_living_child(*pid));
         killed.extend_from_slice(&self.hidden);
@@ -142,7 +135,10 @@ impl KillAll {
             refused = self.living_children();
         }
         refused.sort_unstable();
-        Ok(KillAttempt::Done { survivors: refused })
+        for pid in refused {
+            output::message(&format!("process {pid} keeps running: only the user that it runs as may end it"));
+        }
+        Ok(None)
     }
 
     /// The children that live, whether or not /proc shows them.
@@ -151,7 +147,7 @@ impl KillAll {
         children::all_living().into_iter().filter(|pid| !is_other(pid) && !has_ended(*pid)).collect()
     }
 
-    fn again(&self, killed: &[Pid]) -> KillAttempt {
+    fn again(&self, killed: &[Pid]) -> Option<Duration> {
         if self.attempts == ATTEMPTS_SILENT && !killed.is_empty() {
             let pids: Vec<String> = killed.iter().map(ToString::to_string).collect();
             output::message(&format!(
@@ -159,13 +155,15 @@ impl KillAll {
                 pids.join(", ")
             ));
         }
-        KillAttempt::Again(PAUSES[usize::from(self.attempts > SHORT_PAUSES)])
+        Some(PAUSES[usize::from(self.attempts > SHORT_PAUSES)])
     }
 }
 
-/// Tells the user about processes that could not be killed.
-pub(super) fn report_survivors(survivors: &[Pid]) {
-    for pid in survivors {
-        output::message(&format!("process {pid} keeps running: only the user that it runs as may end it"));
+/// Kills all descendants, and waits until only those are left that cannot be killed.
+pub(super) async fn kill_all() -> Result<(), Errno> {
+    let mut kill_all = KillAll::default();
+    while let Some(pause) = kill_all.attempt()? {
+        tokio::time::sleep(pause).await;
     }
+    Ok(())
 }

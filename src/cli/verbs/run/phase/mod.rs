@@ -1,0 +1,259 @@
+//! What the guard does from CMD's start to the release of the lock. This module only decides: it
+//! has no I/O and no clock. `supervisor` brings the events, and performs the actions.
+//!
+//! ```text
+//!           CMD ends                                                 processes left
+//!  Running ----------> Confirming -----> Recording -----> MinHold ------------------> Kept
+//!   | | |                  |                               |   |                     | | |
+//!   | | | loss             | loss                          |   |                loss | | |
+//!   | | +--------------> Lost <----------------------------|---|---------------------+ | |
+//!   | |                    | --term-signal                 |   |                       | |
+//!   | | --max-hold         v                    --max-hold |   |            --max-hold | |
+//!   | +--------------> Stopping <--------------------------+---|-----------------------+ |
+//!   |                      | SIGKILL                           |                         |
+//!   | the launcher died:   v                         none left |               none left |
+//!   +----------------> Released <------------------------------+-------------------------+
+//!     SIGKILL
+//! ```
+//!
+//! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
+//! launcher dies or no time is left. The tests check these invariants for every order of events:
+//!
+//! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
+//! - R2. After a loss, the job is killed, and every wait until then has a deadline.
+//! - R3. The run's end is recorded at most once, under the lock. A living launcher gets one report.
+//! - R4. CMD's success is reported only if the daemon was asked to confirm the lock after it.
+
+#[cfg(test)]
+mod tests;
+
+use nix::sys::signal::Signal;
+
+use super::children::Ending;
+use super::launcher_link::ArrivedSignal;
+use super::report::GuardAfterwards;
+use crate::cli::error::is_daemon_stop;
+use crate::cli::options::RunOptions;
+use crate::cli::options::values::OnLost;
+use crate::cli::status;
+use distrilock_client::LostError;
+
+/// See the module. An [`Ending`] says how the launcher has to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Phase {
+    Running,
+    Confirming(Ending),
+    Recording(Ending),
+    MinHold(Ending),
+    /// The launcher has ended, and processes that CMD left behind keep the lock, as under flock(1).
+    Kept,
+    Lost(Outcome, Awaited),
+    Stopping(Outcome),
+    Released,
+}
+
+/// The statuses to record and to report once the job is killed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Outcome {
+    record: Option<u8>,
+    report: Option<u8>,
+}
+
+/// What delays the first signal after a loss. Many programs take a second SIGTERM for "now, without
+/// cleaning up", and a revocation leaves time to find out who has had one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Awaited {
+    Nothing,
+    Echoes,
+    /// Echoes, and the SIGTERM that every process gets if the daemon stops because its host does.
+    Shutdown,
+}
+
+/// What the supervisor observes just before a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts {
+    /// There is a lock, and no action has dealt with its loss.
+    pub(super) holds_lock: bool,
+    pub(super) has_processes: bool,
+    /// A signal waits for its echo.
+    pub(super) awaits_echo: bool,
+    /// The job has had a signal that asks it to end.
+    pub(super) is_stopping: bool,
+    /// The lock is lost, and others may get it any moment.
+    pub(super) is_out_of_time: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    /// The last actions are done, or the facts may have changed.
+    Progress,
+    Signal(ArrivedSignal),
+    CmdEnded(Ending),
+    LauncherDied,
+    /// Repeats until an action deals with it.
+    Lost(LostError),
+    Elapsed(Timer),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timer {
+    MinHold,
+    MaxHold,
+    Echo,
+    WakeLauncher,
+    /// `--kill-after`, from a signal that `--signal-once` has held back.
+    SignalOnce,
+    /// The end of Lost or Stopping.
+    Grace,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Say(&'static str),
+    /// Pass a signal on to CMD, unless its echo shows that CMD has it.
+    Forward(ArrivedSignal),
+    /// Pass on the signals whose echo has not come.
+    ForwardDue,
+    ForwardNow(Signal),
+    WakeLauncher,
+    /// Print the loss, and send the signal of `--on-lost`.
+    AnnounceLoss(LostError),
+    /// Start to count the time until others may get the lock.
+    StartStopTime(LostError),
+    /// Check whether the lock has lasted until now. If not, the next event is its loss.
+    Confirm {
+        asks_daemon: bool,
+    },
+    /// Record the run's status for `--once-per`.
+    Record(u8),
+    /// Send `--term-signal`, and start `--kill-after`.
+    Terminate,
+    /// Send SIGKILL.
+    Kill,
+    /// Kill all processes, and wait until they are gone.
+    KillAndReap,
+    ReturnTerminal,
+    /// Leave the user's streams, terminal and session.
+    Detach,
+    Release,
+    Report(Ending, GuardAfterwards),
+}
+
+const TOO_LONG: Action = Action::Say("the command has held the lock for as long as --max-hold allows; ending it");
+const NOT_ENDED: Action = Action::Say("the command has not ended within --kill-after; killing it");
+
+impl Phase {
+    /// The timers that count in this phase, the most urgent first.
+    pub(super) fn timers(self, facts: Facts, options: &RunOptions) -> &'static [Timer] {
+        match self {
+            Self::Running => &[Timer::MaxHold, Timer::Echo, Timer::WakeLauncher, Timer::SignalOnce],
+            Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
+            Self::MinHold(_) => &[Timer::MinHold],
+            Self::Kept => &[Timer::MaxHold],
+            Self::Lost(..) => &[Timer::Echo, Timer::Grace],
+            Self::Stopping(_) => &[Timer::Grace],
+            Self::Confirming(_) | Self::Recording(_) | Self::Released => &[],
+        }
+    }
+
+    /// Returns the next phase, and the actions to perform in order. If there are any, the next
+    /// event is their result.
+    pub(super) fn step(self, event: Event, facts: Facts, options: &RunOptions) -> (Self, Vec<Action>) {
+        use Event::{CmdEnded, Elapsed, LauncherDied, Progress};
+        use Signal::{SIGCONT, SIGKILL, SIGTTIN, SIGTTOU, SIGWINCH};
+        let stay = |actions| (self, actions);
+        match (self, event) {
+            (Self::Running | Self::Confirming(_) | Self::Kept, Event::Lost(lost)) => self.on_loss(lost, options),
+            (Self::Running | Self::Lost(..), LauncherDied) => {
+                Outcome { record: Some(Ending::Signal(SIGKILL).status()), report: None }.kill()
+            }
+            (Self::Running, Elapsed(Timer::MaxHold)) => {
+                (Self::Stopping(Outcome::of(status::TOO_LONG)), vec![TOO_LONG, Action::Terminate])
+            }
+            (Self::Running, Elapsed(Timer::WakeLauncher)) => stay(vec![Action::WakeLauncher]),
+            (Self::Running, Elapsed(Timer::SignalOnce)) => stay(vec![NOT_ENDED, Action::Kill]),
+            (Self::Running, CmdEnded(end)) => {
+                (Self::Confirming(end), vec![Action::Confirm { asks_daemon: end.status() == status::DONE }])
+            }
+
+            (Self::Confirming(end), Progress) => (Self::Recording(end), vec![Action::Record(end.status())]),
+            (Self::Recording(end), Progress) if facts.holds_lock && options.min_hold.is_some() => {
+                (Self::MinHold(end), vec![])
+            }
+            (Self::MinHold(_), Progress | Event::Signal(ArrivedSignal { signal: SIGCONT | SIGWINCH, .. })) => {
+                stay(vec![])
+            }
+            (Self::MinHold(_), Elapsed(Timer::MaxHold)) => {
+                let outcome = Outcome { record: None, report: Some(status::TOO_LONG) };
+                (Self::Stopping(outcome), vec![TOO_LONG, Action::Terminate])
+            }
+            // Any other event ends `--min-hold`. Kept then deals with a loss.
+            (Self::Recording(end) | Self::MinHold(end), _) => {
+                match facts.holds_lock && facts.has_processes && !options.close {
+                    true => (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)]),
+                    false => (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)]),
+                }
+            }
+
+            // A loss that the job is to survive leaves nothing to keep.
+            (Self::Kept, _) if !facts.has_processes || !facts.holds_lock => (Self::Released, vec![Action::Release]),
+            (Self::Kept, Elapsed(Timer::MaxHold)) => (Self::Stopping(Outcome::default()), vec![Action::Terminate]),
+
+            // A first signal would start the job's clean-up beside the next holder.
+            (Self::Lost(outcome, _), _) if facts.is_out_of_time => outcome.kill(),
+            (Self::Lost(_, awaited), Progress | CmdEnded(_)) if awaited.is_pending(facts) => stay(vec![]),
+            (Self::Lost(outcome, _), Progress | CmdEnded(_) | Elapsed(Timer::Grace)) => {
+                (Self::Stopping(outcome), vec![Action::Terminate])
+            }
+
+            (Self::Stopping(outcome), _) if !facts.has_processes => outcome.kill(),
+            (Self::Stopping(outcome), LauncherDied | Elapsed(Timer::Grace)) => outcome.kill(),
+            // Under --max-hold, the lock is still held, and somebody may take it away sooner.
+            (Self::Stopping(_), Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
+
+            (_, Event::Signal(ArrivedSignal { signal: SIGTTIN | SIGTTOU, .. })) => stay(vec![]),
+            (Self::Running | Self::Lost(..), Event::Signal(arrived)) => stay(vec![Action::Forward(arrived)]),
+            (Self::Running | Self::Lost(..), Elapsed(Timer::Echo)) => stay(vec![Action::ForwardDue]),
+            (Self::Kept, Event::Signal(arrived)) => stay(vec![Action::ForwardNow(arrived.signal)]),
+            _ => stay(vec![]),
+        }
+    }
+
+    fn on_loss(self, lost: LostError, options: &RunOptions) -> (Self, Vec<Action>) {
+        if options.on_lost() != OnLost::Kill {
+            return (self, vec![Action::AnnounceLoss(lost)]);
+        }
+        let awaited = match lost {
+            _ if self != Self::Running => Awaited::Nothing,
+            _ if is_daemon_stop(&lost) && options.term_signal() == Signal::SIGTERM => Awaited::Shutdown,
+            LostError::Revoked { .. } | LostError::Replaced { .. } => Awaited::Echoes,
+            _ => Awaited::Nothing,
+        };
+        let outcome = if self == Self::Kept { Outcome::default() } else { Outcome::of(options.lost_status(&lost)) };
+        (Self::Lost(outcome, awaited), vec![Action::AnnounceLoss(lost.clone()), Action::StartStopTime(lost)])
+    }
+}
+
+impl Awaited {
+    fn is_pending(self, facts: Facts) -> bool {
+        let awaits_shutdown = self == Self::Shutdown && !facts.is_stopping;
+        self != Self::Nothing && facts.has_processes && (facts.awaits_echo || awaits_shutdown)
+    }
+}
+
+impl Outcome {
+    /// A revoked session can still record a status. That of `--lost-exit-code 0` would look like a
+    /// success.
+    fn of(status: u8) -> Self {
+        Self { record: (status != status::DONE).then_some(status), report: Some(status) }
+    }
+
+    fn kill(self) -> (Phase, Vec<Action>) {
+        let mut actions = vec![Action::KillAndReap];
+        actions.extend(self.report.map(|_| Action::ReturnTerminal));
+        actions.extend(self.record.map(Action::Record));
+        actions.push(Action::Release);
+        actions.extend(self.report.map(|status| Action::Report(Ending::Status(status), GuardAfterwards::Ends)));
+        (Phase::Released, actions)
+    }
+}
