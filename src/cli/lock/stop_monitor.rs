@@ -13,13 +13,12 @@ use std::thread;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::Signal;
 use nix::sys::socket::{Shutdown, shutdown};
-use nix::unistd::{Pid, getppid};
+use nix::unistd::Pid;
 
 use crate::cli::process::exec::OWN_PROGRAM;
 use crate::cli::process::process_list::is_parent_stopped;
+use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
 /// The first argument that makes a process of our program the monitor. Users do not type it.
@@ -76,8 +75,7 @@ impl Drop for Monitor {
 
 /// The monitor. Its input is the connection.
 pub(crate) fn main(arguments: &[OsString]) -> u8 {
-    let is_parent = |pid: &OsString| *pid == *getppid().to_string();
-    if set_pdeathsig(Signal::SIGKILL).is_err() || !arguments.first().is_some_and(is_parent) {
+    if !arguments.first().is_some_and(die_with) {
         return status::SYSTEM;
     }
     let connection = io::stdin();

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::cli::error::CommandError;
 use crate::cli::process::process_list::is_parent_stopped;
-use crate::cli::process::signals::{SignalReader, raise_unblocked};
+use crate::cli::process::signals::{SignalReader, raise_unblocked, receive};
 use distrilock_client::readiness::watched;
 use distrilock_client::{AcquireError, Client, Held};
 
@@ -77,11 +77,8 @@ impl Suspension {
     /// Finds out whether the job is suspended right now.
     pub(super) async fn is_suspended(&self) -> bool {
         self.set(JobState::Asked);
-        self.state
-            .subscribe()
-            .wait_for(|now| *now != JobState::Asked)
-            .await
-            .is_ok_and(|now| *now == JobState::Suspended)
+        let mut state = self.state.subscribe();
+        state.wait_for(|now| *now != JobState::Asked).await.is_ok_and(|now| *now == JobState::Suspended)
     }
 
     /// Does this work, but drops it if the job is suspended first.
@@ -165,14 +162,10 @@ impl StopSignals {
     }
 
     async fn until_stopped(&self, continued: &mut bool) -> io::Result<()> {
-        loop {
-            let mut ready = self.signals.readable().await?;
-            match self.signals.get_ref().next()?.map(|received| received.signal) {
-                Some(Signal::SIGTSTP) => return Ok(()),
-                Some(_) => *continued = true,
-                None => ready.clear_ready(),
-            }
+        while receive(&self.signals).await?.signal != Signal::SIGTSTP {
+            *continued = true;
         }
+        Ok(())
     }
 }
 

@@ -142,15 +142,14 @@ pub(crate) struct Descendant {
 }
 
 /// The living descendants that /proc shows. Zombies are left out, since they do nothing any more,
-/// but their children are not. `None` if /proc cannot be read.
-pub(crate) fn descendants() -> Option<Vec<Descendant>> {
+/// but their children are not. There are none if /proc cannot be read.
+pub(crate) fn descendants() -> Vec<Descendant> {
     descendants_without(&[])
 }
 
-/// The same without these, and without what descends from them.
-pub(crate) fn descendants_without(others: &[Descendant]) -> Option<Vec<Descendant>> {
-    let numbering = Numbering::read()?;
-    let names = fs::read_dir("/proc").ok()?;
+/// The living descendants, except for `others` and what descends from them.
+pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
+    let (Some(numbering), Ok(names)) = (Numbering::read(), fs::read_dir("/proc")) else { return Vec::new() };
     let numbers = names.filter_map(|name| name.ok()?.file_name().to_str()?.parse::<i32>().ok());
     let all: HashMap<i32, ListedProcess> = numbers.filter_map(|listed| Some((listed, entry(listed)?))).collect();
     let is_other = |listed: i32, process: &ListedProcess| {
@@ -168,7 +167,7 @@ pub(crate) fn descendants_without(others: &[Descendant]) -> Option<Vec<Descendan
     let found = living.filter_map(|(listed, process)| {
         Some(Descendant { pid: numbering.here(*listed)?, listed: *listed, started: process.started })
     });
-    Some(found.collect())
+    found.collect()
 }
 
 impl Descendant {
@@ -194,24 +193,15 @@ impl Descendant {
         is_called(Pid::from_raw(self.listed), name)
     }
 
-    /// What this process would do on a signal, or `None` if it has ended.
-    pub(crate) fn disposition(&self, signal: Signal) -> Option<Disposition> {
+    /// Whether it catches, ignores or blocks a signal. `None` if it has ended.
+    pub(crate) fn handles(&self, signal: Signal) -> Option<bool> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.listed)).ok()?;
         let has = |set: &str| {
             let digits = status.lines().find_map(|line| line.strip_prefix(set))?;
             Some(u64::from_str_radix(digits.trim(), 16).ok()? & (1 << (signal as u32 - 1)) != 0)
         };
-        let default = !has("SigCgt:")? && !has("SigIgn:")? && !has("SigBlk:")?;
-        Some(if default { Disposition::Default } else { Disposition::Own })
+        Some(has("SigCgt:")? || has("SigIgn:")? || has("SigBlk:")?)
     }
-}
-
-/// What a process does on a signal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Disposition {
-    Default,
-    /// The process catches, ignores or blocks it.
-    Own,
 }
 
 #[cfg(test)]
@@ -241,11 +231,11 @@ mod tests {
         assert!(is_usable());
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
-        let found = descendants().unwrap().into_iter().find(|process| process.pid == pid).expect("it lives");
+        let found = descendants().into_iter().find(|process| process.pid == pid).expect("it lives");
         assert_eq!((is_descendant(pid), is_ancestor(pid)), (Some(true), Some(false)));
         assert_eq!((is_descendant(getppid()), is_ancestor(getppid())), (Some(false), Some(true)));
-        assert_eq!(found.disposition(Signal::SIGTERM), Some(Disposition::Default));
-        let others = descendants_without(std::slice::from_ref(&found)).unwrap();
+        assert_eq!(found.handles(Signal::SIGTERM), Some(false));
+        let others = descendants_without(std::slice::from_ref(&found));
         assert!(others.iter().all(|process| process.pid != pid));
         assert_eq!(found.signal(Signal::SIGKILL), Ok(()));
         child.wait().unwrap();

@@ -1,13 +1,16 @@
 //! Signals as values: they are blocked and read from a descriptor (signalfd(2)), so that no handler
 //! is installed, and programs that are started later find every signal as the user left it.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 
 use nix::errno::Errno;
+use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getppid};
+use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::given_signals::GivenSignals;
@@ -48,10 +51,8 @@ impl SignalReader {
     /// ignored, as by nohup(1), stays ignored and is not read.
     pub(crate) fn block(more: &[Signal]) -> Result<Self, Errno> {
         let given = GivenSignals::of_this_process();
-        let mut blocked = SigSet::empty();
         let passed = PASSED_ON.into_iter().filter(|signal| !given.is_ignored(*signal));
-        passed.chain(more.iter().copied()).for_each(|signal| blocked.add(signal));
-        Self::block_only(&blocked)
+        Self::block_only(&passed.chain(more.iter().copied()).collect())
     }
 
     /// Blocks these signals, and opens the descriptor.
@@ -83,11 +84,29 @@ impl AsRawFd for SignalReader {
     }
 }
 
+/// Waits for the next signal.
+///
+/// # Cancel safety
+/// No signal is taken unless it is returned.
+pub(crate) async fn receive(signals: &AsyncFd<SignalReader>) -> io::Result<ReceivedSignal> {
+    loop {
+        let mut ready = signals.readable().await?;
+        match signals.get_ref().next()? {
+            Some(received) => return Ok(received),
+            None => ready.clear_ready(),
+        }
+    }
+}
+
+/// Has this process killed when its parent dies. Returns false if that parent is already gone.
+pub(crate) fn die_with(parent: &OsString) -> bool {
+    set_pdeathsig(Signal::SIGKILL).is_ok() && *parent == *getppid().to_string()
+}
+
 /// Lets a blocked signal have its effect on this process, which may be to stop or to end it, and
 /// blocks it again afterwards.
 pub(crate) fn raise_unblocked(signal: Signal) -> Result<(), Errno> {
-    let mut one = SigSet::empty();
-    one.add(signal);
+    let one = SigSet::from(signal);
     raise(signal)?;
     one.thread_unblock()?;
     one.thread_block()

@@ -9,7 +9,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::process_list::{GUARD_NAME, is_ancestor, is_called};
-use crate::cli::process::signals::SignalReader;
+use crate::cli::process::signals::{SignalReader, receive};
 use distrilock_client::readiness::watched;
 
 /// INT, TERM and HUP. A signal that was ignored when we started stays ignored, as nohup(1) needs
@@ -42,11 +42,9 @@ impl EndSignals {
     /// # Cancel safety
     /// No signal that counts is taken unless it is returned.
     pub(super) async fn next(&self) -> u8 {
-        while let Ok(mut ready) = self.signals.readable().await {
-            match self.signals.get_ref().next() {
-                Ok(Some(received)) if self.outlasts_job && signals_whole_jobs(received.sender) => {}
-                Ok(Some(received)) => return received.signal as u8,
-                Ok(None) | Err(_) => ready.clear_ready(),
+        while let Ok(received) = receive(&self.signals).await {
+            if !(self.outlasts_job && signals_whole_jobs(received.sender)) {
+                return received.signal as u8;
             }
         }
         // The runtime is shutting down.

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -40,10 +41,6 @@ impl GivenProcess {
         }
     }
 
-    pub(super) fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { pid: self.pid, descriptor: self.descriptor.as_ref().map(OwnedFd::try_clone).transpose()? })
-    }
-
     pub(super) fn has_ended(&self) -> bool {
         let Some(descriptor) = &self.descriptor else {
             return kill(self.pid, None) == Err(Errno::ESRCH) || process_list::has_ended(self.pid);
@@ -66,9 +63,10 @@ impl GivenProcess {
 pub(super) struct HoldEnd(Option<oneshot::Receiver<()>>);
 
 impl HoldEnd {
-    /// Watches for the end of a process, and for the end of all readers of an output. A thread
+    /// Watches for the end of a process, and for the end of all readers of our output. A thread
     /// does, since the runtime takes no descriptor of every kind.
-    pub(super) fn of(process: Option<GivenProcess>, output: Option<OwnedFd>) -> io::Result<Self> {
+    pub(super) fn of(process: Option<Arc<GivenProcess>>, until_closed: bool) -> io::Result<Self> {
+        let output = until_closed.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
         if process.is_none() && output.is_none() {
             return Ok(Self(None));
         }
@@ -81,7 +79,7 @@ impl HoldEnd {
             let watched = asked.into_iter().filter_map(|(fd, flags)| Some(PollFd::new(fd?.as_fd(), flags)));
             let mut watched: Vec<PollFd<'_>> = watched.collect();
             while matches!(poll(&mut watched, timeout), Ok(0) | Err(Errno::EINTR))
-                && !process.as_ref().is_some_and(GivenProcess::has_ended)
+                && !process.as_deref().is_some_and(GivenProcess::has_ended)
             {}
             // The process may be ending.
             let _ = sender.send(());

@@ -6,7 +6,7 @@ mod hold_end;
 mod json;
 
 use std::io::{self, BufRead, IsTerminal, Read};
-use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::{getpgid, getpgrp, tcgetpgrp};
@@ -83,9 +83,10 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     let mut signals = EndSignals::new().map_err(CommandError::system("wait for signals"))?;
     let stop_signals = options.acquire.may_be_repeated().then(StopSignals::block).transpose();
     let stop_signals = stop_signals.map_err(CommandError::system("wait for signals"))?;
-    let process = options.pid.map(GivenProcess::open).transpose()?;
+    let process = options.pid.map(GivenProcess::open).transpose()?.map(Arc::new);
     let reads_input = !options.until_signal && !options.until_closed && process.is_none();
-    let mut hold_end = watch(options, process.as_ref()).map_err(CommandError::system("start a thread that waits"))?;
+    let mut hold_end = HoldEnd::of(process.clone(), options.until_closed)
+        .map_err(CommandError::system("start a thread that waits"))?;
     let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);
     let wait = async || plan.obtain().await;
     let acquired = async {
@@ -102,7 +103,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         acquired = acquired => acquired?,
     };
     // Its end may have made the lock free for this very request.
-    if process.as_ref().is_some_and(GivenProcess::has_ended) {
+    if process.as_deref().is_some_and(GivenProcess::has_ended) {
         return release(lock).await;
     }
     // Whoever reads the line may close the input in response, so look first.
@@ -121,10 +122,10 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     } else if is_typed {
         output::message(&escaped(&how_to_release(&lock, options, outlasts_job)));
     }
-    let mut lines = match reads_input {
-        true => Some(input_lines().map_err(CommandError::system("start a thread that reads stdin"))?),
-        false => None,
-    };
+    let (sender, mut lines) = mpsc::channel(1);
+    if reads_input {
+        read_input(sender).map_err(CommandError::system("start a thread that reads stdin"))?;
+    }
     loop {
         tokio::select! {
             biased;
@@ -142,13 +143,13 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
                     () = sleep(time_to_stop(&lock, has_former, &lost)) => {}
                     _ = signals.next() => {}
                     () = hold_end.wait() => {}
-                    () = end_of(&mut lines) => {}
+                    () = async { while lines.recv().await.is_some() {} }, if reads_input => {}
                 }
                 return Err(CommandError::Lost { server: lock.client.server().clone(), lost });
             }
             _ = signals.next() => break,
             () = hold_end.wait() => break,
-            line = next(&mut lines) => match line.as_deref() {
+            line = lines.recv(), if reads_input => match line.as_deref() {
                 // If the lock is lost, the next round says so.
                 Some("verify") => verify(&lock).await.as_ref().map_or(Ok(()), print)?,
                 Some("") => {}
@@ -205,12 +206,6 @@ fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostError) -> Dura
     }
 }
 
-/// Watches for what ends the hold besides signals and the input.
-fn watch(options: &LockOptions, process: Option<&GivenProcess>) -> io::Result<HoldEnd> {
-    let output = options.until_closed.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
-    HoldEnd::of(process.map(GivenProcess::try_clone).transpose()?, output)
-}
-
 /// What the daemon says of the lock; `None` if it is lost.
 async fn verify(AcquiredLock { held, .. }: &AcquiredLock) -> Option<Value> {
     match held.verify().await {
@@ -224,22 +219,8 @@ fn print(object: &Value) -> Result<(), CommandError> {
     output::write(&output::json_line(object)).map_err(CommandError::system("write to stdout, so the lock is released"))
 }
 
-/// The next line of the input, if it is read.
-async fn next(lines: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
-    match lines {
-        Some(lines) => lines.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits for the end of the input, if it is read.
-async fn end_of(lines: &mut Option<mpsc::Receiver<String>>) {
-    while next(lines).await.is_some() {}
-}
-
-/// The lines of stdin. A thread reads them, since a read from a terminal cannot be cancelled.
-fn input_lines() -> io::Result<mpsc::Receiver<String>> {
-    let (sender, lines) = mpsc::channel(1);
+/// Sends the lines of stdin. A thread reads them, since a read from a terminal cannot be cancelled.
+fn read_input(sender: mpsc::Sender<String>) -> io::Result<()> {
     let read = move || {
         let mut input = io::stdin().lock();
         while let Ok(Some(line)) = next_line(&mut input) {
@@ -248,8 +229,7 @@ fn input_lines() -> io::Result<mpsc::Receiver<String>> {
             }
         }
     };
-    std::thread::Builder::new().spawn(read)?;
-    Ok(lines)
+    std::thread::Builder::new().spawn(read).map(drop)
 }
 
 /// Reads a line, and returns the beginning of one that is too long for any command: an endless line

@@ -8,14 +8,12 @@ use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::Signal;
-use nix::unistd::{Pid, getppid};
+use nix::unistd::Pid;
 
 use crate::cli::process::exec::{OWN_PROGRAM, become_program, close_inherited, report_not_run, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::signals::die_with;
 use crate::cli::status;
-use crate::cli::text::output;
 
 /// The first argument that makes a process of our program an exec shim. Users do not type it.
 pub(super) const WORD: &str = "run:start";
@@ -29,27 +27,18 @@ pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) ->
     command
 }
 
-/// Becomes CMD. Returns only if that fails, with the exit status.
-pub(super) fn main(arguments: &[OsString]) -> u8 {
-    let [given_signals, ready, gate, guard, program, rest @ ..] = arguments else { return not_for_people() };
-    let Some(given_signals) = given_signals.to_str().and_then(GivenSignals::from_text) else { return not_for_people() };
+/// Becomes CMD. Returns the exit status if that fails, and `None` for invalid arguments.
+pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
+    let [given_signals, ready, gate, guard, program, rest @ ..] = arguments else { return None };
+    let given_signals = GivenSignals::from_text(given_signals.to_str()?)?;
     // CMD must not outlive the guard, which alone knows whether the lock is held.
-    if set_pdeathsig(Signal::SIGKILL).is_err() || getppid().to_string().as_str() != guard.as_os_str() {
-        return status::SYSTEM;
+    if !die_with(guard) {
+        return Some(status::SYSTEM);
     }
-    let [Some(ready), Some(gate)] = [ready, gate].map(|pipe| pipe.to_str()?.parse().ok()) else {
-        return not_for_people();
-    };
+    let (ready, gate) = (ready.to_str()?.parse().ok()?, gate.to_str()?.parse().ok()?);
     close_inherited(&[ready]);
-    if wait_for_end_of(gate).is_err() {
-        return status::SYSTEM;
-    }
-    report_not_run(program, &become_program(Command::new(program).args(rest), given_signals))
-}
-
-fn not_for_people() -> u8 {
-    output::message("this command line is internal to distrilock run, and not for people");
-    status::USAGE
+    let become_cmd = |()| report_not_run(program, &become_program(Command::new(program).args(rest), given_signals));
+    Some(wait_for_end_of(gate).map_or(status::SYSTEM, become_cmd))
 }
 
 /// Waits until nobody can write to this pipe any more.

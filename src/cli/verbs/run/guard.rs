@@ -48,19 +48,16 @@ pub(super) const WORD: &str = "run:guard";
 /// How long the launcher may take to answer before /proc is asked whether it is stopped.
 const ANSWER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs the guard, and returns its exit status.
-pub(super) fn main(arguments: &[OsString]) -> u8 {
-    let Some(arguments) = GuardArguments::parse(arguments) else {
-        output::message("this command line is internal to distrilock run, and not for people");
-        return status::USAGE;
-    };
+/// Runs the guard, and returns its exit status, or `None` for invalid arguments.
+pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
+    let arguments = GuardArguments::parse(arguments)?;
     output::be_quiet(arguments.line.quiet);
     DISTRILOCK.set_options(arguments.line.servers.typed());
     let ended = open_descriptors().map_err(CommandError::system("guard the command")).and_then(|mut inherited| {
         inherited.retain(|descriptor| !arguments.descriptors.contains(descriptor));
         block_on(async { guard(&arguments, &inherited).await.map_err(CommandError::system("guard the command")) })
     });
-    ended.map_or_else(|error| output::report(&error, status::BUSY), |()| status::DONE)
+    Some(ended.map_or_else(|error| output::report(&error, status::BUSY), |()| status::DONE))
 }
 
 async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {

@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -80,7 +80,7 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
         }
         output::message(&format!("ended with status {status}; waiting for the lock again in {} s", pause.as_secs()));
         if let Some(signal) = launcher.rest(pause).map_err(CommandError::system("wait for signals"))? {
-            return Ok(die_by(signal));
+            return Ok(end_as(Ending::Signal(signal)));
         }
         pause = ELECT_PAUSES[1].min(2 * pause);
     }
@@ -121,13 +121,6 @@ fn run_guard(arguments: &[OsString], shells: Option<[Pid; 2]>) -> Result<(Launch
     Ok((launcher, report.ending))
 }
 
-fn end_as(ending: Ending) -> ExitCode {
-    match ending {
-        Ending::Status(status) => ExitCode::from(status),
-        Ending::Signal(signal) => die_by(signal),
-    }
-}
-
 struct Launcher {
     guard: Pid,
     /// What descended from this process before the guard did, as after `sidecar & exec distrilock
@@ -151,7 +144,7 @@ impl Launcher {
     fn start(arguments: &[OsString], shells: Option<[Pid; 2]>) -> io::Result<(Self, UnixDatagram)> {
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
-        let others = if children::reap()? { Vec::new() } else { descendants().unwrap_or_default() };
+        let others = if children::reap()? { Vec::new() } else { descendants() };
         let signals = SignalReader::block(&[Signal::SIGCHLD, CATCH_UP])?;
         let (reports, report_writer) = pipe2(OFlag::O_CLOEXEC)?;
         let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
@@ -168,16 +161,8 @@ impl Launcher {
     fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
         let mut connection = None;
         loop {
-            let mut ready = [
-                PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
-                PollFd::new(self.reports.as_fd(), PollFlags::POLLIN),
-                PollFd::new(copies.as_fd(), PollFlags::POLLIN),
-            ];
-            match poll(&mut ready, PollTimeout::NONE) {
-                Ok(_) | Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno.into()),
-            }
-            let [signalled, reported, copied] = ready.map(|one| one.any().unwrap_or(false));
+            let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd()];
+            let [signalled, reported, copied] = readable(watched, PollTimeout::NONE)?;
             if copied {
                 connection = connection_copy::receive(copies);
             }
@@ -245,11 +230,7 @@ impl Launcher {
             if left.is_zero() {
                 return Ok(None);
             }
-            let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            match poll(&mut [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)], timeout) {
-                Ok(_) | Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno.into()),
-            }
+            readable([self.signals.as_fd()], PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX))?;
         }
     }
 
@@ -342,12 +323,22 @@ fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3]) -> io::Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(child.id()).expect("process numbers are below 2^22")))
 }
 
-/// Ends this process by the signal that ended CMD, so that a shell sees what it would have seen of
-/// CMD. Returns only if the signal is ignored.
-fn die_by(signal: Signal) -> ExitCode {
-    // CMD has dumped its core if it should; a core of ours would say nothing.
-    let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
-    let _ = raise_unblocked(signal);
-    let number = u8::try_from(signal as i32).expect("signals are below 32");
-    ExitCode::from(status::SIGNALLED + number)
+/// Waits until one of these can be read, and returns which can.
+fn readable<const N: usize>(watched: [BorrowedFd<'_>; N], timeout: PollTimeout) -> Result<[bool; N], Errno> {
+    let mut polled = watched.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
+    match poll(&mut polled, timeout) {
+        Ok(_) | Err(Errno::EINTR) => Ok(polled.map(|one| one.any().unwrap_or(false))),
+        Err(errno) => Err(errno),
+    }
+}
+
+/// Ends this process as CMD ended, so that a shell sees what it would have seen of CMD. An ignored
+/// signal becomes a status.
+fn end_as(ending: Ending) -> ExitCode {
+    if let Ending::Signal(signal) = ending {
+        // CMD has dumped its core if it should; a core of ours would say nothing.
+        let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+        let _ = raise_unblocked(signal);
+    }
+    ExitCode::from(ending.status())
 }

@@ -20,7 +20,7 @@ use super::job::UserJob;
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime, Source};
 use crate::cli::process::exec::take_inherited;
-use crate::cli::process::signals::SignalReader;
+use crate::cli::process::signals::{SignalReader, receive};
 use distrilock_client::readiness::watched;
 
 /// The signal that the kernel sends when the launcher has died. It is also [`CATCH_UP`], so ask
@@ -98,13 +98,10 @@ impl LauncherLink {
         loop {
             tokio::select! {
                 biased;
-                ready = self.signals.readable() => match self.signals.get_ref().next()? {
-                    Some(received) => {
-                        let echo_time = EchoTime::of(received);
-                        return Ok(ArrivedSignal { signal: received.signal, source: Source::Elsewhere, echo_time });
-                    }
-                    None => ready?.clear_ready(),
-                },
+                received = receive(&self.signals) => {
+                    let (received, source) = (received?, Source::Elsewhere);
+                    return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::of(received) });
+                }
                 ready = self.passed_on.readable(), if !self.passed_on_ended.get() => {
                     let mut byte = [0];
                     match self.passed_on.get_ref().read(&mut byte) {
@@ -156,9 +153,6 @@ impl LauncherLink {
     /// Tells the launcher how to end. That ends the launcher, so everything else must be done
     /// before. Only the first report counts.
     pub(super) fn report(&mut self, ending: Ending, guard: GuardAfterwards) -> io::Result<()> {
-        match self.reports.take() {
-            Some(mut reports) => reports.write_all(&Report { ending, guard }.to_bytes()),
-            None => Ok(()),
-        }
+        self.reports.take().map_or(Ok(()), |mut reports| reports.write_all(&Report { ending, guard }.to_bytes()))
     }
 }

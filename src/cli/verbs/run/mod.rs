@@ -72,34 +72,32 @@ use plan::RunPlan;
 
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
 pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
-    match arguments.get(1)?.to_str()? {
-        exec_shim::WORD => Some(exec_shim::main(&arguments[2..])),
-        guard::WORD => Some(guard::main(&arguments[2..])),
+    let status = match arguments.get(1)?.to_str()? {
+        exec_shim::WORD => exec_shim::main(&arguments[2..]),
+        guard::WORD => guard::main(&arguments[2..]),
         stop_monitor::WORD => Some(stop_monitor::main(&arguments[2..])),
         witness::WORD => Some(witness::main(&arguments[2..])),
-        _ => None,
-    }
+        _ => return None,
+    };
+    status.or_else(|| {
+        output::message("this command line is internal to distrilock run, and not for people");
+        Some(status::USAGE)
+    })
 }
 
 /// Runs CMD under a lock. `arguments` are those of the whole command; the guard parses them again.
 /// If it `elects`, CMD runs whenever the lock can be acquired, until a signal ends that.
 pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], elects: bool) -> ExitCode {
-    let plan = match RunPlan::new(options, servers, elects) {
-        Ok(plan) => plan,
-        Err(error) => {
-            let verb = if elects { "elect" } else { "run" };
-            output::complain(&format!("{error}; see distrilock {verb} --help"));
+    let verb = if elects { "elect" } else { "run" };
+    let plan = RunPlan::new(options, servers, elects).map_err(|error| format!("{error}; see distrilock {verb} --help"));
+    let plan = match plan.and_then(|plan| Ok(runs_here(options).map_err(|error| error.to_string())?.then_some(plan))) {
+        Ok(Some(plan)) => plan,
+        Ok(None) => return ExitCode::from(status::DONE),
+        Err(complaint) => {
+            output::complain(&complaint);
             return ExitCode::from(status::USAGE);
         }
     };
-    match runs_here(options) {
-        Ok(true) => {}
-        Ok(false) => return ExitCode::from(status::DONE),
-        Err(error) => {
-            output::complain(&error.to_string());
-            return ExitCode::from(status::USAGE);
-        }
-    }
     let ended = match (elects, options.no_fork) {
         (true, _) => launcher::elect(arguments),
         (false, true) => return no_fork::main(&plan),

@@ -9,41 +9,30 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 
 use super::children;
-use crate::cli::process::process_list::{
-    Descendant, Disposition, GUARD_NAME, descendants, descendants_without, has_ended,
-};
+use crate::cli::process::process_list::{Descendant, GUARD_NAME, descendants, descendants_without, has_ended};
 use crate::cli::text::output;
 
-/// Sends a signal to every descendant that is not in this process group. One that we may not signal
-/// is reported when it is to be killed.
+/// Sends a signal to every descendant that is not in this process group.
 pub(super) fn signal_outside(group: Pid, signal: Signal) {
-    for process in descendants().unwrap_or_default() {
-        if !is_in(&process, group) {
-            let _ = process.signal(signal);
-        }
-    }
+    signal_each(descendants().iter().filter(|process| !is_in(process, group)), signal);
 }
 
-/// The same after that group has had a signal. A `distrilock run` in it has passed that on, so its
-/// guard is left out with all that it guards.
+/// Sends a signal to the descendants that one to this group has not reached. A `distrilock run` in
+/// the group has passed it on, so its guard is left out with all that it guards.
 pub(super) fn signal_unreached(group: Pid, signal: Signal) {
-    let mut guards = descendants().unwrap_or_default();
-    guards.retain(|process| process.is_called(GUARD_NAME));
-    for process in descendants_without(&guards).unwrap_or_default() {
-        if !is_in(&process, group) {
-            let _ = process.signal(signal);
-        }
-    }
+    let guards: Vec<_> = descendants().into_iter().filter(|process| process.is_called(GUARD_NAME)).collect();
+    signal_each(descendants_without(&guards).iter().filter(|process| !is_in(process, group)), signal);
 }
 
 /// Sends a signal to the descendants in this process group. If no process is left in the group, the
 /// kernel may use its number again; killpg(2) would reach strangers then.
 pub(super) fn signal_group(group: Pid, signal: Signal) {
-    for process in descendants().unwrap_or_default() {
-        if is_in(&process, group) {
-            let _ = process.signal(signal);
-        }
-    }
+    signal_each(descendants().iter().filter(|process| is_in(process, group)), signal);
+}
+
+/// A process that we may not signal is reported when it is to be killed.
+fn signal_each<'a>(processes: impl Iterator<Item = &'a Descendant>, signal: Signal) {
+    processes.for_each(|process| _ = process.signal(signal));
 }
 
 fn is_in(process: &Descendant, group: Pid) -> bool {
@@ -53,8 +42,7 @@ fn is_in(process: &Descendant, group: Pid) -> bool {
 /// Whether this descendant lives on though the signal would have ended it, so that it cannot have
 /// got it.
 pub(super) fn would_end(pid: Pid, signal: Signal) -> bool {
-    let found = descendants().unwrap_or_default().into_iter().find(|process| process.pid == pid);
-    found.is_some_and(|process| process.disposition(signal) == Some(Disposition::Default))
+    descendants().iter().any(|process| process.pid == pid && process.handles(signal) == Some(false))
 }
 
 /// Kills every descendant, in as many attempts as it takes: processes may fork meanwhile, and
@@ -98,7 +86,7 @@ impl KillAll {
     pub(super) fn attempt(&mut self) -> Result<Option<Duration>, Errno> {
         self.attempts += 1;
         let (mut killed, mut refused) = (Vec::new(), Vec::new());
-        for process in descendants_without(&self.others).unwrap_or_default() {
+        for process in descendants_without(&self.others) {
             match process.signal(Signal::SIGKILL) {
                 Ok(()) => killed.push(process.pid),
                 Err(Errno::ESRCH) => {}

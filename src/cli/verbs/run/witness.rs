@@ -4,12 +4,13 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use nix::sys::prctl::{set_name, set_pdeathsig};
+use nix::sys::prctl::set_name;
 use nix::sys::signal::{SigSet, Signal, kill};
-use nix::unistd::{Pid, getppid, pause};
+use nix::unistd::{Pid, pause};
 
 use super::children::{self, Ending};
 use crate::cli::process::exec::OWN_PROGRAM;
+use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
 /// The first argument that makes a process of our program a witness. Users do not type it.
@@ -20,8 +21,7 @@ pub(super) fn main(arguments: &[std::ffi::OsString]) -> u8 {
     let _ = set_name(c"lock-witness");
     let mut others = SigSet::all();
     others.remove(Signal::SIGINT);
-    let is_set = others.thread_set_mask().and_then(|()| set_pdeathsig(Signal::SIGKILL)).is_ok();
-    while is_set && arguments.first().is_some_and(|guard| guard == getppid().to_string().as_str()) {
+    while others.thread_set_mask().is_ok() && arguments.first().is_some_and(die_with) {
         pause();
     }
     status::SYSTEM
