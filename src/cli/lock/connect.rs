@@ -68,6 +68,14 @@ pub(crate) async fn connect_to_ask(servers: &ServerOptions) -> Result<Client, Co
     connect(only_asking(), &introduction(None, None), servers, &TimeLimit::at_most(None)).await
 }
 
+/// Runs a verb that only asks, over one connection.
+pub(crate) fn ask<T>(
+    servers: &ServerOptions,
+    verb: impl AsyncFnOnce(&Client) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    block_on(async { verb(&connect_to_ask(servers).await?).await })
+}
+
 /// Connects to this server, in place of those that are named, to ask it something in passing.
 pub(crate) async fn connect_beside(server: Server, servers: &ServerOptions) -> Result<Client, CommandError> {
     let time = servers.connect_timeout.map_or(BESIDE_WITHIN, |time| time.min(BESIDE_WITHIN));

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use crate::account::LockView;
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::lists;
 use crate::cli::lock::other_log::described;
@@ -24,19 +23,18 @@ use distrilock_client::{Client, RequestError, SessionInfo, Welcome};
 const PROBE: &str = "distrilock-status";
 
 /// Asks everything that there is to ask, and prints it on one screen.
-pub(super) fn main(options: &StatusOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        let known = DaemonStatus::ask(&client, servers).await?;
-        print(&if options.json { known.to_json(&client) } else { known.to_text(&client) })?;
-        Ok(match &known {
-            DaemonStatus { storage: Err(_), .. } => status::SYSTEM,
-            DaemonStatus { health, .. } if health.is_failing() => status::SYSTEM,
-            DaemonStatus { others, .. } if others.iter().any(|other| other.use_of_directory == Ok(false)) => {
-                status::USAGE
-            }
-            _ => status::DONE,
-        })
+pub(super) async fn main(
+    client: &Client,
+    options: &StatusOptions,
+    servers: &ServerOptions,
+) -> Result<u8, CommandError> {
+    let known = DaemonStatus::ask(client, servers).await?;
+    print(&if options.json { known.to_json(client) } else { known.to_text(client) })?;
+    Ok(match &known {
+        DaemonStatus { storage: Err(_), .. } => status::SYSTEM,
+        DaemonStatus { health, .. } if health.is_failing() => status::SYSTEM,
+        DaemonStatus { others, .. } if others.iter().any(|other| other.use_of_directory == Ok(false)) => status::USAGE,
+        _ => status::DONE,
     })
 }
 

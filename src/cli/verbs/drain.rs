@@ -7,7 +7,7 @@ use nix::unistd::getpgrp;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask, servers_of};
+use crate::cli::lock::connect::servers_of;
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::waiting::{self, Audience};
 use crate::cli::options::invocation::DISTRILOCK;
@@ -26,54 +26,47 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LOCKS_SHOWN_MAX: usize = 20;
 
 /// Drains the daemon and waits until nothing is held, or lets it grant again.
-pub(super) fn main(options: &DrainOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        let held_count = client.drain(options.end).await.map_err(CommandError::request(&client))?.locks;
-        let node = escaped(&client.welcome().node);
-        if servers_of(servers)?.len() > 1 {
-            message(&format!(
-                "of the servers that are named, this affects only {}; choose one with --server",
-                client.server()
-            ));
+pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    let held_count = client.drain(options.end).await.map_err(CommandError::request(client))?.locks;
+    let node = escaped(&client.welcome().node);
+    if servers_of(servers)?.len() > 1 {
+        message(&format!(
+            "of the servers that are named, this affects only {}; choose one with --server",
+            client.server()
+        ));
+    }
+    if options.end {
+        let health = DaemonHealth::ask(client).await;
+        match health.problems().iter().find(|problem| problem.impact != Impact::Degraded) {
+            Some(problem) => message(&format!("the drain of {node} has ended, but {}", escaped(&problem.to_string()))),
+            None => print(&format!("the daemon at {node} grants locks again\n"))?,
         }
-        if options.end {
-            let health = DaemonHealth::ask(&client).await;
-            match health.problems().iter().find(|problem| problem.impact != Impact::Degraded) {
-                Some(problem) => {
-                    message(&format!("the drain of {node} has ended, but {}", escaped(&problem.to_string())))
-                }
-                None => print(&format!("the daemon at {node} grants locks again\n"))?,
-            }
-            return Ok(status::DONE);
+        return Ok(status::DONE);
+    }
+    print(&format!(
+        "the daemon at {node} grants nothing new until {DISTRILOCK} drain --end, or until it is restarted\n"
+    ))?;
+    let left = held(client).await?;
+    print(&left.iter().take(LOCKS_SHOWN_MAX).map(line).collect::<String>())?;
+    let drained = async {
+        tokio::select! {
+            drained = until_nothing_is_held(client, held_count) => drained,
+            never = waiting::show_with(Audience::Job(getpgrp()), async |_| describe(&held(client).await.ok()?)) => match never {},
         }
-        print(&format!(
-            "the daemon at {node} grants nothing new until {DISTRILOCK} drain --end, or until it is restarted\n"
-        ))?;
-        let left = held(&client).await?;
-        print(&left.iter().take(LOCKS_SHOWN_MAX).map(line).collect::<String>())?;
-        let drained = async {
-            tokio::select! {
-                drained = until_nothing_is_held(&client, held_count) => drained,
-                never = waiting::show_with(Audience::Job(getpgrp()), async |_| describe(&held(&client).await.ok()?)) => match never {},
-            }
-        };
-        let is_drained = match options.wait {
-            Some(time) => match timeout(time, drained).await {
-                Ok(drained) => drained?,
-                Err(_) => return Ok(status::BUSY),
-            },
-            None => drained.await?,
-        };
-        if !is_drained {
-            message(
-                "the daemon grants locks again, since the drain was ended or the daemon restarted; do not stop it yet",
-            );
-            return Ok(status::BUSY);
-        }
-        print("nothing is held any more: the daemon can be stopped\n")?;
-        Ok(status::DONE)
-    })
+    };
+    let is_drained = match options.wait {
+        Some(time) => match timeout(time, drained).await {
+            Ok(drained) => drained?,
+            Err(_) => return Ok(status::BUSY),
+        },
+        None => drained.await?,
+    };
+    if !is_drained {
+        message("the daemon grants locks again, since the drain was ended or the daemon restarted; do not stop it yet");
+        return Ok(status::BUSY);
+    }
+    print("nothing is held any more: the daemon can be stopped\n")?;
+    Ok(status::DONE)
 }
 
 /// Waits until nothing is held, and returns whether the daemon is still drained. A list lacks the

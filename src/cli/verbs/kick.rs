@@ -10,7 +10,7 @@ use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::account::{Account, Membership};
-use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask, servers_of};
+use crate::cli::lock::connect::{connect_beside, servers_of};
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -32,17 +32,14 @@ const ENDED_WITHIN: Duration = Duration::from_secs(10);
 const ENDED_POLL: Duration = Duration::from_millis(50);
 
 /// Tells the session, or the holders of the lock, and says who was told.
-pub(super) fn main(options: &KickOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        match &options.whom {
-            Whom::Session { session, node } => kick_session(&client, session, node.as_deref(), options, servers).await,
-            Whom::Holders(names) => {
-                let name = names.0.first().expect("it is a single name");
-                kick_both(&client, names, name, options, servers).await
-            }
+pub(super) async fn main(client: &Client, options: &KickOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    match &options.whom {
+        Whom::Session { session, node } => kick_session(client, session, node.as_deref(), options, servers).await,
+        Whom::Holders(names) => {
+            let name = names.0.first().expect("it is a single name");
+            kick_both(client, names, name, options, servers).await
         }
-    })
+    }
 }
 
 /// Tells the holders of a lock, under each name that it has. Most holders have it under both.

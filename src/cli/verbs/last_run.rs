@@ -10,11 +10,10 @@ use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
+use crate::cli::options::LastRunOptions;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
-use crate::cli::options::{LastRunOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::delay;
 use crate::cli::text::jobs::Job;
@@ -27,27 +26,24 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Reports on each name, or forgets its last run. The status says whether all of them were free,
 /// and then whether a run is recorded for each.
-pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        let mut status = status::DONE;
-        for name in &options.names.0 {
-            let (said, is_held, reasons) = match options.forget {
-                true => forget(&client, &options.names, name)
-                    .await
-                    .map(|(said, is_held)| (Some(said), is_held, String::new()))?,
-                false => tell(&client, &options.names, name).await?,
-            };
-            if is_held {
-                status = status::BUSY;
-            } else if said.is_none() && status == status::DONE {
-                status = options.no_run_exit_code.unwrap_or(status::DONE);
-            }
-            let said = said.as_deref().unwrap_or("no run is recorded");
-            print(&format!("{}: {said}{reasons}\n", escaped(&shown(name.as_str()))))?;
+pub(super) async fn main(client: &Client, options: &LastRunOptions) -> Result<u8, CommandError> {
+    let mut status = status::DONE;
+    for name in &options.names.0 {
+        let (said, is_held, reasons) = match options.forget {
+            true => forget(client, &options.names, name)
+                .await
+                .map(|(said, is_held)| (Some(said), is_held, String::new()))?,
+            false => tell(client, &options.names, name).await?,
+        };
+        if is_held {
+            status = status::BUSY;
+        } else if said.is_none() && status == status::DONE {
+            status = options.no_run_exit_code.unwrap_or(status::DONE);
         }
-        Ok(status)
-    })
+        let said = said.as_deref().unwrap_or("no run is recorded");
+        print(&format!("{}: {said}{reasons}\n", escaped(&shown(name.as_str()))))?;
+    }
+    Ok(status)
 }
 
 /// What is recorded under a name, whether somebody holds it, and what may keep runs from starting.

@@ -32,6 +32,7 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use super::lock::connect::ask;
 use super::options::invocation::DISTRILOCK;
 use super::options::{CommandLine, Verb};
 use super::status;
@@ -52,20 +53,20 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
         Verb::Try(options) => lock::main_of_try(options, servers),
         Verb::Hold(options) => hold::main(&options, servers),
         Verb::Verify(options) => verify::main(&options),
-        Verb::Peek(options) => peek::main(&options, servers),
-        Verb::Who(options) => peek::main_of_who(&options, servers),
+        Verb::Peek(options) => ask(servers, async |client| peek::main(client, &options, false).await),
+        Verb::Who(options) => ask(servers, async |client| peek::main(client, &options, true).await),
         Verb::Ls(options) => ls::main(&options, servers),
         Verb::Watch(options) => watch::main(&options, servers),
-        Verb::Status(options) => daemon_status::main(&options, servers),
+        Verb::Status(options) => ask(servers, async |client| daemon_status::main(client, &options, servers).await),
         Verb::Pool(options) => pool::main(&options, servers),
-        Verb::Pause(options) => pool::pause::main(&options, servers),
-        Verb::Resume(options) => pool::resume::main(&options, servers),
-        Verb::Kick(options) => kick::main(&options, servers),
-        Verb::Drain(options) => drain::main(&options, servers),
+        Verb::Pause(options) => ask(servers, async |client| pool::pause::main(client, &options).await),
+        Verb::Resume(options) => ask(servers, async |client| pool::resume::main(client, &options).await),
+        Verb::Kick(options) => ask(servers, async |client| kick::main(client, &options, servers).await),
+        Verb::Drain(options) => ask(servers, async |client| drain::main(client, &options, servers).await),
         Verb::Wait(options) => wait::main(&options, servers),
-        Verb::LastRun(options) => last_run::main(&options, servers),
-        Verb::Sequence(options) => sequence::main(&options, servers),
-        Verb::Ping(options) => ping::main(&options, servers),
+        Verb::LastRun(options) => ask(servers, async |client| last_run::main(client, &options).await),
+        Verb::Sequence(options) => ask(servers, async |client| sequence::main(client, &options).await),
+        Verb::Ping(options) => ask(servers, async |client| ping::main(client, &options).await),
         Verb::Fence(options) => fence::main(&options),
         Verb::Bench(options) => bench::main(&options, servers),
         Verb::Doctor(options) => doctor::main(&options, servers),

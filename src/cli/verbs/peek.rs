@@ -4,11 +4,10 @@
 use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, Membership, skipped_runs, warn_if_failing};
-use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::lock::holders;
+use crate::cli::options::PeekOptions;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
-use crate::cli::options::{PeekOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
@@ -20,21 +19,11 @@ use distrilock_protocol::want::Mode;
 /// How many free members `who` names.
 const MEMBERS_NAMED_MAX: usize = 32;
 
-/// Reports on each name. The status says whether any of them is held.
-pub(super) fn main(options: &PeekOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(report(options, servers, false))
-}
-
-/// Reports everything that is known of each name.
-pub(super) fn main_of_who(options: &PeekOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(report(options, servers, true))
-}
-
-async fn report(options: &PeekOptions, servers: &ServerOptions, in_full: bool) -> Result<u8, CommandError> {
-    let client = connect_to_ask(servers).await?;
+/// Reports on each name, for `who` in full. The status says whether any of them is held.
+pub(super) async fn main(client: &Client, options: &PeekOptions, in_full: bool) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &options.names.0 {
-        let (text, own) = report_on(&client, name, options, in_full).await.map_err(CommandError::request(&client))?;
+        let (text, own) = report_on(client, name, options, in_full).await.map_err(CommandError::request(client))?;
         status = status.max(own);
         match print(&text) {
             // The status still says whether it is held.
@@ -43,7 +32,7 @@ async fn report(options: &PeekOptions, servers: &ServerOptions, in_full: bool) -
         }
     }
     if in_full {
-        warn_if_failing(&client).await;
+        warn_if_failing(client).await;
     }
     Ok(status)
 }

@@ -5,35 +5,31 @@ use std::time::Instant;
 use serde_json::json;
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
-use crate::cli::options::{PingOptions, ServerOptions};
+use crate::cli::options::PingOptions;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, json_line, print};
-use distrilock_client::Welcome;
+use distrilock_client::{Client, Welcome};
 
 /// Asks once, and prints how long the answer took and what the daemon says about itself.
-pub(super) fn main(options: &PingOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        let sent = Instant::now();
-        client.ping().await.map_err(CommandError::request(&client))?;
-        let took = sent.elapsed();
-        let Welcome { version, node, directory, dead_after_ms, session, .. } = client.welcome();
-        if options.json {
-            print(&json_line(&json!({
-                "server": client.server().to_string(), "answered_us": u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-                "node": node, "directory": directory, "version": version, "dead_after_ms": dead_after_ms,
-                "session": session,
-            })))?;
-            return Ok(status::DONE);
-        }
-        print(&format!(
-            "{} answers after {:.3} ms: node {}, directory {}, protocol {version}, a silent peer counts as dead after {dead_after_ms} ms\n",
-            client.server(),
-            took.as_secs_f64() * 1000.0,
-            escaped(node),
-            escaped(directory),
-        ))?;
-        Ok(status::DONE)
-    })
+pub(super) async fn main(client: &Client, options: &PingOptions) -> Result<u8, CommandError> {
+    let sent = Instant::now();
+    client.ping().await.map_err(CommandError::request(client))?;
+    let took = sent.elapsed();
+    let Welcome { version, node, directory, dead_after_ms, session, .. } = client.welcome();
+    if options.json {
+        print(&json_line(&json!({
+            "server": client.server().to_string(), "answered_us": u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            "node": node, "directory": directory, "version": version, "dead_after_ms": dead_after_ms,
+            "session": session,
+        })))?;
+        return Ok(status::DONE);
+    }
+    print(&format!(
+        "{} answers after {:.3} ms: node {}, directory {}, protocol {version}, a silent peer counts as dead after {dead_after_ms} ms\n",
+        client.server(),
+        took.as_secs_f64() * 1000.0,
+        escaped(node),
+        escaped(directory),
+    ))?;
+    Ok(status::DONE)
 }

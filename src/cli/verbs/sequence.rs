@@ -2,32 +2,28 @@
 //! forget it.
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::options::SequenceOptions;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, shown};
-use crate::cli::options::{SequenceOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
 use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RecordedSequence, RequestError, shell};
 
 /// Prints a line for each name.
-pub(super) fn main(options: &SequenceOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        for name in &options.names.0 {
-            let highest = ask(&client, name, options.reset).await.map_err(|error| failure(&client, error))?;
-            let said = match (highest.sequence.zip(highest.by), options.reset) {
-                (Some((sequence, by)), false) => format!("{sequence}, by {by}"),
-                (Some((sequence, _)), true) => format!("reset; the number was {sequence}"),
-                (None, _) => "no sequence number is recorded".to_owned(),
-            };
-            print(&format!("{}\n", escaped(&format!("{}: {said}", shown(name.as_str())))))?;
-            if highest.sequence.is_none() {
-                warn_of_no_record(options, name);
-            }
+pub(super) async fn main(client: &Client, options: &SequenceOptions) -> Result<u8, CommandError> {
+    for name in &options.names.0 {
+        let highest = ask(client, name, options.reset).await.map_err(|error| failure(client, error))?;
+        let said = match (highest.sequence.zip(highest.by), options.reset) {
+            (Some((sequence, by)), false) => format!("{sequence}, by {by}"),
+            (Some((sequence, _)), true) => format!("reset; the number was {sequence}"),
+            (None, _) => "no sequence number is recorded".to_owned(),
+        };
+        print(&format!("{}\n", escaped(&format!("{}: {said}", shown(name.as_str())))))?;
+        if highest.sequence.is_none() {
+            warn_of_no_record(options, name);
         }
-        Ok(status::DONE)
-    })
+    }
+    Ok(status::DONE)
 }
 
 /// A name without a record may not be the one that was meant.

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::base::name_pattern;
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::lock::connect::ask;
 use crate::cli::options::ServerOptions;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{NamePattern, exact_names, is_chosen, shown};
@@ -32,7 +32,7 @@ use set::{change_one, members_of};
 pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let change = |change: Change, reply| {
         change.check().map_err(SettingsError::from)?;
-        block_on(async { change_one(&connect_to_ask(servers).await?, change, reply).await })
+        ask(servers, async |client| change_one(client, change, reply).await)
     };
     match &options.verb {
         PoolVerb::Set { size, hosts: lists, reply, configured, members } => {
@@ -47,17 +47,17 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
         PoolVerb::Rm { reply, configured, members, .. } => {
             change(Change::Remove { name: configured.clone(), members: members.clone() }, *reply)
         }
-        PoolVerb::Ls { json, configured } => block_on(async {
-            let names = chosen(&connect_to_ask(servers).await?, configured).await?;
+        PoolVerb::Ls { json, configured } => ask(servers, async |client| {
+            let names = chosen(client, configured).await?;
             let lines = || names.iter().map(|settings| json_line(&json!(settings))).collect();
             print(&if *json { lines() } else { table::table(&names) }).map(|()| status::DONE)
         }),
-        PoolVerb::Export => block_on(async {
-            print(&file::write(&chosen(&connect_to_ask(servers).await?, &[]).await?)).map(|()| status::DONE)
-        }),
+        PoolVerb::Export => {
+            ask(servers, async |client| print(&file::write(&chosen(client, &[]).await?)).map(|()| status::DONE))
+        }
         PoolVerb::Apply { dry_run, reply, file } => {
             let wanted = read(file).map_err(|error| SettingsError::File { path: file.display().to_string(), error })?;
-            block_on(async { apply(&connect_to_ask(servers).await?, &wanted, *dry_run, *reply).await })
+            ask(servers, async |client| apply(client, &wanted, *dry_run, *reply).await)
         }
     }
 }

@@ -7,48 +7,43 @@ use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
 use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
-use crate::cli::options::ServerOptions;
 use crate::cli::options::paths::split_pattern;
 use crate::cli::options::pool::PauseOptions;
 use crate::cli::text::output::escaped;
 use crate::cli::text::pause;
-use distrilock_client::{Change, NameSettings, Pause, TEXT_PREFIX};
+use distrilock_client::{Change, Client, NameSettings, Pause, TEXT_PREFIX};
 use distrilock_protocol::v1::is_pattern;
 
 /// Pauses a name, a pattern or a member.
-pub(in crate::cli::verbs) fn main(options: &PauseOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let client = connect_to_ask(servers).await?;
-        let all = client.settings().await.map_err(failure(&client))?;
-        let (targets, reason) = (targets(options, &all)?, &options.reason);
-        let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, reason, options.until));
-        // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
-        let probe = Change::lift(targets[0].name, targets[0].member, reason);
-        let (done, stacks) = match client.configure([probe].into_iter().chain(pauses())).await {
-            Err(error) if is_unknown_change(&error) => {
-                if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, &all)) {
-                    return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
-                }
-                (client.configure(pauses()).await, false)
+pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions) -> Result<u8, CommandError> {
+    let all = client.settings().await.map_err(failure(client))?;
+    let (targets, reason) = (targets(options, &all)?, &options.reason);
+    let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, reason, options.until));
+    // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
+    let probe = Change::lift(targets[0].name, targets[0].member, reason);
+    let (done, stacks) = match client.configure([probe].into_iter().chain(pauses())).await {
+        Err(error) if is_unknown_change(&error) => {
+            if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, &all)) {
+                return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
             }
-            done => (done, true),
-        };
-        let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
-        let mut lines = Vec::new();
-        for target in &targets {
-            lines.push(format!("{target} is paused until {until}"));
-            lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
-                true => format!("it also stays {}", pause::describe(old)),
-                false => format!("before, it was {}", pause::describe(old)),
-            }));
+            (client.configure(pauses()).await, false)
         }
-        let said = lines.iter().map(|line| escaped(line) + "\n").collect();
-        let status = report(&done.map_err(failure(&client))?, options.what.reply, said)?;
-        warn_of_name(&options.what.configured.typed, &all);
-        warn_of_members(targets[0], reason, &all);
-        Ok(status)
-    })
+        done => (done, true),
+    };
+    let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
+    let mut lines = Vec::new();
+    for target in &targets {
+        lines.push(format!("{target} is paused until {until}"));
+        lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
+            true => format!("it also stays {}", pause::describe(old)),
+            false => format!("before, it was {}", pause::describe(old)),
+        }));
+    }
+    let said = lines.iter().map(|line| escaped(line) + "\n").collect();
+    let status = report(&done.map_err(failure(client))?, options.what.reply, said)?;
+    warn_of_name(&options.what.configured.typed, &all);
+    warn_of_members(targets[0], reason, &all);
+    Ok(status)
 }
 
 /// What to pause. The name of a member means the member, and the lock of that name as well.

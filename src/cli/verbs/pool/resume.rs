@@ -5,8 +5,6 @@ use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
 use crate::base::name_pattern::matches;
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::{block_on, connect_to_ask};
-use crate::cli::options::ServerOptions;
 use crate::cli::options::pool::{PausedOptions, ResumeOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
@@ -18,34 +16,32 @@ use distrilock_protocol::v1::is_pattern;
 const RELATED_MAX: usize = 10;
 
 /// Ends pauses. The status says whether another one still applies.
-pub(in crate::cli::verbs) fn main(options: &ResumeOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    block_on(async {
-        let (client, reason) = (connect_to_ask(servers).await?, options.reason.as_deref());
-        let all = client.settings().await.map_err(failure(&client))?;
-        let named = Target::named(&options.what, &all)?;
-        let targets: Vec<_> = named.iter().copied().chain(implied(&options.what, named[0], &all)).collect();
-        let done = send(&client, &targets, reason, &all).await?;
-        let status = report(&done, options.what.reply, outcome(&targets, reason, &all))?;
-        let left = client.pauses().await.map_err(failure(&client))?;
-        let is_paused = say_what_applies(&client, &targets, &left).await;
-        // From another directory, a relative pattern misses the paths that it has paused.
-        let elsewhere = format!("/{}", options.what.configured.typed);
-        let is_meant = |other: Target<'_>| {
-            (done.changed == 0 && !is_paused && named.iter().any(|it| is_related(*it, other)))
-                || (elsewhere[1..].contains('/') && other.name.ends_with(&elsewhere))
-        };
-        for (other, pause) in each_pause(&left).filter(|(other, _)| is_meant(*other)).take(RELATED_MAX) {
-            warn(&format!("{other} stays {pause}; to end that: {}", command(other, pause, &left)));
-        }
-        if let (0, Some(member)) = (done.changed, named[0].member)
-            && !named[0].settings(&all).is_some_and(|pool| has_member(pool, member))
-        {
-            warn(&format!("{} has no member {member}", Target::new(named[0].name, None)));
-        }
-        // Whoever resumes a pattern does not ask whether one lock is free of pauses.
-        let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
-        Ok(if is_busy { status.max(status::BUSY) } else { status })
-    })
+pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions) -> Result<u8, CommandError> {
+    let reason = options.reason.as_deref();
+    let all = client.settings().await.map_err(failure(client))?;
+    let named = Target::named(&options.what, &all)?;
+    let targets: Vec<_> = named.iter().copied().chain(implied(&options.what, named[0], &all)).collect();
+    let done = send(client, &targets, reason, &all).await?;
+    let status = report(&done, options.what.reply, outcome(&targets, reason, &all))?;
+    let left = client.pauses().await.map_err(failure(client))?;
+    let is_paused = say_what_applies(client, &targets, &left).await;
+    // From another directory, a relative pattern misses the paths that it has paused.
+    let elsewhere = format!("/{}", options.what.configured.typed);
+    let is_meant = |other: Target<'_>| {
+        (done.changed == 0 && !is_paused && named.iter().any(|it| is_related(*it, other)))
+            || (elsewhere[1..].contains('/') && other.name.ends_with(&elsewhere))
+    };
+    for (other, pause) in each_pause(&left).filter(|(other, _)| is_meant(*other)).take(RELATED_MAX) {
+        warn(&format!("{other} stays {pause}; to end that: {}", command(other, pause, &left)));
+    }
+    if let (0, Some(member)) = (done.changed, named[0].member)
+        && !named[0].settings(&all).is_some_and(|pool| has_member(pool, member))
+    {
+        warn(&format!("{} has no member {member}", Target::new(named[0].name, None)));
+    }
+    // Whoever resumes a pattern does not ask whether one lock is free of pauses.
+    let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
+    Ok(if is_busy { status.max(status::BUSY) } else { status })
 }
 
 fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)> {
