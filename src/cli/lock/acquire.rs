@@ -236,11 +236,17 @@ pub(crate) async fn acquire(
     let held = match acquired.await.ok_or_else(no_answer)?.map_err(CommandError::OwnLock)? {
         Ok(held) => held,
         Err(error) => {
-            let error = nesting::expired_if_brief(error, plan);
+            let mut error = nesting::expired_if_brief(error, plan);
             if let Some(name) = nesting::own_lock(&error, options) {
                 return Err(CommandError::OwnLock(name));
             }
-            let error = refusal::explained(&client, plan, about(&options.names.0, error)).await;
+            // The daemon names the lock only if it is one of several.
+            if let AcquireError::Busy { lock, .. } | AcquireError::Timeout { lock, .. } = &mut error
+                && let [name] = &options.names.0[..]
+            {
+                lock.get_or_insert_with(|| name.clone());
+            }
+            let error = refusal::explained(&client, plan, error).await;
             if options.verbose && error.is_busy() {
                 say_who_holds(&client, options).await;
             }
@@ -251,16 +257,6 @@ pub(crate) async fn acquire(
         output::message(&format!("the lock was granted after {:.3} s", began.elapsed().as_secs_f64()));
     }
     Ok(AcquiredLock { client, held })
-}
-
-/// Adds its lock to a refusal: the daemon names it only if it is one of several.
-fn about(names: &[LockName], error: AcquireError) -> AcquireError {
-    let [name] = names else { return error };
-    match error {
-        AcquireError::Busy { message, lock: None } => AcquireError::Busy { message, lock: Some(name.clone()) },
-        AcquireError::Timeout { message, lock: None } => AcquireError::Timeout { message, lock: Some(name.clone()) },
-        error => error,
-    }
 }
 
 async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, AcquireError> {

@@ -31,30 +31,18 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -
     runtime.block_on(work)
 }
 
-/// The servers to try: those on the command line, otherwise those that the environment or the files
-/// name, otherwise that of this host.
-pub(crate) fn servers_of(options: &ServerOptions) -> Result<Vec<Server>, CommandError> {
-    match &options.named[..] {
-        [] => Ok(Server::defaults()?),
-        named => Ok(named.iter().flat_map(|list| list.0.clone()).collect()),
-    }
-}
-
 /// Adds the client's credentials and trusted authorities from the command line, and for the rest
 /// from the environment and the files.
-fn with_credentials(builder: Builder, options: &ServerOptions) -> Result<Builder, CommandError> {
-    let builder = match &options.ca {
-        Some(ca) => builder.ca(ca),
-        None => builder,
-    };
-    let builder = match (&options.cert, &options.key) {
-        (Some(certificate), Some(key)) => builder.certificate(certificate, key),
-        _ => builder,
-    };
-    let builder = match &options.token_file {
-        Some(file) => builder.token_file(file)?,
-        None => builder,
-    };
+fn with_credentials(mut builder: Builder, options: &ServerOptions) -> Result<Builder, CommandError> {
+    if let Some(ca) = &options.ca {
+        builder = builder.ca(ca);
+    }
+    if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
+        builder = builder.certificate(certificate, key);
+    }
+    if let Some(file) = &options.token_file {
+        builder = builder.token_file(file)?;
+    }
     Ok(builder.defaults()?)
 }
 
@@ -91,7 +79,7 @@ pub(crate) async fn connect(
     options: &ServerOptions,
     limit: &TimeLimit,
 ) -> Result<Client, CommandError> {
-    let servers = servers_of(options)?;
+    let servers = options.list()?;
     let builder = with_credentials(builder, options)?.without_wait_checks();
     let began = Instant::now();
     let within_limit = |mut builder: Builder| {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::account::{Claimant, LockView};
 use crate::cli::options::names::Names;
-use distrilock_client::{Client, LockName, Peeked, RequestError, SessionInfo};
+use distrilock_client::{Client, LockName, RequestError, SessionInfo};
 
 /// Within this time, every daemon shows a lock that has been held for a second.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_secs(4);
@@ -66,14 +66,7 @@ pub(crate) async fn peek_until_known(
 
 /// Asks again until the holders are known, or until every daemon must have shown what it held when
 /// this `began`.
-pub(crate) async fn until_known(
-    began: Instant,
-    ask: impl AsyncFn() -> Result<Peeked, RequestError>,
-) -> Result<Peeked, RequestError> {
-    ask_until_known(began, ask, |peeked| peeked.locked && peeked.holders.is_empty()).await
-}
-
-async fn ask_until_known<T>(
+pub(crate) async fn ask_until_known<T>(
     began: Instant,
     ask: impl AsyncFn() -> Result<T, RequestError>,
     is_unknown: impl Fn(&T) -> bool,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::environment::{LockEnvironment, OuterRun, Witness};
 use super::guard_socket;
-use super::holders::{ASK_INTERVAL, until_known};
+use super::holders::{ASK_INTERVAL, ask_until_known};
 use super::plan::LockPlan;
 use crate::cli::options::AcquireOptions;
 use crate::cli::process::process_list;
@@ -105,7 +105,8 @@ async fn held_by(
     let began = Instant::now();
     let mut held = Vec::new();
     for name in &options.names.0 {
-        let peeked = until_known(began, async || client.peek_everywhere(name.as_str()).await).await?;
+        let ask = async || client.peek_everywhere(name.as_str()).await;
+        let peeked = ask_until_known(began, ask, |peeked| peeked.locked && peeked.holders.is_empty()).await?;
         let holder = peeked.holders.into_iter().find(|holder| is_of(run, holder, name.as_str()));
         match holder.filter(|holder| is_enough(holder, options)) {
             Some(holder) => held.push((name.to_string(), holder)),

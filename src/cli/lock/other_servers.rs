@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::connect::{connect_beside, servers_of};
+use super::connect::connect_beside;
 use super::health::DaemonHealth;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
@@ -22,7 +22,7 @@ pub(crate) struct Other {
 impl Other {
     /// Asks all others at the same time.
     pub(crate) async fn ask_all(client: &Client, servers: &ServerOptions) -> Result<Vec<Self>, CommandError> {
-        let mut named = servers_of(servers)?;
+        let mut named = servers.list()?;
         named.retain(|server| server != client.server());
         let mut asked = JoinSet::new();
         for (place, server) in named.iter().cloned().enumerate() {

@@ -1,12 +1,13 @@
 //! How long it takes to end the work once the lock is lost: `--kill-after`, and a margin. The
 //! client gives the lock up by so much earlier than others can get it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::base::omit::is_omitted;
+use crate::base::sync::locked;
 use crate::cli::error::is_daemon_stop;
 use crate::cli::options::STOP_MARGIN;
 use distrilock_client::{BootTime, Builder, Held, LostError};
@@ -124,10 +125,6 @@ impl Awake {
         }
         unread_at(now, self.pause)
     }
-}
-
-fn locked(awake: &Mutex<Awake>) -> MutexGuard<'_, Awake> {
-    awake.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use nix::unistd::Pid;
 
 use super::status;
 use crate::base::human_values;
-use distrilock_client::shell;
+use distrilock_client::{ConfigError, Server, shell};
 use names::{NamePattern, Names};
 
 pub(super) use acquire::AcquireOptions;
@@ -111,6 +111,15 @@ pub(super) struct ServerOptions {
 }
 
 impl ServerOptions {
+    /// The servers to try: those on the command line, otherwise those that the environment or the
+    /// files name, otherwise that of this host.
+    pub(super) fn list(&self) -> Result<Vec<Server>, ConfigError> {
+        match &self.named[..] {
+            [] => Server::defaults(),
+            named => Ok(named.iter().flat_map(|list| list.0.clone()).collect()),
+        }
+    }
+
     /// The options that say which daemon to use and how, as they can be typed into a shell.
     pub(super) fn typed(&self) -> Vec<String> {
         let servers = self.named.iter().flat_map(|list| &list.0).map(|server| ("server", server.to_string()));

@@ -112,6 +112,11 @@ impl Names {
         shell::word(&names.join(",")).into_owned()
     }
 
+    /// The names for people, separated by commas. Not escaped.
+    pub(crate) fn shown(&self) -> String {
+        self.0.iter().map(|name| shown(name.as_str())).collect::<Vec<_>>().join(",")
+    }
+
     /// The former name of one of these.
     pub(crate) fn former(&self, name: &LockName) -> Option<&LockName> {
         self.1.get(name)

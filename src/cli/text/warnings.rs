@@ -110,10 +110,7 @@ fn empty_server(servers: &ServerOptions) -> Option<String> {
 /// `--ca FILE --server HOST`, without `tls://`.
 fn unused_tls_files(options: &ServerOptions) -> Option<String> {
     let option = options.ca.as_ref().map(|_| "--ca").or(options.cert.as_ref().map(|_| "--cert"))?;
-    let servers = match &options.named[..] {
-        [] => Server::defaults().ok()?,
-        named => named.iter().flat_map(|list| list.0.clone()).collect(),
-    };
+    let servers = options.list().ok()?;
     let is_plain = |server: &Server| matches!(server, Server::Tcp(_) | Server::WebSocket { .. });
     let server = servers.first().filter(|_| servers.iter().all(is_plain))?;
     Some(format!("{option} has no effect, since {server} is not encrypted; for TLS, write tls://HOST or wss://HOST"))

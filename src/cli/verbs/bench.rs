@@ -14,7 +14,6 @@ use tungstenite::{Message, WebSocket};
 
 use crate::base::sync::locked;
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::servers_of;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{BenchOptions, ServerOptions};
 use crate::cli::status;
@@ -110,7 +109,7 @@ pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8
     if options.seconds.is_zero() {
         return Err(UsageError::NoBenchTime.into());
     }
-    let servers = servers_of(servers)?;
+    let servers = servers.list()?;
     let Some(server) = servers.first() else { return Err(CommandError::Connect { error: ConnectError::NoServer }) };
     let failed = |error| CommandError::File { what: "load", path: server.to_string(), error };
     let connections: Result<Vec<BenchConnection>, _> =

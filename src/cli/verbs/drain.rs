@@ -7,7 +7,6 @@ use nix::unistd::getpgrp;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::connect::servers_of;
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::waiting::{self, Audience};
 use crate::cli::options::invocation::DISTRILOCK;
@@ -29,7 +28,7 @@ const LOCKS_SHOWN_MAX: usize = 20;
 pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let held_count = client.drain(options.end).await.map_err(CommandError::request(client))?.locks;
     let node = escaped(&client.welcome().node);
-    if servers_of(servers)?.len() > 1 {
+    if servers.list()?.len() > 1 {
         message(&format!(
             "of the servers that are named, this affects only {}; choose one with --server",
             client.server()

@@ -10,7 +10,7 @@ use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::account::{Account, Membership};
-use crate::cli::lock::connect::{connect_beside, servers_of};
+use crate::cli::lock::connect::connect_beside;
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -84,7 +84,7 @@ async fn kick_session(
         };
     };
     // Without its node, it may have been a session here that has just ended.
-    let others = if node.is_some() { servers_of(servers)? } else { Vec::new() };
+    let others = if node.is_some() { servers.list()? } else { Vec::new() };
     for server in others.into_iter().filter(|server| server != client.server()) {
         let Ok(other) = connect_beside(server, servers).await else { continue };
         if !uses_same_directory(client, &other) {
@@ -172,7 +172,7 @@ async fn kick_holders(
     if here.is_empty() && elsewhere.is_empty() {
         return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
     }
-    for server in servers_of(servers)?.into_iter().filter(|server| server != client.server()) {
+    for server in servers.list()?.into_iter().filter(|server| server != client.server()) {
         if elsewhere.is_empty() {
             break;
         }

@@ -6,7 +6,7 @@ mod unit;
 use std::path::{Path, PathBuf};
 
 use crate::cli::error::{CommandError, VerbError, status_of_connect};
-use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask, servers_of};
+use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::other_servers::Other;
 use crate::cli::options::{DoctorOptions, ServerOptions};
@@ -85,7 +85,7 @@ fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let Ok(directory) = directory.canonicalize() else { return Vec::new() };
     let asked = block_on(async {
         let mut elsewhere = None;
-        for server in servers_of(servers)?.into_iter().filter(|server| matches!(server, Server::Unix(_))) {
+        for server in servers.list()?.into_iter().filter(|server| matches!(server, Server::Unix(_))) {
             let Ok(client) = connect_beside(server, servers).await else { continue };
             let Some(path) = &client.welcome().path else { continue };
             if Path::new(path) == directory {

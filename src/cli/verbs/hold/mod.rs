@@ -35,7 +35,6 @@ use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::stop_time::{self, StopClock};
 use crate::cli::lock::waiting::Audience;
-use crate::cli::options::names::shown;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{HoldOptions, ServerOptions};
 use crate::cli::status;
@@ -69,8 +68,7 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
     if has_leftover {
         stored_connection::remove(&notifier);
     }
-    let names: Vec<String> = options.acquire.names.0.iter().map(|name| shown(name.as_str())).collect();
-    let hold = Hold { options, servers, notifier, names: names.join(",") };
+    let hold = Hold { options, servers, notifier, names: options.acquire.names.shown() };
     block_on(hold.run())
 }
 

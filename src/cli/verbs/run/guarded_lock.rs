@@ -132,8 +132,7 @@ async fn answer_all(listener: UnixListener, lock: Arc<AcquiredLock>) {
                 question = next_question(&listener, owner), if waiting.len() < QUESTIONS_MAX => waiting.extend(question),
             }
         };
-        let line = serde_json::to_string(&verdict).expect("a number and a text are JSON");
-        asked.into_iter().for_each(|stream| answer(&stream, &line));
+        asked.into_iter().for_each(|stream| answer(&stream, &verdict));
     }
 }
 
@@ -152,16 +151,15 @@ async fn next_question(listener: &UnixListener, owner: Uid) -> Option<UnixStream
     let message = format!(
         "only the command that holds the lock, user {owner}, who started it, and root may ask whether it is held"
     );
-    let verdict = Verdict { status: status::DENIED, message };
-    answer(&stream, &serde_json::to_string(&verdict).expect("a number and a text are JSON"));
+    answer(&stream, &Verdict { status: status::DENIED, message });
     None
 }
 
 /// A line fits into the buffer of a new socket. A process that does not wait for it does not want
 /// it.
-fn answer(stream: &UnixStream, line: &str) {
+fn answer(stream: &UnixStream, verdict: &Verdict) {
+    let line = serde_json::to_string(verdict).expect("a number and a text are JSON") + "\n";
     // A stream counts as writable for tokio only once that was asked for.
-    let line = format!("{line}\n");
     let _ = nix::unistd::write(stream, line.as_bytes());
 }
 

@@ -19,7 +19,7 @@ use crate::cli::lock::acquire::{AcquiredLock, acquire};
 use crate::cli::lock::holders::{self, SHOWN_WITHIN};
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::time_limit::TimeLimit;
-use crate::cli::options::names::{Names, shown};
+use crate::cli::options::names::Names;
 use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
 use crate::cli::text::output::duration;
@@ -190,15 +190,15 @@ impl Run<'_> {
         Ok(match self.ran(last_run) {
             // With --join, a run that has begun is waited for, even if it counts already.
             Some(ran) if !joins || ended.is_some() => Some(ran),
-            _ if ended.is_some_and(is_awaited) => Some(NotDueError::Ended(self.names())),
-            _ => (is_running && !joins).then(|| NotDueError::Runs(self.names())),
+            _ if ended.is_some_and(is_awaited) => Some(NotDueError::Ended(self.options.acquire.names.shown())),
+            _ => (is_running && !joins).then(|| NotDueError::Runs(self.options.acquire.names.shown())),
         })
     }
 
     /// Whether a run that began so long ago is too close to this one.
     fn ran(&self, last_run: Option<Duration>) -> Option<NotDueError> {
         let age = last_run.filter(|age| age.saturating_sub(since(self.began)) < self.once.due_after())?;
-        Some(NotDueError::Ran { names: self.names(), ago: duration(millis(age)) })
+        Some(NotDueError::Ran { names: self.options.acquire.names.shown(), ago: duration(millis(age)) })
     }
 
     /// Decides, under the locks, whether CMD is due, and records its start.
@@ -235,10 +235,6 @@ impl Run<'_> {
                 looked => return looked,
             }
         }
-    }
-
-    fn names(&self) -> String {
-        self.options.acquire.names.0.iter().map(|name| shown(name.as_str())).collect::<Vec<_>>().join(",")
     }
 }
 
