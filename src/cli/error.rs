@@ -82,7 +82,7 @@ impl CommandError {
         move |error| Self::Request { server: server.clone(), error }
     }
 
-    /// The same for a request that concerns the records of runs, which older daemons do not keep.
+    /// Wraps the failure of a request about the records of runs, which older daemons do not keep.
     pub(super) fn record(client: &Client) -> impl Fn(RequestError) -> Self {
         let server = client.server().clone();
         move |error| match error {

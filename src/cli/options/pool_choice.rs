@@ -40,7 +40,7 @@ impl PoolChoice {
         self.name.as_ref() == Some(name)
     }
 
-    /// The same lock, as this part of a pool.
+    /// Asks for a lock as this part of a pool.
     pub(crate) fn of(&self, wanted: Wanted) -> Wanted {
         let wanted = wanted.pool(self.take.unwrap_or(1));
         self.labels.iter().fold(wanted, |wanted, (key, value)| wanted.matching(key, value))

@@ -15,7 +15,7 @@ enum OnlyRun {
 }
 
 impl CommandLine {
-    /// The same as `try_parse_from`. Help and errors come from the parser that knows all verbs.
+    /// Parses like `try_parse_from`. Help and errors come from the parser that knows all verbs.
     pub(in crate::cli) fn parse_run_first(arguments: &[OsString]) -> Result<Self, clap::Error> {
         Self::of_run(arguments).map_or_else(|| Self::try_parse_from(arguments), Ok)
     }

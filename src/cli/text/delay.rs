@@ -10,7 +10,7 @@ pub(crate) fn describe(delay: &LockDelay) -> String {
     format!("{}: {}", length(delay), delay.reason())
 }
 
-/// The same without the reason.
+/// That there is a lock delay, and for how much longer.
 pub(crate) fn length(delay: &LockDelay) -> String {
     match delay.left_ms {
         0 => "lock delay, due to end".to_owned(),

@@ -44,7 +44,7 @@ pub(crate) fn message(text: &str) {
     }
 }
 
-/// The same about a mistake on the command line, which has to be reported in any case.
+/// Prints a mistake on the command line to stderr, even with `--quiet`.
 pub(crate) fn complain(text: &str) {
     stderr::write(format!("distrilock: {text}\n"));
 }

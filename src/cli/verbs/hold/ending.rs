@@ -56,7 +56,7 @@ pub(super) async fn stop_bound(
     end_bound(&options.unit, time).await
 }
 
-/// The same after this unit's process was killed. Otherwise it has done so itself.
+/// Stops the bound services if this unit's process was killed. Otherwise it has done so itself.
 pub(super) async fn after_kill(options: &HoldOptions) -> Result<(), NotStoppedError> {
     if std::env::var_os("EXIT_CODE").is_some_and(|code| code == "exited") {
         return Ok(());
