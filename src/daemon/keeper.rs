@@ -23,7 +23,7 @@ use crate::base::omit::is_omitted;
 use crate::locks::Locks;
 use crate::settings::Settings;
 use crate::shared::Shared;
-use crate::storage::board_file;
+use crate::storage::daemon_dir;
 use crate::storage::keeper_file::{Crashed, KeptFile};
 use crate::storage::leave_as_keeper;
 use crate::systemd::ids;
@@ -201,7 +201,7 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
     alarm::set(u32::try_from(delay_ms.div_ceil(1000)).unwrap_or(0) + ALARM_LATER_S);
     let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
     drop(untagged);
-    boards.into_iter().for_each(board_file::note_death);
+    boards.into_iter().for_each(daemon_dir::note_death);
     let own_file = own_file.map(|file| KeptFile::announce(file, &lock_files, died_ms + delay_ms, roster.is_some()));
     if !holders.is_empty() && stderr_has_room() {
         // Its log has died with the daemon.

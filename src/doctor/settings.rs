@@ -1,7 +1,6 @@
 //! Whether the settings of names can be read.
 
 use super::finding::Finding;
-use crate::storage::daemon_dir;
 use crate::storage::directory::Directory;
 use crate::storage::settings_file::{Copies, SettingsFiles};
 
@@ -9,7 +8,8 @@ use crate::storage::settings_file::{Copies, SettingsFiles};
 pub(super) fn examine(directory: &Directory) -> Option<Finding> {
     const CHECK: &str = "settings";
     const WHY: &str = "a daemon that cannot tell which locks are paused grants none";
-    let files = SettingsFiles::new(&directory.path, daemon_dir::with(directory.mount.open_flags()), true);
+    let dir = directory.daemon_dir();
+    let files = SettingsFiles::new(&dir);
     let path = |copy| files.path(copy).display().to_string();
     Some(match files.version().transpose()?.and_then(|_| files.read()) {
         Ok(Copies { content: Some(_), bad: None }) => Finding::ok(CHECK, WHY, "both copies are whole"),

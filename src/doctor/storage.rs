@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::finding::Finding;
 use crate::base::shortage::is_shortage;
+use crate::storage::daemon_dir::DaemonDir;
 use crate::storage::directory::{Directory, RESTARTS_HIDDEN, STATE_LEASE, STOP_RECOVERING};
 use crate::storage::mount::{Doubt, Mount, Nfs4};
 use crate::storage::network::delegations;
@@ -137,7 +138,7 @@ fn unknown(check: &'static str, why: &'static str, error: &io::Error) -> Finding
 fn clients(directory: &Path, mount: &Mount) -> Finding {
     const WHY: &str = "two hosts that the server knows by one name wipe each other's locks";
     let looked = DaemonInfo::of_this_process(directory, mount.server())
-        .and_then(|own| Ok((others(directory, mount.open_flags(), None)?, own)));
+        .and_then(|own| Ok((others(&DaemonDir::new(directory, mount), None)?, own)));
     let (others, own) = match looked {
         Ok(looked) => looked,
         Err(error) => {
@@ -170,7 +171,7 @@ fn heads(directory: &Path, mount: &Mount) -> Option<Finding> {
     if !is_ceph {
         return None;
     }
-    let others = match others(directory, mount.open_flags(), None) {
+    let others = match others(&DaemonDir::new(directory, mount), None) {
         Ok(others) => others,
         Err(error) => return Some(unknown(CHECK, WHY, &error)),
     };
@@ -218,7 +219,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
     let mode = metadata.mode();
     let found = format!("{}:{}, mode {:o}", metadata.uid(), metadata.gid(), mode & 0o7777);
     if mode & 0o022 == 0 {
-        let others = match others(directory, mount.open_flags(), None) {
+        let others = match others(&DaemonDir::new(directory, mount), None) {
             Ok(others) => others,
             Err(error) => return unknown("owners", WHY, &error),
         };

@@ -70,7 +70,7 @@ pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced
     let directory = locks.storage.files.directory();
     let network = locks.storage.files.network().expect("only a network file system is watched");
     let identity = DaemonInfo::of_this_process(directory, network.server())?;
-    let node = Presence::announce(directory, network, &identity)?;
+    let node = Presence::announce(&locks.storage.files.dir, network, &identity)?;
     let place = Arc::new(Mutex::new(node.path().to_owned()));
     let (forgets, forgotten) = sync_channel(1);
     let announced = Announced { identity: identity.clone(), place: Arc::clone(&place), forgotten };
@@ -125,7 +125,7 @@ impl LeaseWatch {
         for name in self.locks.shards.held(None, usize::MAX) {
             self.locks.submit(&name, Input::Probe(name.clone()), Source::Daemon);
         }
-        let announce = || Presence::announce(self.locks.storage.files.directory(), network, &self.identity);
+        let announce = || Presence::announce(&self.locks.storage.files.dir, network, &self.identity);
         // Released lock files are closed before the watch is left without a file of its own.
         match self.locks.with_room(announce) {
             Ok(node) => {

@@ -59,9 +59,8 @@ impl ClashWatch {
     /// Returns whether all other daemons were seen.
     fn report_clashes(&self) -> bool {
         let files = &self.locks.storage.files;
-        let network = files.network().expect("only a network file system is watched");
         let place = locked(&self.own.place).clone();
-        let others = match others(files.directory(), network.open_flags(), Some(&place)) {
+        let others = match others(&files.dir, Some(&place)) {
             Ok(others) => others,
             Err(error) => {
                 tracing::debug!("cannot look for other daemons: {error}");

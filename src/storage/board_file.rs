@@ -9,19 +9,18 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::fs::{self, File, Permissions};
+use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::sync::Arc;
 
-use super::daemon_dir::{self, BOARD_PREFIX};
+use super::daemon_dir::{BOARD_PREFIX, OwnedFile, SharedFile, is_no_file, reread, timestamp_ms};
 use super::framed_text::{content_of, head_bytes, text};
 use super::lock_directory::Files;
-use super::ofd_lock;
 use super::ranges::ALL;
-use crate::base::kept::{Kept, KeptUntilDropped, keep};
+use crate::base::kept::Kept;
 use crate::base::shortage::is_shortage;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};
 use distrilock_engine::Mode;
@@ -41,9 +40,6 @@ const DIED_INFIX: &str = "-died";
 /// How often a board is read that seems to be written just then.
 const READ_ATTEMPTS: u32 = 4;
 
-/// The bit of a board's mode that says that its change time is when its daemon died.
-const DIED_MODE: u32 = 0o100;
-
 /// What a daemon shows on its board.
 pub(crate) trait BoardContent: Sized {
     /// Reads what others have written, who may have written anything.
@@ -55,15 +51,7 @@ pub(crate) trait BoardContent: Sized {
 
 /// This daemon's own board, locked.
 #[derive(Debug)]
-pub(crate) struct OwnBoard {
-    name: String,
-    path: PathBuf,
-    /// Before the file, so that it is dropped first.
-    _kept: KeptUntilDropped,
-    file: File,
-    /// When it was locked: a lease that is broken later has taken the lock away.
-    epoch: u64,
-}
+pub(crate) struct OwnBoard(OwnedFile);
 
 /// Another daemon's board.
 #[derive(Clone, Debug)]
@@ -112,7 +100,7 @@ struct ReadBoard<C> {
 
 /// What was found in a file.
 struct BoardFile<C> {
-    file: File,
+    file: SharedFile,
     name: String,
     bytes: usize,
     written: (i64, i64),
@@ -129,7 +117,7 @@ struct BoardFile<C> {
 
 impl<C> BoardFile<C> {
     fn written_ms(&self) -> i64 {
-        self.written.0.saturating_mul(1000).saturating_add(self.written.1 / 1_000_000)
+        timestamp_ms(self.written.0, self.written.1)
     }
 
     /// The last time at which its daemon is known to have lived.
@@ -149,45 +137,43 @@ impl OwnBoard {
     /// # Errors
     /// If it cannot be written.
     pub(crate) fn write(&self, content: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(&text(HEAD, content), 0)
+        self.0.file.write_all_at(&text(HEAD, content), 0)
     }
 
     /// Whether others still find it, and see that this daemon lives.
     #[must_use]
     pub(crate) fn is_valid(&self, files: &Files) -> bool {
-        files.epoch() == self.epoch && self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
+        files.epoch() == self.0.epoch && self.0.file.is_linked()
     }
 
     /// Where it is.
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
-        &self.path
+        &self.0.path
     }
 
     /// Its name in `.distrilock/`.
     #[must_use]
     pub(crate) fn name(&self) -> &str {
-        &self.name
+        &self.0.name
     }
 }
 
 impl AsFd for OwnBoard {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
+        self.0.file.as_fd()
     }
 }
 
 impl Files {
-    /// Creates a board of this daemon, and locks it while it is empty: nobody takes an empty board
-    /// for one that was left.
+    /// Creates a board of this daemon, and locks it.
     ///
     /// # Errors
     /// If it cannot be created or locked.
     pub(crate) fn create_board(&self) -> io::Result<OwnBoard> {
-        let epoch = self.epoch();
-        let (file, name, path) = self.create_locked(BOARD_PREFIX)?;
-        keep(file.as_raw_fd(), Some(Kept::Board));
-        Ok(OwnBoard { name, path, _kept: KeptUntilDropped(file.as_raw_fd()), file, epoch })
+        let owned = OwnedFile::create(&self.dir, None, BOARD_PREFIX, self.epoch())?;
+        owned.keep_as(Some(Kept::Board));
+        Ok(OwnBoard(owned))
     }
 
     /// The boards of other daemons: first of those that run, then of those that do not, which are
@@ -205,7 +191,7 @@ impl Files {
         let mut opened: Vec<BoardFile<C>> = Vec::new();
         let mut unread = 0;
         let mut failed = |error: io::Error| {
-            unread += usize::from(!daemon_dir::is_no_file(&error) && error.kind() != io::ErrorKind::FileTooLarge);
+            unread += usize::from(!is_no_file(&error) && error.kind() != io::ErrorKind::FileTooLarge);
             if is_shortage(&error) { Err(error) } else { Ok(()) }
         };
         let names = self.board_names(own).or_else(|error| failed(error).map(|()| Vec::new()))?;
@@ -216,7 +202,7 @@ impl Files {
         opened.sort_by_key(|found| (!found.runs, Reverse(found.alive_ms())));
         let (mut found, mut bytes_left) = (Vec::new(), BOARDS_BYTES_MAX);
         for mut one in opened {
-            one.read_patiently(&mut bytes_left, read).map(|()| found.push(one)).or_else(&mut failed)?;
+            one.read_with_retries(&mut bytes_left, read).map(|()| found.push(one)).or_else(&mut failed)?;
         }
         read.unread = unread + beyond + found.iter().filter(|found| found.is_missed()).count();
         read.known.retain(|name, _| found.iter().any(|found| found.name == *name && !found.is_left_out));
@@ -231,8 +217,8 @@ impl Files {
             let says_nothing = board.as_ref().is_some_and(|board| board.is_empty());
             if !runs && is_ours && (is_old || says_nothing) {
                 // Nobody else is removing it right now, and its daemon is gone.
-                if ofd_lock::set(&file, Some(Mode::Exclusive), ALL) == Ok(true) {
-                    daemon_dir::remove(&daemon_dir::path(self.directory()).join(&name));
+                if file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
+                    self.dir.remove(&name);
                 }
                 continue;
             }
@@ -249,7 +235,7 @@ impl Files {
         &self,
         is_wanted: impl Fn(&C) -> bool,
     ) -> Vec<OrphanedBoard<C>> {
-        let folder = daemon_dir::path(self.directory());
+        let folder = &self.dir.path;
         let mut bytes_left = BOARDS_BYTES_MAX;
         let claim = |name: String| {
             let mut found: BoardFile<C> = self.open_board(name).ok().filter(|found| !found.runs)?;
@@ -269,23 +255,23 @@ impl Files {
     /// Removes the board that the previous process has handed over.
     pub(crate) fn remove_board(&self, name: &str) {
         if name.starts_with(BOARD_PREFIX) && !name.contains('/') {
-            daemon_dir::remove(&daemon_dir::path(self.directory()).join(name));
+            self.dir.remove(name);
         }
     }
 
     fn board_names(&self, own: Option<&OwnBoard>) -> io::Result<Vec<String>> {
-        let names = self.names_in_folder(&[BOARD_PREFIX])?.into_iter();
-        Ok(names.filter(|name| own.is_none_or(|own| own.name != *name)).collect())
+        let names = self.dir.names(&[BOARD_PREFIX])?.into_iter();
+        Ok(names.filter(|name| own.is_none_or(|own| own.name() != name)).collect())
     }
 
     fn open_board<C>(&self, name: String) -> io::Result<BoardFile<C>> {
-        let file = daemon_dir::open_file(self.directory(), &name, self.folder_flags(), 0)?;
+        let file = self.dir.open(&name)?;
         let metadata = file.metadata()?;
         let bytes = usize::try_from(metadata.size()).ok().filter(|bytes| *bytes <= BOARD_BYTES_MAX + head_bytes(HEAD));
         let bytes = bytes.ok_or(io::ErrorKind::FileTooLarge)?;
         let written = (metadata.mtime(), metadata.mtime_nsec());
         // Asked before it is read: a daemon that ends in between has written what is read.
-        let runs = ofd_lock::in_the_way(&file, Mode::Exclusive, ALL)?.is_some();
+        let runs = file.is_locked(ALL)?;
         // Looked at after that: the keeper notes the death before it unlocks the board.
         let died_ms = if runs { None } else { death_ms(&file, &name) };
         Ok(BoardFile {
@@ -302,42 +288,27 @@ impl Files {
     }
 }
 
-/// Notes in the board of a daemon that it has died just now, and unlocks the board. Changing the
-/// mode sets the change time, and leaves the modification time, from which ages count (inode(7)).
-pub(crate) fn note_death(board: OwnedFd) {
-    let board = File::from(board);
-    let _ = board.metadata().and_then(|found| board.set_permissions(Permissions::from_mode(found.mode() | DIED_MODE)));
-}
-
 /// When a board's daemon died, on the clock that stamps files, if its keeper has noted that.
-fn death_ms(board: &File, name: &str) -> Option<i64> {
+fn death_ms(board: &SharedFile, name: &str) -> Option<i64> {
     if let Some(name) = name.strip_suffix(REPORTED_SUFFIX) {
         return name.rsplit_once(DIED_INFIX)?.1.parse().ok();
     }
-    noted_death_ms(board)
-}
-
-/// The same from the file alone, which may also be a segment of the history.
-pub(crate) fn noted_death_ms(file: &File) -> Option<i64> {
-    let found = file.metadata().ok().filter(|found| found.mode() & DIED_MODE != 0)?;
-    Some(found.ctime().saturating_mul(1000).saturating_add(found.ctime_nsec() / 1_000_000))
+    board.noted_death_ms()
 }
 
 impl<C: BoardContent> BoardFile<C> {
     /// Reads it again if it is torn, and nothing of it is known from before.
-    fn read_patiently(&mut self, bytes_left: &mut usize, read: &mut ReadBoards<C>) -> io::Result<()> {
+    fn read_with_retries(&mut self, bytes_left: &mut usize, read: &mut ReadBoards<C>) -> io::Result<()> {
         let room = *bytes_left;
-        self.read(bytes_left, read)?;
-        for attempt in 1..READ_ATTEMPTS {
-            if !self.is_missed() || self.is_left_out {
-                break;
+        let attempt = |earlier: u32| {
+            if earlier > 0 {
+                let size = usize::try_from(self.file.metadata()?.size()).unwrap_or(usize::MAX);
+                (self.bytes, *bytes_left) = (size.min(BOARD_BYTES_MAX + head_bytes(HEAD)), room);
             }
-            std::thread::sleep(std::time::Duration::from_millis(1 << attempt));
-            let size = usize::try_from(self.file.metadata()?.size()).unwrap_or(usize::MAX);
-            (self.bytes, *bytes_left) = (size.min(BOARD_BYTES_MAX + head_bytes(HEAD)), room);
             self.read(bytes_left, read)?;
-        }
-        Ok(())
+            Ok((!self.is_missed() || self.is_left_out).then_some(()))
+        };
+        reread(READ_ATTEMPTS, attempt).map(drop)
     }
 
     /// Reads what it shows, unless that is known, or there is no room for it: what is known takes
@@ -351,8 +322,7 @@ impl<C: BoardContent> BoardFile<C> {
             return Ok(());
         }
         let mut content = vec![0; if self.is_left_out { MAGIC.len() } else { self.bytes }];
-        let count = read_up_to(&self.file, &mut content)?;
-        content.truncate(count);
+        self.file.fill(&mut content, 0)?;
         self.is_ours |= content.starts_with(MAGIC.as_bytes());
         if self.is_left_out || self.bytes == 0 {
             return Ok(());
@@ -372,22 +342,12 @@ impl<C: BoardContent> BoardFile<C> {
     }
 }
 
-fn read_up_to(file: &File, into: &mut [u8]) -> io::Result<usize> {
-    let mut count = 0;
-    while count < into.len() {
-        match file.read_at(&mut into[count..], count as u64) {
-            Ok(0) => break,
-            Ok(more) => count += more,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(count)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
+    use crate::storage::daemon_dir::note_death;
 
     impl BoardContent for String {
         fn read(json: &[u8]) -> Option<Self> {
@@ -404,7 +364,7 @@ mod tests {
     }
 
     fn now_ms(directory: &Path) -> i64 {
-        daemon_dir::server_time_ms(directory).unwrap()
+        files(directory).time_ms().unwrap()
     }
 
     fn look(files: &Files, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
@@ -445,7 +405,7 @@ mod tests {
     fn boards_do_not_pile_up() {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
-        let count = || fs::read_dir(daemon_dir::path(directory.path())).unwrap().count();
+        let count = || fs::read_dir(&files.dir.path).unwrap().count();
         let own = files.create_board().unwrap();
         own.write(b"a").unwrap();
         for _ in 0..BOARDS_KEPT_MAX + 3 {
@@ -468,7 +428,8 @@ mod tests {
     fn a_board_is_dated_by_the_death() {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
-        let path = daemon_dir::create(directory.path()).unwrap().join("board-1");
+        files.dir.create().unwrap();
+        let path = files.dir.path.join("board-1");
         fs::write(&path, text(HEAD, b"a")).unwrap();
         let board = File::options().write(true).open(&path).unwrap();
         board
@@ -506,7 +467,7 @@ mod tests {
         assert_eq!((found.len(), found[0].runs, read.known.len()), (fit, true, fit));
         let later = now_ms(directory.path()) + i64::try_from(BOARDS_KEPT_MS).unwrap() + 60_000;
         assert_eq!(files.boards(None, later, &mut read).unwrap().len(), 1);
-        assert_eq!(fs::read_dir(daemon_dir::path(directory.path())).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&files.dir.path).unwrap().count(), 1);
     }
 
     /// What is no board of this version is passed over, at once, and left alone: torn, foreign and
@@ -518,7 +479,7 @@ mod tests {
         let own = files.create_board().unwrap();
         own.write(br#"{"locks":[]}"#).unwrap();
         let text = fs::read(own.path()).unwrap();
-        let folder = daemon_dir::path(directory.path());
+        let folder = files.dir.path.clone();
         let put = |name: &str, bytes: &[u8]| fs::write(folder.join(format!("board-{name}")), bytes).unwrap();
         for length in 0..text.len() {
             assert_eq!(content_of(HEAD, &text[..length]), None, "{length}");

@@ -2,28 +2,25 @@
 //! their host was cut off. It takes the same steps as a daemon that retires a name, so it may run
 //! beside daemons and other collectors, and may be killed at any point.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
-use super::daemon_dir::{self, server_time};
+use super::daemon_dir::{SharedFile, safe_options};
 use super::fence::text::{Content, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
-use super::network::Network;
-use super::ofd_lock;
 use super::ranges::ALL;
+use distrilock_engine::FileOp;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
-use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
 
 /// What a collector did with one lock file.
@@ -73,7 +70,7 @@ impl Files {
     /// If the directory cannot be read or written.
     pub fn sweep(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
         self.crashed().into_iter().for_each(Crashed::outwait);
-        let now = server_time(self.directory()).map_err(|error| self.failed(Operation::Write, &error))?;
+        let now = self.time_ms().map_err(|error| self.failed(Operation::Write, &error))?.div_euclid(1000);
         self.each_file(|name, metadata| {
             let collects = self.may_go(name, metadata, now, idle) && self.collect_one(name);
             report(name, if collects { Collected::Deleted } else { Collected::Used });
@@ -99,10 +96,10 @@ impl Files {
     /// # Errors
     /// If the directory cannot be read.
     pub fn user(&self) -> io::Result<User> {
-        if daemon_dir::path(self.directory()).is_dir() {
+        if self.dir.path.is_dir() {
             return Ok(User::Daemons);
         }
-        let mut entries = self.list(self.directory())?;
+        let mut entries = self.list()?;
         // A new file system has such a directory.
         let is_used = entries.any(|entry| !matches!(entry, Ok(entry) if entry.file_name() == "lost+found"));
         Ok(if is_used { User::Others } else { User::Nobody })
@@ -118,15 +115,12 @@ impl Files {
     /// Whether anybody has locked any part of the file. One that cannot be looked at counts as
     /// locked.
     fn is_locked(&self, name: &LockName) -> bool {
-        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-        let flags = flags | self.network().map_or(OFlag::empty(), Network::open_flags);
-        let file = File::options().read(true).custom_flags(flags.bits()).open(self.path(name.as_str()));
-        let in_the_way = file.and_then(|file| Ok(ofd_lock::in_the_way(&file, Mode::Exclusive, ALL)?));
-        !matches!(in_the_way, Ok(None))
+        let file = safe_options(self.dir.open_flags).open(self.path(name.as_str()));
+        file.and_then(|file| SharedFile(file).is_locked(ALL)).unwrap_or(true)
     }
 
     fn each_file(&self, mut see: impl FnMut(&LockName, &fs::Metadata)) -> Result<(), Fault> {
-        for entry in self.list(self.directory()).map_err(|error| self.failed(Operation::Read, &error))? {
+        for entry in self.list().map_err(|error| self.failed(Operation::Read, &error))? {
             let entry = entry.map_err(|error| self.failed(Operation::Read, &error))?;
             let file = entry.file_name();
             let Some(name) = Self::name_of(file.as_bytes()) else { continue };
@@ -164,10 +158,6 @@ impl Files {
     }
 
     fn failed(&self, operation: Operation, error: &io::Error) -> Fault {
-        Fault::io(operation, path_text(self.directory()), error)
+        Fault::io(operation, self.directory().to_string_lossy(), error)
     }
-}
-
-fn path_text(path: &Path) -> Box<str> {
-    path.to_string_lossy().into()
 }

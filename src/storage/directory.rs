@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
+use super::daemon_dir::DaemonDir;
 use super::lock_directory::Files;
 use super::mount::{Ceph, Doubt, Mount, MountError, Nfs4, has_died};
 use super::network::Network;
@@ -126,7 +127,11 @@ impl Directory {
             return Ok(Files::new(self.path.clone()));
         }
         let mode = std::fs::metadata(&self.path)?.mode();
-        Ok(Files::on_network(self.path.clone(), Network::new(&self.mount, mode, self.timing, self.restarts.clone())))
+        Ok(Files::on(self.daemon_dir(), Some(Network::new(&self.mount, mode, self.timing, self.restarts.clone()))))
+    }
+
+    pub(crate) fn daemon_dir(&self) -> DaemonDir {
+        DaemonDir::new(&self.path, &self.mount)
     }
 
     /// Makes sure that no daemon of an earlier release uses it, where that would grant the same
@@ -136,7 +141,7 @@ impl Directory {
     /// If there is one.
     pub fn exclude_earlier_releases(&self) -> Result<(), DirectoryError> {
         let Mount::Ceph(_) = self.mount else { return Ok(()) };
-        earlier_releases::exclude(&self.path, self.mount.open_flags())
+        earlier_releases::exclude(&self.daemon_dir())
             .map_err(|error| DirectoryError::Gate { path: self.path.clone(), error })
     }
 

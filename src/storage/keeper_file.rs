@@ -7,29 +7,30 @@
 //!   has the dead daemon's names, it withholds all that may have been in use.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::errno::Errno;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, path_of};
+use super::daemon_dir::{
+    self, KEEPER_PREFIX, KEPT_PREFIX, OwnedFile, SharedFile, is_no_file, is_one_of, modified_ms, path_of,
+};
+use super::kick_marker;
 use super::lock_directory::Files;
 use super::ranges::ALL;
 use super::roster::table::Key;
 use super::withheld::WithheldNames;
-use super::{kick_marker, ofd_lock};
 use crate::base::clock::now_ms;
 use crate::base::host::host_name;
-use crate::base::kept::{Kept, keep};
+use crate::base::kept::Kept;
 use crate::base::sync::locked;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS, KEPT_NAMES_MAX};
-use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
 
 /// No more of a file is read: there is room for [`KEPT_NAMES_MAX`] of the longest names.
@@ -82,7 +83,7 @@ impl KeeperRecord {
 #[derive(Debug)]
 pub struct KeeperFile {
     /// `None` once it is removed.
-    file: Mutex<Option<(File, PathBuf)>>,
+    file: Mutex<Option<OwnedFile>>,
     delay_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
     settings: AtomicU64,
@@ -138,7 +139,7 @@ impl KeeperFile {
 
     /// Writes the longest delay so far.
     fn write(&self) {
-        let Some((file, path)) = &*locked(&self.file) else { return };
+        let Some(OwnedFile { file, path, .. }) = &*locked(&self.file) else { return };
         if let Err(error) = self.record().write(file) {
             tracing::warn!("cannot write {}: {error}", path.display());
             self.write_later();
@@ -161,7 +162,7 @@ impl KeeperFile {
 
     /// On ext4, XFS and Btrfs, this also saves the name of a new file.
     fn sync(&self) {
-        let Some((file, path)) = &*locked(&self.file) else { return };
+        let Some(OwnedFile { file, path, .. }) = &*locked(&self.file) else { return };
         if let Err(error) = file.sync_all() {
             tracing::warn!("cannot sync {}: {error}", path.display());
             self.write_later();
@@ -182,7 +183,7 @@ impl KeeperFile {
     /// Checks that the next daemon would find the file, and repeats a write that has failed. This
     /// may wait for a file server.
     pub(crate) fn check(&self) -> io::Result<()> {
-        let Some((file, path)) = &*locked(&self.file) else { return Ok(()) };
+        let Some(OwnedFile { file, path, .. }) = &*locked(&self.file) else { return Ok(()) };
         if self.retry_at_ms.swap(0, Ordering::Relaxed) > 0 {
             self.record().write(file).and_then(|()| file.sync_all()).inspect_err(|_| self.write_later())?;
         }
@@ -196,19 +197,12 @@ impl KeeperFile {
     }
 }
 
-/// Ends a file of this daemon, which its keeper must not get.
-fn give_up((file, path): (File, PathBuf)) {
-    keep(file.as_raw_fd(), None);
-    end(file, Some(path));
-}
-
-/// Empties the file while it is locked, so that nobody takes it for that of a killed daemon, and
-/// closes it before it is deleted, which NFS would turn into a rename.
-fn end(file: File, path: Option<PathBuf>) {
-    let _ = file.set_len(0);
-    drop(file);
-    // Nobody else has the name, so it does not matter when the deletion takes effect.
-    let _ = path.map(fs::remove_file);
+/// Removes a file of this daemon, which its keeper must not get. It is emptied while it is locked,
+/// so that nobody takes it for that of a killed daemon.
+fn give_up(owned: OwnedFile) {
+    owned.keep_as(None);
+    let _ = owned.file.set_len(0);
+    owned.remove();
 }
 
 /// The keeper file of a daemon that has died, in its keeper.
@@ -251,7 +245,10 @@ impl KeptFile {
     pub fn remove(self) {
         self.with_name(kick_marker::remove_all);
         let path = path_of(&self.file);
-        end(self.file, path);
+        // Emptied and closed first, as in `give_up`.
+        let _ = self.file.set_len(0);
+        drop(self.file);
+        path.inspect(|path| daemon_dir::remove(path));
     }
 
     /// Calls a function with the file's directory and name.
@@ -296,10 +293,7 @@ impl Crashed {
     /// A keeper file, or their directory, cannot be read. What is gone or is no file is none; nor
     /// is that of another user's daemon, which this one could never tell from a living one.
     fn cannot_tell(&mut self, error: &io::Error) {
-        use Errno::{EACCES, EINVAL, EISDIR, ELOOP, ENOENT, ENOTDIR, ENXIO, EPERM, EROFS, ESTALE};
-        let errno = error.raw_os_error().map(Errno::from_raw);
-        if !matches!(errno, Some(ENOENT | ESTALE | EINVAL | EISDIR | ELOOP | ENOTDIR | ENXIO | EACCES | EPERM | EROFS))
-        {
+        if !is_no_file(error) && !is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS]) {
             tracing::warn!("cannot tell whether holders of a killed daemon still work, so assuming it: {error}");
             self.add(CRASH_DELAY_UNKNOWN_MS, CRASH_DELAY_UNKNOWN_MS, true);
         }
@@ -309,13 +303,13 @@ impl Crashed {
     /// before: a daemon that starts learns from them which names to withhold.
     pub fn outwait(self) {
         std::thread::sleep(Duration::from_millis(self.delay_ms));
-        self.paths.iter().for_each(|path| _ = fs::remove_file(path));
+        self.paths.iter().for_each(|path| daemon_dir::remove(path));
     }
 }
 
 /// Another daemon's keeper file.
 pub(super) struct OtherKeeperFile {
-    file: File,
+    file: SharedFile,
     /// Its daemon or its keeper lives.
     pub(super) is_locked: bool,
     is_empty: bool,
@@ -362,20 +356,20 @@ impl Files {
     }
 
     /// Locks the file while it is empty: an empty one makes nobody wait.
-    fn locked_keeper_file(&self, delay_ms: u64) -> io::Result<(File, PathBuf)> {
-        let (file, _, path) = self.create_locked(KEEPER_PREFIX)?;
+    fn locked_keeper_file(&self, delay_ms: u64) -> io::Result<OwnedFile> {
+        let owned = OwnedFile::create(&self.dir, None, KEEPER_PREFIX, self.epoch())?;
         let record = KeeperRecord {
             in_roster: self.is_in_roster(),
             unused: self.is_unused(),
             ..KeeperRecord::of_this_host(delay_ms)
         };
         // A full disk still has room for a length, and what makes no sense counts as a delay.
-        if let Err(error) = record.write(&file).or_else(|_| file.set_len(1)) {
-            end(file, Some(path));
+        if let Err(error) = record.write(&owned.file).or_else(|_| owned.file.set_len(1)) {
+            give_up(owned);
             return Err(error);
         }
-        keep(file.as_raw_fd(), Some(Kept::KeeperFile));
-        Ok((file, path))
+        owned.keep_as(Some(Kept::KeeperFile));
+        Ok(owned)
     }
 
     /// Looks for daemons that were killed together with their keepers. What cannot be read may be
@@ -386,7 +380,7 @@ impl Files {
         let orphans = self.is_in_roster().then(|| self.orphaned_name_lists().ok()).flatten();
         let has_roster = orphans.as_ref().is_some_and(Vec::is_empty);
         let mut crashed = Crashed { paths: Vec::new(), delay_ms: 0, unlisted_ms: 0, is_of_this_host: false };
-        let names = self.names_in_folder(&[KEEPER_PREFIX, KEPT_PREFIX]).unwrap_or_else(|error| {
+        let names = self.dir.names(&[KEEPER_PREFIX, KEPT_PREFIX]).unwrap_or_else(|error| {
             crashed.cannot_tell(&error);
             Vec::new()
         });
@@ -418,15 +412,13 @@ impl Files {
                         (true, _) => 0,
                     };
                     crashed.add(left_ms, unlisted_ms, is_of_this_host);
-                    crashed.paths.push(daemon_dir::path(self.directory()).join(name));
+                    crashed.paths.push(self.dir.path.join(name));
                 }
                 Err(error) => crashed.cannot_tell(&error),
             }
         }
         if !crashed.paths.is_empty() {
-            crashed
-                .paths
-                .extend(orphans.into_iter().flatten().map(|name| daemon_dir::path(self.directory()).join(name)));
+            crashed.paths.extend(orphans.into_iter().flatten().map(|name| self.dir.path.join(name)));
         }
         (crashed.delay_ms > 0 || !crashed.paths.is_empty()).then_some(crashed)
     }
@@ -437,7 +429,7 @@ impl Files {
     /// Its replacement withholds every name, since others may have deleted its lock files by now.
     /// Other hosts may find its file weeks later, and withhold only names whose lock files exist.
     pub fn withhold(&self, crashed: &Crashed, delay_ms: u64) {
-        let names = self.list(self.directory()).and_then(|entries| {
+        let names = self.list().and_then(|entries| {
             let name_of = |entry: fs::DirEntry| Self::name_of(entry.file_name().as_encoded_bytes());
             entries.filter_map(|entry| entry.map(name_of).transpose()).collect()
         });
@@ -472,7 +464,7 @@ impl Files {
 
     /// The files of the keepers that have outlived their daemons, and what each keeps.
     fn keepers(&self) -> impl Iterator<Item = (String, KeptLocks)> {
-        self.names_in_folder(&[KEPT_PREFIX]).unwrap_or_default().into_iter().filter_map(|name| {
+        self.dir.names(&[KEPT_PREFIX]).unwrap_or_default().into_iter().filter_map(|name| {
             let Ok(OtherKeeperFile { is_locked: true, written_ms, content: Some(content), .. }) =
                 self.read_keeper_file(&name)
             else {
@@ -485,13 +477,11 @@ impl Files {
     }
 
     pub(super) fn read_keeper_file(&self, name: &str) -> io::Result<OtherKeeperFile> {
-        let file = daemon_dir::open_file(self.directory(), name, self.folder_flags(), 0)?;
+        let file = self.dir.open(name)?;
         // Asked before it is read: a daemon that ends in between has emptied it.
-        let is_locked = ofd_lock::in_the_way(&file, Mode::Exclusive, ALL)?.is_some();
-        let mut bytes = Vec::new();
-        (&file).take(BYTES_MAX).read_to_end(&mut bytes)?;
-        let metadata = file.metadata()?;
-        let written_ms = metadata.mtime().saturating_mul(1000).saturating_add(metadata.mtime_nsec() / 1_000_000);
+        let is_locked = file.is_locked(ALL)?;
+        let bytes = file.read_all(0, BYTES_MAX)?;
+        let written_ms = modified_ms(&file.metadata()?);
         let content = bytes.split(|byte| *byte == b'\n').next().and_then(|line| serde_json::from_slice(line).ok());
         Ok(OtherKeeperFile { file, is_locked, is_empty: bytes.is_empty(), written_ms, content })
     }

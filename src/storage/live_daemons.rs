@@ -2,16 +2,12 @@
 //! only a presence file on a network file system, and a socket on a local one.
 
 use std::io;
-use std::os::fd::AsRawFd;
 
-use nix::fcntl::OFlag;
-use rustix::fs::{FileType, Mode, OFlags, fstat, openat};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 
-use super::daemon_dir::{self, KEEPER_PREFIX, PRESENCE_PREFIX, SOCKET_SUFFIX, is_no_file};
+use super::daemon_dir::{KEEPER_PREFIX, PRESENCE_PREFIX, SOCKET_SUFFIX, is_no_file, is_one_of, proc_path};
 use super::lock_directory::Files;
-use super::network::Network;
 use super::network::presence::others;
 use crate::base::host::host_name;
 
@@ -37,8 +33,8 @@ impl Files {
     /// If there may be more.
     pub fn live_daemons(&self) -> io::Result<Vec<LiveDaemon>> {
         // A daemon's socket comes after its keeper file and goes before it.
-        let names = self.names_in_folder(&[""])?;
-        let keepers = self.names_in_folder(&[KEEPER_PREFIX])?;
+        let names = self.dir.names(&[""])?;
+        let keepers = self.dir.names(&[KEEPER_PREFIX])?;
         let mut daemons: Vec<LiveDaemon> = keepers.into_iter().filter_map(|file| self.daemon_of(file)).collect();
         let earlier = |node, pid| LiveDaemon { node, pid, ..LiveDaemon::default() };
         if self.network().is_none() {
@@ -54,7 +50,7 @@ impl Files {
             }
         }
         if names.iter().any(|name| name.starts_with(PRESENCE_PREFIX)) {
-            let found = others(self.directory(), self.network().map_or(OFlag::empty(), Network::open_flags), None)?;
+            let found = others(&self.dir, None)?;
             if !found.is_complete {
                 return Err(io::Error::other("the files of some daemons cannot be read"));
             }
@@ -83,16 +79,12 @@ impl Files {
 
     /// Whether a daemon listens on a socket of `.distrilock/`, or may. A link is not followed.
     fn is_listened_on(&self, name: &str) -> bool {
-        let tried = daemon_dir::open(self.directory()).and_then(|folder| {
-            let file = openat(folder, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-            let found = fstat(&file)?;
-            if FileType::from_raw_mode(found.st_mode) != FileType::Socket || found.st_nlink != 1 {
-                return Err(Errno::NOENT.into());
-            }
+        let tried = self.dir.folder().and_then(|folder| {
+            let (file, _) = folder.open_socket(name)?;
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-            Ok(connect(socket, &SocketAddrUnix::new(format!("/proc/self/fd/{}", file.as_raw_fd()))?)?)
+            Ok(connect(socket, &SocketAddrUnix::new(proc_path(&file))?)?)
         });
-        !tried.is_err_and(|error| matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound))
+        !tried.is_err_and(|error| is_one_of(&error, &[Errno::CONNREFUSED, Errno::NOENT, Errno::NOTSOCK]))
     }
 }

@@ -1,27 +1,23 @@
 //! [`Files`]: a lock directory, and what its lock files are called.
 
 use std::ffi::{CString, OsString};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::stat;
-use rustix::fs::{CWD, OFlags};
+use rustix::fs::CWD;
 use sha2::{Digest, Sha256};
 
+use super::daemon_dir::DaemonDir;
 use super::fence::mark::Mark;
 use super::file_id::FileId;
+use super::mount::Mount;
 use super::network::Network;
-use super::ranges::ALL;
 use super::roster::state::Roster;
 use super::settings_file::SettingsFiles;
 use super::withheld::Withheld;
-use super::{daemon_dir, ofd_lock};
-use crate::limits::FOLDER_ENTRIES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::want::Mode;
 
 /// A lock file is called after its lock, with this suffix.
 const SUFFIX: &str = ".lck";
@@ -29,7 +25,7 @@ const SUFFIX: &str = ".lck";
 /// The lock files of a directory.
 #[derive(Debug)]
 pub struct Files {
-    directory: PathBuf,
+    pub(crate) dir: DaemonDir,
     /// What is known of the server, if the directory is on a network file system.
     network: Option<Network>,
     pub(super) mark: Mark,
@@ -43,15 +39,13 @@ impl Files {
     /// of locking files that nobody else sees.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
-        let mark = Mark::new(&directory, SUFFIX, None);
-        Self { directory, network: None, mark, roster: Roster::default(), withheld: Withheld::default() }
+        Self::on(DaemonDir::new(directory, &Mount::Local), None)
     }
 
-    /// The lock files in a directory of a network file system.
-    #[must_use]
-    pub fn on_network(directory: PathBuf, network: Network) -> Self {
-        let mark = Mark::new(&directory, SUFFIX, Some(network.open_flags()));
-        Self { directory, network: Some(network), mark, roster: Roster::default(), withheld: Withheld::default() }
+    /// The lock files beside `dir`, on a network file system or a local one.
+    pub(super) fn on(dir: DaemonDir, network: Option<Network>) -> Self {
+        let mark = Mark::new(dir.clone(), SUFFIX);
+        Self { dir, network, mark, roster: Roster::default(), withheld: Withheld::default() }
     }
 
     /// What is known of the server, if the directory is on a network file system. There, every call
@@ -66,46 +60,10 @@ impl Files {
         self.network().map_or(0, Network::epoch)
     }
 
-    /// Creates an empty file of this daemon in `.distrilock/` and locks it. Returns it with its
-    /// name and its path.
-    pub(crate) fn create_locked(&self, prefix: &str) -> io::Result<(File, String, PathBuf)> {
-        let name = daemon_dir::unique_name(prefix);
-        let path = daemon_dir::create(&self.directory)?.join(&name);
-        let mode = daemon_dir::file_mode(fs::metadata(&self.directory)?.mode());
-        let flags = self.folder_flags() | OFlags::CREATE | OFlags::EXCL;
-        let file = daemon_dir::open_file(&self.directory, &name, flags, mode)?;
-        let error = match ofd_lock::set(&file, Some(Mode::Exclusive), ALL) {
-            Ok(true) => return Ok((file, name, path)),
-            Ok(false) => io::Error::other("another process has locked this daemon's new file"),
-            Err(errno) => errno.into(),
-        };
-        // Closed first: NFS would turn the deletion into a rename.
-        drop(file);
-        daemon_dir::remove(&path);
-        Err(error)
-    }
-
-    /// Lists a directory, including what other hosts have just created.
-    pub(super) fn list(&self, path: &Path) -> io::Result<fs::ReadDir> {
-        self.refresh_listing(CWD, path)?;
-        fs::read_dir(path)
-    }
-
-    /// Refreshes a directory's cached listing, unless opening the directory does that.
-    pub(super) fn refresh_listing(&self, base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()> {
-        if self.network().is_some_and(|network| network.is_nocto) { daemon_dir::refresh(base, path) } else { Ok(()) }
-    }
-
-    /// The names in `.distrilock/` that begin with one of these prefixes.
-    pub(crate) fn names_in_folder(&self, prefixes: &[&str]) -> io::Result<Vec<String>> {
-        let entries = self.list(&daemon_dir::path(&self.directory))?;
-        let names = entries.take(FOLDER_ENTRIES_MAX).filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        Ok(names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect())
-    }
-
-    /// The flags with which files in `.distrilock/` are opened on this file system.
-    pub(crate) fn folder_flags(&self) -> OFlags {
-        self.network().map_or(OFlags::empty(), |network| daemon_dir::with(network.open_flags()))
+    /// Lists the lock directory, including what other hosts have just created.
+    pub(super) fn list(&self) -> io::Result<fs::ReadDir> {
+        self.dir.refresh_listing(CWD, self.directory())?;
+        fs::read_dir(self.directory())
     }
 
     /// The time in milliseconds since 1970 on the clock that stamps files.
@@ -113,24 +71,24 @@ impl Files {
     /// # Errors
     /// If no file can be created.
     pub fn time_ms(&self) -> io::Result<i64> {
-        daemon_dir::server_time_ms(self.directory())
+        self.dir.time_ms()
     }
 
     /// The settings of names.
     #[must_use]
     pub fn settings(&self) -> SettingsFiles<'_> {
-        SettingsFiles::new(&self.directory, self.folder_flags(), self.network.is_some())
+        SettingsFiles::new(&self.dir)
     }
 
     /// Whether names can be looked up in the lock directory.
     pub(crate) fn is_searchable(&self) -> bool {
-        stat(&self.directory.join(".")).is_ok()
+        stat(&self.directory().join(".")).is_ok()
     }
 
     /// The lock directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
-        &self.directory
+        &self.dir.lock_directory
     }
 
     /// Which directory it is, whatever its path: locks in another one would exclude nobody.
@@ -150,7 +108,7 @@ impl Files {
     pub fn shared_id(&self) -> io::Result<String> {
         let place = match self.network {
             Some(_) => {
-                let (directory, folder) = (stat(self.directory())?, stat(&daemon_dir::path(self.directory()))?);
+                let (directory, folder) = (stat(self.directory())?, stat(&self.dir.path)?);
                 format!("network {} {}", directory.st_ino, folder.st_ino)
             }
             None => {
@@ -167,8 +125,8 @@ impl Files {
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         // With room for a slash and a NUL byte: a path is allocated once.
-        let mut path = OsString::with_capacity(self.directory.as_os_str().len() + name.len() + SUFFIX.len() + 2);
-        path.push(&self.directory);
+        let mut path = OsString::with_capacity(self.directory().as_os_str().len() + name.len() + SUFFIX.len() + 2);
+        path.push(self.directory());
         let mut path = PathBuf::from(path);
         path.push(name);
         path.as_mut_os_string().push(SUFFIX);

@@ -10,7 +10,7 @@
 //! [`directory`] finds the lock directory, and refuses one in which locks cannot be trusted:
 //! [`mount`] recognises the file system, and [`network`] has the times on which exclusion over a
 //! network rests, and tracks the lease and the server's restarts. The daemons keep their own files
-//! in `.distrilock/` (`daemon_dir`).
+//! in `.distrilock/`, through one file layer (`daemon_dir`).
 
 pub(crate) mod board_file;
 mod collect;
@@ -29,13 +29,13 @@ mod lock_directory;
 mod lock_file;
 pub mod mount;
 pub mod network;
-pub(crate) mod ofd_lock;
+mod ofd_lock;
 pub(crate) mod peer_sockets;
 mod perform;
 mod pool;
 mod probes;
 pub(crate) mod queue_file;
-pub(crate) mod ranges;
+mod ranges;
 mod roster;
 mod runs;
 pub mod settings_file;

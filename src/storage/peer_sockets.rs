@@ -2,20 +2,17 @@
 //! stream socket in `.distrilock/`. This is for local file systems only: a socket works on its own
 //! host only, and another host's socket would look like one that a dead daemon left.
 
-use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open, openat};
-use nix::sys::stat::{Mode as Permissions, SFlag, fstat};
 use nix::unistd::{getegid, geteuid};
 
-use super::daemon_dir::{self, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX};
-use crate::limits::{FOLDER_ENTRIES_MAX, PEERS_MAX};
+use super::daemon_dir::{DaemonDir, Folder, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX, names_in, proc_path};
+use crate::limits::PEERS_MAX;
 use distrilock_engine::fault::{Fault, Operation};
 
 /// How often this daemon tries to create its socket.
@@ -27,20 +24,20 @@ const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 
 /// A socket, open by its path only.
 #[derive(Debug)]
-pub(crate) struct OpenedSocket(OwnedFd);
+pub(crate) struct OpenedSocket(File);
 
 impl OpenedSocket {
     /// A path to it, whatever becomes of its name.
     #[must_use]
     pub(crate) fn path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+        proc_path(&self.0)
     }
 }
 
 /// The directory of the daemons' sockets, with one of this daemon.
 #[derive(Debug)]
 pub(crate) struct PeerSockets {
-    folder: OwnedFd,
+    folder: Folder,
     own: String,
 }
 
@@ -50,38 +47,22 @@ impl PeerSockets {
     ///
     /// # Errors
     /// If the directory or the socket cannot be created, or proc(5) is not mounted.
-    pub(crate) fn join(directory: &Path, nonce: u64) -> Result<(Self, UnixListener), Fault> {
-        let path = daemon_dir::path(directory);
-        let fault = |operation, errno: Errno| fault(operation, &path, errno);
-        daemon_dir::create(directory).map_err(|error| fault(Operation::Create, errno_of(&error)))?;
-        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let folder = open(&path, flags, Permissions::empty()).map_err(|errno| fault(Operation::Open, errno))?;
-        let mut sockets = Self { folder, own: String::new() };
-        let mut last = Ok(());
-        for _ in 0..ATTEMPTS_MAX {
-            let name = format!("{}-{:08x}", std::process::id(), nonce & u64::from(u32::MAX));
-            match sockets.listen(&name) {
-                Ok(listener) => {
-                    sockets.own = name + SOCKET_SUFFIX;
-                    return Ok((sockets, listener));
-                }
-                Err(error) => {
-                    last = Err(fault(Operation::ListenIn, Errno::from_raw(error.raw_os_error().unwrap_or(0))))
-                }
-            }
-        }
-        last.map(|()| unreachable!("an attempt without an error returns"))
+    pub(crate) fn join(dir: &DaemonDir, nonce: u64) -> Result<(Self, UnixListener), Fault> {
+        let failed = |operation| move |error| Fault::io(operation, dir.path.to_string_lossy(), &error);
+        dir.create().map_err(failed(Operation::Create))?;
+        let folder = dir.readable_folder().map_err(failed(Operation::Open))?;
+        let name = format!("{}-{:08x}", std::process::id(), nonce & u64::from(u32::MAX));
+        let sockets = Self { folder, own: format!("{name}{SOCKET_SUFFIX}") };
+        let listen = || sockets.listen(&format!("{name}{NEW_SOCKET_SUFFIX}"));
+        let listener = (1..ATTEMPTS_MAX).find_map(|_| listen().ok()).map_or_else(listen, Ok);
+        Ok((sockets, listener.map_err(failed(Operation::ListenIn))?))
     }
 
     /// A socket gets its final name once somebody listens on it. So a socket with such a name that
     /// refuses connections has lost its daemon.
-    fn listen(&self, name: &str) -> io::Result<UnixListener> {
-        let new = self.path(&(name.to_owned() + NEW_SOCKET_SUFFIX));
-        let listener = UnixListener::bind(&new)?;
-        std::fs::rename(&new, self.path(&(name.to_owned() + SOCKET_SUFFIX))).inspect_err(|_| {
-            // Either somebody has removed it already, or nobody can.
-            let _ = std::fs::remove_file(&new);
-        })?;
+    fn listen(&self, new: &str) -> io::Result<UnixListener> {
+        let listener = UnixListener::bind(self.path(new))?;
+        fs::rename(self.path(new), self.path(&self.own)).inspect_err(|_| self.remove(new))?;
         Ok(listener)
     }
 
@@ -91,52 +72,34 @@ impl PeerSockets {
     /// If the directory cannot be read.
     pub(crate) fn others(&self) -> Result<Vec<String>, Fault> {
         let folder = self.path("");
-        let failed = |error: &io::Error| fault(Operation::Read, &folder, errno_of(error));
-        let mut others = Vec::new();
-        for entry in std::fs::read_dir(&folder).map_err(|error| failed(&error))?.take(FOLDER_ENTRIES_MAX) {
-            let name = entry.map_err(|error| failed(&error))?.file_name();
-            let other = name.to_str().filter(|name| name.ends_with(SOCKET_SUFFIX) && *name != self.own);
-            others.extend(other.map(str::to_owned));
-            if others.len() == SOCKETS_MAX {
-                break;
-            }
-        }
-        Ok(others)
+        names_in(&folder, |name| name.ends_with(SOCKET_SUFFIX) && name != self.own)
+            .and_then(|names| names.take(SOCKETS_MAX).collect())
+            .map_err(|error| Fault::io(Operation::Read, folder.to_string_lossy(), &error))
     }
 
-    /// Opens another daemon's socket, for connect(2) by [`OpenedSocket::path`]. Anyone who can
-    /// write the directory can put anything there, and connect(2) would follow a symbolic link to a
-    /// socket elsewhere.
+    /// Opens another daemon's socket, for connect(2) by [`OpenedSocket::path`].
     ///
     /// # Errors
     /// If it is not a socket of this directory, by that name alone, of this daemon's user or group,
     /// or of root or the directory's group.
     pub(crate) fn open(&self, socket: &str) -> io::Result<OpenedSocket> {
-        let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let opened = openat(&self.folder, socket, flags, Permissions::empty())?;
-        let stat = fstat(&opened)?;
-        if stat.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFSOCK.bits() || stat.st_nlink != 1 {
-            return Err(Errno::ENOTSOCK.into());
-        }
+        let (opened, stat) = self.folder.open_socket(socket)?;
         let known = stat.st_uid == 0
             || stat.st_uid == geteuid().as_raw()
             || stat.st_gid == getegid().as_raw()
-            || stat.st_gid == fstat(&self.folder)?.st_gid;
+            || stat.st_gid == self.folder.descriptor.metadata()?.gid();
         if known { Ok(OpenedSocket(opened)) } else { Err(Errno::EPERM.into()) }
     }
 
     /// A path to a socket that fits into a socket's address (unix(7): 108 bytes), however deep the
     /// directory is.
-    #[must_use]
-    pub(crate) fn path(&self, socket: &str) -> PathBuf {
-        let mut path = PathBuf::from(format!("/proc/self/fd/{}", self.folder.as_raw_fd()));
-        path.push(OsStr::from_bytes(socket.as_bytes()));
-        path
+    fn path(&self, socket: &str) -> PathBuf {
+        proc_path(&self.folder.descriptor).join(socket)
     }
 
     /// Removes a socket on which nobody listens any more. Another daemon may have removed it first.
     pub(crate) fn remove(&self, socket: &str) {
-        let _ = std::fs::remove_file(self.path(socket));
+        let _ = self.folder.remove(socket);
     }
 
     /// Removes this daemon's socket, so that no further daemon connects.
@@ -150,19 +113,17 @@ pub(crate) fn number_of(socket: &str) -> Option<u64> {
     u64::from_str_radix(socket.strip_suffix(SOCKET_SUFFIX)?.rsplit_once('-')?.1, 16).ok()
 }
 
-fn errno_of(error: &io::Error) -> Errno {
-    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
-}
-
-fn fault(operation: Operation, path: &Path, errno: Errno) -> Fault {
-    Fault::system(operation, path.to_string_lossy(), errno as i32)
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
+    use crate::storage::daemon_dir;
+    use crate::storage::mount::Mount;
+
+    fn local(directory: &std::path::Path) -> DaemonDir {
+        DaemonDir::new(directory, &Mount::Local)
+    }
 
     /// Two daemons find each other however deep the directory is, and one that leaves is no longer
     /// found.
@@ -170,9 +131,9 @@ mod tests {
     fn they_meet_in_a_deep_directory() {
         let base = tempfile::tempdir().unwrap();
         let directory = base.path().join("d".repeat(120)).join("e".repeat(120));
-        std::fs::create_dir_all(&directory).unwrap();
-        let (one, listener) = PeerSockets::join(&directory, 1).unwrap();
-        let (two, _listener) = PeerSockets::join(&directory, 2).unwrap();
+        fs::create_dir_all(&directory).unwrap();
+        let (one, listener) = PeerSockets::join(&local(&directory), 1).unwrap();
+        let (two, _listener) = PeerSockets::join(&local(&directory), 2).unwrap();
         assert_eq!(two.others().unwrap(), [&*one.own]);
         assert_eq!(number_of(&one.own), Some(1));
         UnixStream::connect(two.open(&one.own).unwrap().path()).unwrap();
@@ -186,15 +147,15 @@ mod tests {
     #[test]
     fn nothing_leads_out_of_the_folder() {
         let base = tempfile::tempdir().unwrap();
-        let (one, _listener) = PeerSockets::join(base.path(), 1).unwrap();
-        let folder = daemon_dir::path(base.path());
+        let (one, _listener) = PeerSockets::join(&local(base.path()), 1).unwrap();
+        let folder = local(base.path()).path;
         let outside = base.path().join("outside");
         let victim = UnixListener::bind(&outside).unwrap();
         victim.set_nonblocking(true).unwrap();
         std::os::unix::fs::symlink(&outside, folder.join("link.sock")).unwrap();
-        std::fs::hard_link(&outside, folder.join("hard.sock")).unwrap();
-        std::fs::write(folder.join("file.sock"), "").unwrap();
-        nix::unistd::mkfifo(&folder.join("fifo.sock"), Permissions::S_IRWXU).unwrap();
+        fs::hard_link(&outside, folder.join("hard.sock")).unwrap();
+        fs::write(folder.join("file.sock"), "").unwrap();
+        nix::unistd::mkfifo(&folder.join("fifo.sock"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let others = one.others().unwrap();
         assert_eq!(others.len(), 4, "{others:?}");
         for other in others {
@@ -209,7 +170,7 @@ mod tests {
     fn no_folder_to_meet_in() {
         let base = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", base.path().join(daemon_dir::NAME)).unwrap();
-        let fault = PeerSockets::join(base.path(), 1).unwrap_err();
+        let fault = PeerSockets::join(&local(base.path()), 1).unwrap_err();
         assert_eq!(fault.operation(), Operation::Open);
         assert!(fault.path.ends_with(daemon_dir::NAME), "{fault}");
     }

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::daemon_dir::{self, ROSTER};
+use super::daemon_dir::ROSTER;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::lock_file::{OpenFile, Performed};
@@ -104,7 +104,7 @@ impl Files {
     }
 
     fn roster_failed(&self, error: &io::Error) -> Outcome {
-        let path = daemon_dir::path(self.directory()).join(ROSTER);
+        let path = self.dir.path.join(ROSTER);
         Outcome::Failed(Fault::io(Operation::Read, path.to_string_lossy(), error))
     }
 }

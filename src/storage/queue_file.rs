@@ -1,15 +1,12 @@
 //! [`QueueFile`]: the system calls on the queue's files in `.distrilock/`. What their bytes mean is
 //! not known here.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 
-use rustix::fs::OFlags;
-
+use super::daemon_dir::{LOCAL_QUEUE, QUEUE, SharedFile};
 use super::lock_directory::Files;
 use super::ranges::Range;
-use super::{daemon_dir, ofd_lock};
 use crate::limits::QUEUE_PAGE_BYTES;
 use distrilock_engine::Mode;
 
@@ -19,9 +16,9 @@ const OWNERS: i64 = 1 << 24;
 /// A file for what does not fit on a page, with the number of that page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Log {
-    /// See `overflow`.
+    /// See `peers::queue::overflow`.
     Heads(usize),
-    /// See `news_log`.
+    /// See `peers::queue::news_log`.
     News(usize),
 }
 
@@ -53,7 +50,7 @@ pub(crate) trait PageFile {
 #[derive(Debug)]
 pub(crate) struct QueueFile<'a> {
     files: &'a Files,
-    file: File,
+    file: SharedFile,
     /// When it was opened: a lease that is broken later has taken the page away.
     epoch: u64,
 }
@@ -72,19 +69,19 @@ impl PageFile for QueueFile<'_> {
     }
 
     fn own(&self, page: usize, owns: bool) -> io::Result<bool> {
-        Ok(ofd_lock::set(&self.file, owns.then_some(Mode::Exclusive), byte_of(page))?)
+        if owns { self.file.lock_range(Mode::Exclusive, byte_of(page)) } else { self.file.unlock_range(byte_of(page)) }
     }
 
     fn is_owned(&self, page: usize) -> io::Result<bool> {
-        Ok(ofd_lock::in_the_way(&self.file, Mode::Exclusive, byte_of(page))?.is_some())
+        self.file.is_locked(byte_of(page))
     }
 
     fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
-        open(self.files, Some(log), false)?.read_exact_at(buffer, offset.into())
+        self.files.dir.open(&file_name(self.files, Some(log)))?.read_exact_at(buffer, offset.into())
     }
 
     fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let file = open(self.files, Some(log), true)?;
+        let (file, _) = self.files.dir.open_or_create(&file_name(self.files, Some(log)))?;
         if offset == 0 {
             file.set_len(bytes.len() as u64)?;
         } else if file.metadata()?.len() < offset.into() {
@@ -100,7 +97,7 @@ impl<'a> QueueFile<'a> {
     /// # Errors
     /// Those of open(2).
     pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
-        Ok(Self { files, epoch: files.epoch(), file: open(files, None, true)? })
+        Ok(Self { files, epoch: files.epoch(), file: files.dir.open_or_create(&file_name(files, None))?.0 })
     }
 
     /// Whether it is still of use, as far as that is known without asking a file server.
@@ -108,29 +105,18 @@ impl<'a> QueueFile<'a> {
     pub(crate) fn is_valid(&self) -> bool {
         match self.files.network() {
             Some(_) => self.files.epoch() == self.epoch,
-            None => self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0),
+            None => self.file.is_linked(),
         }
     }
 }
 
-/// Opens the file of the queues, or a log of one of its pages.
-fn open(files: &Files, log: Option<Log>, creates: bool) -> io::Result<File> {
-    let directory = files.directory();
-    let queue = if files.network().is_some() { daemon_dir::QUEUE } else { daemon_dir::LOCAL_QUEUE };
-    let name = match log {
+/// The name of the file of the queues, or of a log of one of its pages.
+fn file_name(files: &Files, log: Option<Log>) -> String {
+    let queue = if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE };
+    match log {
         None => queue.to_owned(),
         Some(Log::Heads(page)) => format!("{queue}.{page}"),
         Some(Log::News(page)) => format!("{queue}.{page}.replace"),
-    };
-    let open = |flags, mode| daemon_dir::open_file(directory, &name, files.folder_flags() | flags, mode);
-    // In a sticky directory, O_CREAT is refused for the file of another user (proc_sys_fs(5),
-    // protected_regular).
-    match open(OFlags::empty(), 0) {
-        Err(error) if creates && error.kind() == io::ErrorKind::NotFound => {
-            daemon_dir::create(directory)?;
-            open(OFlags::CREATE, daemon_dir::file_mode(fs::metadata(directory)?.mode()))
-        }
-        opened => opened,
     }
 }
 

@@ -2,24 +2,22 @@
 //! here.
 //!
 //! A writer locks the first copy, and replaces one after the other in place, so that one is always
-//! whole. A rename would be simpler, but that of a host which is cut off may take effect after
-//! another host's change (decision 8); a file server refuses the write of a host that has lost its
-//! lock. Readers take no lock unless they find no whole copy.
+//! whole. Readers take no lock unless they find no whole copy.
 //!
 //! An empty first copy without a second is what a refused first change leaves behind, but also what
 //! is left of lost settings. A note, written after each change, tells the two apart.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::io::{self, ErrorKind};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, openat, statx};
+use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, statx};
 use rustix::io::Errno;
 
-use super::daemon_dir::{self, SETTINGS, SETTINGS_NOTE};
-use super::{framed_text, ofd_lock};
+use super::daemon_dir::{DaemonDir, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory};
+use super::framed_text;
+use super::ranges::ALL;
 use crate::base::checksum::{checked_line, number_of};
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
 use distrilock_engine::Mode;
@@ -27,12 +25,13 @@ use distrilock_engine::Mode;
 /// What a copy of this version begins with. The revision is the first line of its content.
 const HEAD: &str = "distrilock settings 1 ";
 
+/// The pause between two tries of a lock. It varies, so that daemons do not try in step.
+const PAUSE_MS: RangeInclusive<u64> = 5..=49;
+
 /// The settings of a lock directory.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingsFiles<'a> {
-    directory: &'a Path,
-    flags: OFlags,
-    is_on_network: bool,
+    dir: &'a DaemonDir,
 }
 
 /// Differs after each change, unless two come within one tick of the file system's clock.
@@ -73,22 +72,20 @@ enum Found {
 #[derive(Debug)]
 pub struct SettingsWriter<'a> {
     files: SettingsFiles<'a>,
-    first: File,
+    first: SharedFile,
     /// What they said when they were locked.
     pub copies: Copies,
 }
 
 impl<'a> SettingsFiles<'a> {
-    /// `flags` are those with which files are opened on this file system.
-    #[must_use]
-    pub fn new(directory: &'a Path, flags: OFlags, is_on_network: bool) -> Self {
-        Self { directory, flags, is_on_network }
+    pub(crate) fn new(dir: &'a DaemonDir) -> Self {
+        Self { dir }
     }
 
     /// Where a copy is.
     #[must_use]
     pub fn path(&self, copy: usize) -> PathBuf {
-        daemon_dir::path(self.directory).join(SETTINGS[copy])
+        self.dir.path.join(SETTINGS[copy])
     }
 
     /// Why names are refused if both copies are damaged, and what to do.
@@ -109,7 +106,7 @@ impl<'a> SettingsFiles<'a> {
     pub fn version(&self) -> io::Result<Option<FileVersion>> {
         let look = || version_of(&self.path(0))?.map_or_else(|| version_of(&self.path(1)), |found| Ok(Some(found)));
         match look()? {
-            None if self.is_on_network => self.forget_absences().and_then(|()| look()),
+            None if self.dir.is_remote => self.forget_absences().and_then(|()| look()),
             found => Ok(found),
         }
     }
@@ -117,13 +114,13 @@ impl<'a> SettingsFiles<'a> {
     /// The version of the second copy on a local file system, so that damage to it is noticed.
     #[must_use]
     pub fn local_copy_version(&self) -> Option<FileVersion> {
-        if self.is_on_network { None } else { version_of(&self.path(1)).ok()? }
+        if self.dir.is_remote { None } else { version_of(&self.path(1)).ok()? }
     }
 
     /// Whether the folder of the files exists.
     #[must_use]
     pub fn has_folder(&self) -> bool {
-        daemon_dir::open(self.directory).is_ok()
+        self.dir.folder().is_ok()
     }
 
     /// Whether settings were written, and both copies are gone.
@@ -139,12 +136,12 @@ impl<'a> SettingsFiles<'a> {
         format!(
             "the settings have vanished, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
              delete {} to do without them",
-            daemon_dir::path(self.directory).join(SETTINGS_NOTE).display()
+            self.dir.path.join(SETTINGS_NOTE).display()
         )
     }
 
     fn is_noted(&self) -> bool {
-        let note = version_of(&daemon_dir::path(self.directory).join(SETTINGS_NOTE));
+        let note = version_of(&self.dir.path.join(SETTINGS_NOTE));
         note.is_ok_and(|note| note.is_some_and(|note| note.bytes > 0))
     }
 
@@ -157,7 +154,7 @@ impl<'a> SettingsFiles<'a> {
     /// An NFS client remembers that a name does not exist until it sees the directory change
     /// (nfs(5), "Directory entry caching").
     fn forget_absences(&self) -> io::Result<()> {
-        version_of(&daemon_dir::path(self.directory)).map(drop)
+        version_of(&self.dir.path).map(drop)
     }
 
     /// Reads both copies.
@@ -175,13 +172,13 @@ impl<'a> SettingsFiles<'a> {
         self.read_both(Some(&first))
     }
 
-    fn read_both(&self, first: Option<&File>) -> io::Result<Copies> {
+    fn read_both(&self, first: Option<&SharedFile>) -> io::Result<Copies> {
         self.forget_absences()?;
         let found = |copy| match self.open_to_read(copy) {
             Ok(file) => found_in(&file),
-            Err(Errno::NOENT) => Ok(Found::Nothing),
-            Err(Errno::LOOP | Errno::NXIO) => Ok(Found::Damaged),
-            Err(errno) => Err(errno.into()),
+            Err(error) if is_one_of(&error, &[Errno::NOENT]) => Ok(Found::Nothing),
+            Err(error) if is_one_of(&error, &[Errno::LOOP, Errno::NXIO]) => Ok(Found::Damaged),
+            Err(error) => Err(error),
         };
         Ok(match (first.map_or_else(|| found(0), found_in)?, found(1)?) {
             (Found::Whole(one), Found::Whole(other)) if one == other => Copies { content: Some(one), bad: None },
@@ -196,11 +193,9 @@ impl<'a> SettingsFiles<'a> {
         })
     }
 
-    fn open_to_read(&self, copy: usize) -> Result<File, Errno> {
-        let folder =
-            daemon_dir::open(self.directory).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
-        openat(folder, SETTINGS[copy], flags | self.flags, rustix::fs::Mode::empty()).map(File::from)
+    /// A copy with hard links, as backups make them, can still be read.
+    fn open_to_read(&self, copy: usize) -> io::Result<SharedFile> {
+        self.dir.folder()?.open_unchecked(SETTINGS[copy], OFlags::RDONLY, 0)
     }
 
     /// Waits for other writers, and reads both copies.
@@ -216,21 +211,13 @@ impl<'a> SettingsFiles<'a> {
         Ok(SettingsWriter { copies: self.read_both(Some(&first))?, files: self, first })
     }
 
-    fn open_or_create(&self, name: &str) -> io::Result<File> {
-        let open = |flags, mode| daemon_dir::open_file(self.directory, name, self.flags | flags, mode);
-        // In a sticky directory, O_CREAT is refused for the file of another user (proc_sys_fs(5),
-        // protected_regular).
-        match open(OFlags::empty(), 0) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            opened => return opened,
+    fn open_or_create(&self, name: &str) -> io::Result<SharedFile> {
+        let (file, new_mode) = self.dir.open_or_create(name)?;
+        if let Some(mode) = new_mode {
+            // A daemon that cannot read it grants nothing, so the umask does not count.
+            file.set_mode(mode);
+            sync_directory(&self.dir.path)?;
         }
-        let folder = daemon_dir::create(self.directory)?;
-        let mode = daemon_dir::file_mode(fs::metadata(self.directory)?.mode());
-        let file = open(OFlags::CREATE, mode)?;
-        // A daemon that cannot read it grants nothing, so the umask does not count. This fails if
-        // another user has just created the file, who then does the same.
-        let _ = file.set_permissions(Permissions::from_mode(mode));
-        File::open(folder)?.sync_all()?;
         Ok(file)
     }
 }
@@ -244,7 +231,7 @@ impl SettingsWriter<'_> {
     pub fn write(self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
         let framed = framed_text::text(HEAD, &[checked_line(revision).as_bytes(), text].concat());
         let write = |copy| match copy {
-            0 => replace(&self.first, &framed),
+            0 => self.first.replace(&framed),
             _ => self.write_second(&framed),
         };
         // The only good copy comes last.
@@ -269,26 +256,13 @@ impl SettingsWriter<'_> {
         let second = self.files.open_or_create(SETTINGS[1])?;
         lock(&second, Mode::Exclusive)?;
         let _ = self.first.read_at(&mut [0], 0)?;
-        replace(&second, framed)
+        second.replace(framed)
     }
 }
 
-fn replace(file: &File, framed: &[u8]) -> io::Result<()> {
-    file.write_all_at(framed, 0)?;
-    file.set_len(framed.len() as u64)?;
-    file.sync_all()
-}
-
-/// A lock that waits in the kernel could not be given up, and NFS polls it slowly.
-fn lock(file: &File, mode: Mode) -> io::Result<()> {
-    let begun = Instant::now();
-    while !ofd_lock::set(file, Some(mode), super::ranges::ALL)? {
-        if begun.elapsed() > Duration::from_millis(SETTINGS_LOCK_WAIT_MS) {
-            return Err(io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish"));
-        }
-        std::thread::sleep(Duration::from_millis(rand::random_range(5..50)));
-    }
-    Ok(())
+fn lock(file: &SharedFile, mode: Mode) -> io::Result<()> {
+    let busy = || io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish");
+    poll(SETTINGS_LOCK_WAIT_MS, &PAUSE_MS, || file.lock_range(mode, ALL))?.then_some(()).ok_or_else(busy)
 }
 
 fn version_of(path: &Path) -> io::Result<Option<FileVersion>> {
@@ -303,14 +277,13 @@ fn version_of(path: &Path) -> io::Result<Option<FileVersion>> {
 }
 
 /// `file` is read from its offset, which has to be 0.
-fn found_in(file: &File) -> io::Result<Found> {
+fn found_in(file: &SharedFile) -> io::Result<Found> {
     let metadata = file.metadata()?;
     if !metadata.is_file() {
         return Ok(Found::Damaged);
     }
     let bytes_max = (SETTINGS_BYTES_MAX + framed_text::head_bytes(HEAD) + checked_line(0).len()) as u64;
-    let mut bytes = Vec::with_capacity(usize::try_from(metadata.len().min(bytes_max)).unwrap_or(0) + 1);
-    file.take(bytes_max).read_to_end(&mut bytes)?;
+    let bytes = file.read_all(usize::try_from(metadata.len().min(bytes_max)).unwrap_or(0) + 1, bytes_max)?;
     let whole = framed_text::content_of(HEAD, &bytes).and_then(|content| {
         let (line, text) = content.split_at_checked(checked_line(0).len())?;
         Some(Found::Whole(Content { revision: number_of(line)?, text: text.to_vec() }))
@@ -320,6 +293,8 @@ fn found_in(file: &File) -> io::Result<Found> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Wherever a write of either copy breaks off, the settings are the old or the new ones, and
@@ -327,7 +302,8 @@ mod tests {
     #[test]
     fn a_write_that_breaks_off_loses_nothing() {
         let directory = tempfile::tempdir().unwrap();
-        let files = SettingsFiles::new(directory.path(), OFlags::empty(), false);
+        let dir = DaemonDir::new(directory.path(), &crate::storage::mount::Mount::Local);
+        let files = SettingsFiles::new(&dir);
         assert_eq!((files.version().unwrap(), files.read().unwrap().content), (None, Some(Content::default())));
         let written = |revision, text: &[u8]| {
             assert!(files.lock().unwrap().write(revision, text).unwrap().is_none());

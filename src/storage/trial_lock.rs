@@ -2,11 +2,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
 
+use super::daemon_dir::safe_options;
 use super::mount::{Mount, MountError};
 use super::ofd_lock;
 use super::ranges::ALL;
@@ -26,8 +26,7 @@ pub fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
         mount => mount.and_then(Result::ok),
     };
     let flags = mount.map_or(OFlag::empty(), |mount| mount.open_flags());
-    let flags = (flags | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
-    let file = File::options().read(true).write(true).create(true).truncate(false).custom_flags(flags).open(path)?;
+    let file = safe_options(flags).write(true).create(true).truncate(false).open(path)?;
     let locked = if wait {
         ofd_lock::set_waiting(&file, Mode::Exclusive, ALL).map(|()| true)
     } else {
@@ -42,6 +41,5 @@ pub fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
 /// If it cannot be opened to read and write.
 pub fn open(path: &Path, mount: &Mount) -> io::Result<()> {
     // A delegation would outlive this descriptor, and cover the daemon's locks.
-    let flags = (mount.open_flags() | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
-    File::options().read(true).write(true).custom_flags(flags).open(path).map(drop)
+    safe_options(mount.open_flags()).write(true).open(path).map(drop)
 }

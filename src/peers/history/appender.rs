@@ -38,7 +38,7 @@ impl Appender {
 
     /// Whether the next lines continue a segment. This asks the storage only if `is_thorough`.
     pub(super) fn continues(&mut self, files: &Files, is_thorough: bool) -> bool {
-        self.segment.take_if(|segment| segment.epoch != files.epoch() || is_thorough && !segment.is_intact());
+        self.segment.take_if(|segment| !segment.is_valid(files, is_thorough));
         self.segment.is_some()
     }
 
@@ -49,7 +49,7 @@ impl Appender {
         self.unchecked_bytes += text.len() as u64;
         if self.segment.is_none() || self.unchecked_bytes >= self.bound.unchecked_bytes() {
             if let Some(folder) = files.history_folder()? {
-                let own = self.segment.as_ref().map(|segment| segment.name.as_str());
+                let own = self.segment.as_ref().map(OwnSegment::name);
                 let needed = (text.len() as u64).max(HISTORY_SEGMENT_BYTES_MIN);
                 prune(&folder, (self.bound, needed), own, (batch.now_ms, &mut self.pruned_ms))?;
             }
@@ -71,12 +71,8 @@ impl Appender {
         text.extend(closing.map(|closing| Record::Closed(closing).line()).unwrap_or_default());
         if let Err(error) = segment.append(&text) {
             // Empty files must not pile up on a full disk, and take the place of the history.
-            if segment.bytes == 0
-                && let Ok(Some(folder)) = files.history_folder()
-            {
-                let name = std::mem::take(&mut segment.name);
-                drop(segment);
-                folder.remove(&name);
+            if segment.bytes == 0 {
+                segment.remove();
             }
             return Err(error);
         }

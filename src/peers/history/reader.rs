@@ -13,7 +13,7 @@ use super::segment::{Entry, Segment};
 use super::writer::NO_END;
 use crate::limits::{HISTORY_CONTINUED_MS, HISTORY_LINE_BYTES_MAX};
 use crate::storage::Files;
-use crate::storage::board_file::{ReadBoards, noted_death_ms};
+use crate::storage::board_file::ReadBoards;
 use crate::storage::history::{HistoryFolder, ListedSegment};
 use distrilock_protocol::v1::HistoryEvent;
 
@@ -149,7 +149,7 @@ fn read_one(
         before => before,
     };
     let open = folder.open(&listed.name)?;
-    let died_ms = noted_death_ms(&open.file).and_then(|died_ms| died_ms.try_into().ok());
+    let died_ms = open.file.noted_death_ms().and_then(|died_ms| died_ms.try_into().ok());
     let listed = ListedSegment { bytes: open.bytes, written_ms: open.written_ms, ..listed };
     let mut found = Found { listed, is_locked: open.is_locked, died_ms, content: None };
     if is_needed(&found) {

@@ -21,33 +21,37 @@
 //! ```
 
 use std::ffi::CStr;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
 use nix::sys::stat::{fstat, lstat};
-use rustix::fs::{CWD, OFlags};
+use rustix::fs::CWD;
 
 use super::text::{Content, TEXT_BYTES, content, content_of, text};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::limits::{FENCE_WAIT_MS_MAX, MARK_WAIT_MS_MAX, MARK_WAIT_MS_MIN};
+use crate::storage::daemon_dir::{
+    DaemonDir, FENCE_MARK, FENCE_NOTE, SharedFile, if_exists, poll, refresh, sync_directory,
+};
 use crate::storage::file_id::FileId;
 use crate::storage::ranges::ALL;
-use crate::storage::{daemon_dir, ofd_lock};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Reservation;
 
 /// Where the second copy of the mark is: in another sector of the disk.
 const SECOND_COPY: u64 = 4096;
+
+/// The pause between two tries of a lock under which a fence is written.
+pub(super) const PAUSE_MS: RangeInclusive<u64> = 1..=1;
 
 /// What the note says that fences were granted.
 const NOTE: &str = "Fences were granted in this lock directory. Without the file \"fence\" beside this one, the daemons refuse \
@@ -56,11 +60,9 @@ const NOTE: &str = "Fences were granted in this lock directory. Without the file
 /// The mark of a lock directory.
 #[derive(Debug)]
 pub(in crate::storage) struct Mark {
-    directory: PathBuf,
+    dir: DaemonDir,
     /// How the names of lock files end.
     suffix: &'static str,
-    /// What files are opened with on a network file system.
-    network: Option<OFlag>,
     /// A lower bound of the mark, which only increases.
     known: AtomicU64,
     raises: Mutex<Raises>,
@@ -99,7 +101,7 @@ struct Used {
     id: FileId,
     /// Stays open, so that its inode is not used for another file; but not on a network file
     /// system, which forgets open files, and whose server does not keep what another host deletes.
-    file: Option<Arc<File>>,
+    file: Option<Arc<SharedFile>>,
 }
 
 /// Why there is no mark: about its own file, or about a lock file.
@@ -115,21 +117,20 @@ impl From<Cause> for MarkFailure {
 }
 
 /// A file that is locked until this is dropped, even if it stays open.
-struct LockedFile(Arc<File>);
+struct LockedFile(Arc<SharedFile>);
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
         // If that fails, the lock ends with the descriptor.
-        let _ = ofd_lock::set(&*self.0, None, ALL);
+        let _ = self.0.unlock_range(ALL);
     }
 }
 
 impl Mark {
-    pub(in crate::storage) fn new(directory: &Path, suffix: &'static str, network: Option<OFlag>) -> Self {
+    pub(in crate::storage) fn new(dir: DaemonDir, suffix: &'static str) -> Self {
         Self {
-            directory: directory.to_owned(),
+            dir,
             suffix,
-            network,
             known: AtomicU64::new(0),
             raises: Mutex::default(),
             raised: Condvar::new(),
@@ -163,7 +164,7 @@ impl Mark {
 
     /// Whether the directory is on a local file system.
     pub(super) fn is_local(&self) -> bool {
-        self.network.is_none()
+        !self.dir.is_remote
     }
 
     /// Whether there is a mark that has a number.
@@ -178,7 +179,7 @@ impl Mark {
     }
 
     fn path(&self) -> PathBuf {
-        daemon_dir::path(&self.directory).join(daemon_dir::FENCE_MARK)
+        self.dir.path.join(FENCE_MARK)
     }
 
     fn fault(&self, refusal: MarkFailure) -> Fault {
@@ -218,7 +219,7 @@ impl Mark {
         let path = self.path();
         let mut used = locked(&self.used);
         let LockedFile(file) = &self.lock(used.as_ref())?;
-        let id = FileId::from(&fstat(&**file).map_err(system(Operation::Stat))?);
+        let id = FileId::from(&fstat(&file.0).map_err(system(Operation::Stat))?);
         match lstat(&path) {
             Ok(stat) if FileId::from(&stat) == id => {}
             Ok(_) => return Err(Cause::MarkReplaced.into()),
@@ -257,7 +258,7 @@ impl Mark {
         // The note is there only if the mark has a number.
         if used.is_none() && needed > 0 {
             self.write_note()?;
-            *used = Some(Used { id, file: self.network.is_none().then(|| Arc::clone(file)) });
+            *used = Some(Used { id, file: self.is_local().then(|| Arc::clone(file)) });
         }
         self.known.fetch_max(needed, Ordering::SeqCst);
         Ok(mark)
@@ -269,74 +270,48 @@ impl Mark {
             Some(Used { file: Some(file), .. }) => Arc::clone(file),
             _ => Arc::new(self.open(used)?),
         };
-        let wait_ms = match self.network {
+        let wait_ms = match self.dir.is_remote {
             _ if now_ms() < self.paused_until_ms.load(Ordering::SeqCst) => MARK_WAIT_MS_MIN,
             // A raise takes several calls to the server.
-            Some(_) => FENCE_WAIT_MS_MAX,
-            None => MARK_WAIT_MS_MAX,
+            true => FENCE_WAIT_MS_MAX,
+            false => MARK_WAIT_MS_MAX,
         };
-        let locked = waited(now_ms() + wait_ms, || match ofd_lock::set(&*file, Some(Mode::Exclusive), ALL) {
-            Ok(false) => None,
-            tried => Some(tried.map_err(system(Operation::Lock))),
-        });
-        let paused_until_ms = if locked.is_none() { now_ms() + MARK_WAIT_MS_MAX } else { 0 };
+        let locked = poll(wait_ms, &PAUSE_MS, || file.lock_range(Mode::Exclusive, ALL));
+        let paused_until_ms = if matches!(locked, Ok(false)) { now_ms() + MARK_WAIT_MS_MAX } else { 0 };
         self.paused_until_ms.store(paused_until_ms, Ordering::SeqCst);
-        locked.unwrap_or(Err(Cause::MarkBusy))?;
-        Ok(LockedFile(file))
+        if locked.map_err(failed(Operation::Lock))? { Ok(LockedFile(file)) } else { Err(Cause::MarkBusy.into()) }
     }
 
-    fn open(&self, used: Option<&Used>) -> Result<File, MarkFailure> {
-        match self.open_file(daemon_dir::FENCE_MARK, OFlags::empty(), 0) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            opened => return Ok(opened.map_err(failed(Operation::Open))?),
+    fn open(&self, used: Option<&Used>) -> Result<SharedFile, MarkFailure> {
+        if let Some(file) = if_exists(self.dir.open(FENCE_MARK)).map_err(failed(Operation::Open))? {
+            return Ok(file);
         }
         if used.is_some() {
             return Err(Cause::MarkMissing.into());
         }
         self.start()?;
-        let created = daemon_dir::create(&self.directory)
-            .and_then(|_| self.open_file(daemon_dir::FENCE_MARK, OFlags::CREATE, self.file_mode()?));
-        Ok(created.map_err(failed(Operation::Create))?)
-    }
-
-    fn open_file(&self, name: &str, flags: OFlags, mode: u32) -> io::Result<File> {
-        daemon_dir::open_file(&self.directory, name, daemon_dir::with(self.open_flags()) | flags, mode)
-    }
-
-    fn open_flags(&self) -> OFlag {
-        self.network.unwrap_or(OFlag::empty())
-    }
-
-    fn file_mode(&self) -> io::Result<u32> {
-        Ok(daemon_dir::file_mode(fs::metadata(&self.directory)?.mode()))
+        Ok(self.dir.create_file(FENCE_MARK).map_err(failed(Operation::Create))?.0)
     }
 
     /// What a mark without a number starts from, unless there is a witness that fences were
     /// granted.
     fn start(&self) -> Result<u64, MarkFailure> {
-        let folder = daemon_dir::path(&self.directory);
-        for directory in [&self.directory, &folder] {
-            match daemon_dir::refresh(CWD, directory) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                refreshed => refreshed.map_err(failed(Operation::Stat))?,
-            }
+        for directory in [&self.dir.lock_directory, &self.dir.path] {
+            if_exists(refresh(CWD, directory)).map_err(failed(Operation::Stat))?;
         }
-        match lstat(&folder.join(daemon_dir::FENCE_NOTE)) {
+        match lstat(&self.dir.path.join(FENCE_NOTE)) {
             Err(Errno::ENOENT) => {}
             Ok(_) => return Err(Cause::MarkMissing.into()),
             Err(errno) => return Err(system(Operation::Stat)(errno).into()),
         }
-        for entry in fs::read_dir(&self.directory).map_err(failed(Operation::Read))? {
+        for entry in fs::read_dir(&self.dir.lock_directory).map_err(failed(Operation::Read))? {
             let entry = entry.map_err(failed(Operation::Read))?;
             if !entry.file_name().as_bytes().ends_with(self.suffix.as_bytes()) {
                 continue;
             }
-            let metadata = match entry.metadata() {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                metadata => metadata.map_err(failed(Operation::Stat))?,
-            };
+            let Some(metadata) = if_exists(entry.metadata()).map_err(failed(Operation::Stat))? else { continue };
             if metadata.is_file() {
-                match content_of(&entry.path(), metadata.len(), self.open_flags()) {
+                match content_of(&entry.path(), metadata.len(), self.dir.open_flags) {
                     Ok(Content::Fence(_)) => {
                         return Err(MarkFailure { cause: Cause::FenceAboveMark, lock_file: Some(entry.path()) });
                     }
@@ -350,24 +325,21 @@ impl Mark {
     }
 
     /// Makes sure that the file of the mark is still there after a loss of power.
-    fn keep(&self, file: &File) -> io::Result<()> {
+    fn keep(&self, file: &SharedFile) -> io::Result<()> {
         file.sync_all()?;
-        let folder = daemon_dir::path(&self.directory);
-        [&*folder, &*self.directory].into_iter().try_for_each(|folder| File::open(folder)?.sync_all())
+        sync_directory(&self.dir.path).and_then(|()| sync_directory(&self.dir.lock_directory))
     }
 
     /// Writes down, for later processes, that fences were granted.
     fn write_note(&self) -> Result<(), Cause> {
-        let folder = daemon_dir::path(&self.directory);
         let written = || {
-            let new = OFlags::CREATE | OFlags::EXCL;
-            let file = match self.open_file(daemon_dir::FENCE_NOTE, new, self.file_mode()?) {
+            let file = match self.dir.folder()?.create_new(FENCE_NOTE, self.dir.file_mode()?) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
                 file => file?,
             };
             file.write_all_at(NOTE.as_bytes(), 0)?;
             file.sync_all()?;
-            File::open(&folder)?.sync_all()
+            sync_directory(&self.dir.path)
         };
         written().map_err(failed(Operation::Create))
     }
@@ -383,33 +355,23 @@ fn system(operation: Operation) -> impl Fn(Errno) -> Cause {
 
 /// A copy of the mark; none if the file ends before it, or its text is torn. A copy that cannot be
 /// read is an error: it may be the higher one.
-fn read_copy(file: &File, place: u64) -> io::Result<Option<u64>> {
+fn read_copy(file: &SharedFile, place: u64) -> io::Result<Option<u64>> {
     let mut bytes = [0; TEXT_BYTES];
-    match file.read_exact_at(&mut bytes, place) {
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-        read => read?,
-    }
+    let is_whole = file.fill(&mut bytes, place)?;
     Ok(match content(&bytes) {
-        Content::Fence(mark) => Some(mark),
-        Content::Nothing | Content::Foreign => None,
+        Content::Fence(mark) if is_whole => Some(mark),
+        _ => None,
     })
-}
-
-/// Asks once a millisecond until this time, and once after it.
-pub(in crate::storage) fn waited<T>(until_ms: u64, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
-    loop {
-        let is_last = now_ms() >= until_ms;
-        let answer = ask();
-        if answer.is_some() || is_last {
-            return answer;
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::time::Duration;
+
     use super::*;
+    use crate::storage::mount::Mount;
+    use crate::storage::ofd_lock;
 
     const LOCK_FILE: &CStr = c"a.lck";
 
@@ -428,7 +390,13 @@ mod tests {
 
         /// As a process sees the mark that has just started.
         fn mark(&self) -> Mark {
-            Mark::new(self.0.path(), ".lck", None)
+            self.mark_on(false)
+        }
+
+        fn mark_on(&self, is_remote: bool) -> Mark {
+            let mut dir = DaemonDir::new(self.0.path(), &Mount::Local);
+            dir.is_remote = is_remote;
+            Mark::new(dir, ".lck")
         }
 
         fn path(&self) -> PathBuf {
@@ -436,7 +404,7 @@ mod tests {
         }
 
         fn note(&self) -> PathBuf {
-            self.path().with_file_name(daemon_dir::FENCE_NOTE)
+            self.path().with_file_name(FENCE_NOTE)
         }
 
         /// Sets the mark in its file.
@@ -451,10 +419,10 @@ mod tests {
     fn a_copy_that_cannot_be_read() {
         let directory = Directory::new();
         directory.set(7);
-        let file = File::open(directory.path()).unwrap();
+        let file = SharedFile(File::open(directory.path()).unwrap());
         assert_eq!(read_copy(&file, 0).unwrap(), Some(7));
         assert_eq!(read_copy(&file, SECOND_COPY).unwrap(), None);
-        let unreadable = File::open(directory.0.path()).unwrap();
+        let unreadable = SharedFile(File::open(directory.0.path()).unwrap());
         assert_eq!(read_copy(&unreadable, 0).unwrap_err().raw_os_error(), Some(Errno::EISDIR as i32));
     }
 
@@ -482,7 +450,7 @@ mod tests {
             }
             if round == 100 {
                 let file = File::options().write(true).open(directory.path()).unwrap();
-                let copy = |place: &u64| read_copy(&File::open(directory.path()).unwrap(), *place).unwrap();
+                let copy = |place: &u64| read_copy(&SharedFile(File::open(directory.path()).unwrap()), *place).unwrap();
                 let lower = [0, SECOND_COPY].into_iter().min_by_key(copy);
                 file.write_all_at(b"torn", lower.unwrap()).unwrap();
             }
@@ -547,7 +515,7 @@ mod tests {
             assert_eq!(refused(&mark, None), cause);
             assert_eq!(refused(&mark, None), cause, "still");
             // A network file system is asked for the file each time.
-            let mark = Mark::new(directory.0.path(), ".lck", Some(OFlag::empty()));
+            let mark = directory.mark_on(true);
             if cause == Cause::MarkMissing {
                 assert_eq!(refused(&mark, None), cause, "a witness is left");
             }
@@ -557,9 +525,9 @@ mod tests {
     /// `.distrilock/` is deleted with all that is in it, and created again.
     #[test]
     fn the_folder_is_deleted_while_a_daemon_runs() {
-        for network in [None, Some(OFlag::empty())] {
+        for is_remote in [false, true] {
             let directory = Directory::new();
-            let mark = Mark::new(directory.0.path(), ".lck", network);
+            let mark = directory.mark_on(is_remote);
             assert_eq!(mark.next(None, LOCK_FILE), Ok(1));
             fs::remove_dir_all(directory.path().parent().unwrap()).unwrap();
             assert_eq!(refused(&mark, None), Cause::MarkMissing);
@@ -625,17 +593,5 @@ mod tests {
         let highest = fences.iter().map(|fence| *fence.as_ref().unwrap()).max().unwrap();
         assert!((2..=1 + THREADS).contains(&highest), "{fences:?}");
         assert_eq!(mark.next(None, LOCK_FILE), Ok(highest + 1), "the mark was as high as that");
-    }
-
-    /// Slow answers do not prolong a wait: its time counts, not its tries.
-    #[test]
-    fn a_wait_ends_by_time() {
-        let mut tries = 0;
-        let answer: Option<()> = waited(now_ms() + 50, || {
-            tries += 1;
-            std::thread::sleep(Duration::from_millis(30));
-            None
-        });
-        assert!(answer.is_none() && tries <= 3, "{tries}");
     }
 }

@@ -17,15 +17,15 @@ use nix::sys::uio::{pread, pwrite};
 use nix::unistd::fdatasync;
 use rustix::io::{ReadWriteFlags, preadv2};
 
+use super::daemon_dir::poll;
 use super::lock_file::OpenFile;
 use super::ranges::{ALL, FENCE};
-use crate::base::clock::now_ms;
 use crate::limits::FENCE_WAIT_MS_MAX;
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
-use mark::{Mark, waited};
+use mark::{Mark, PAUSE_MS};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
@@ -35,20 +35,21 @@ impl OpenFile {
         if mode == Mode::Exclusive {
             return self.fence(mark);
         }
-        let answer = waited(now_ms() + FENCE_WAIT_MS_MAX, || match self.set(Some(Mode::Exclusive), FENCE) {
-            CallResult::No => None,
-            answer => Some(answer),
+        let answer = poll(FENCE_WAIT_MS_MAX, &PAUSE_MS, || match self.set(Some(Mode::Exclusive), FENCE) {
+            CallResult::Yes => Ok(true),
+            CallResult::No => Ok(false),
+            failed => Err(failed),
         });
         match answer {
-            Some(CallResult::Yes) => {
+            Ok(true) => {
                 let fence = self.fence(mark);
                 // If the unlock fails, the byte is unlocked together with the name. Until then
                 // others wait, and are refused with that reason.
                 self.set(None, FENCE);
                 fence
             }
-            Some(answer) => answer,
-            None => self.failed_for(Cause::FenceBusy),
+            Err(failed) => failed,
+            Ok(false) => self.failed_for(Cause::FenceBusy),
         }
     }
 
@@ -99,8 +100,8 @@ impl OpenFile {
         self.block.as_mut()?.take(last)
     }
 
-    /// The same for the fast path, where a failure must leave the file unlocked: the request may be
-    /// refused before any operation begins.
+    /// Takes a fence at once for the fast path, where a failure must leave the file unlocked: the
+    /// request may be refused before any operation begins.
     pub fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
         if self.is_locked() {
             return None;

@@ -1,14 +1,13 @@
 //! How a fence is written into a file: as text with a checksum, so that a torn text is told from a
 //! whole one.
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
 
 use crate::base::checksum::{checked_line, number_of};
+use crate::storage::daemon_dir::{SharedFile, safe_options};
 
 /// How each of our texts begins.
 const MAGIC: &str = "distrilock fence ";
@@ -49,11 +48,7 @@ pub(in crate::storage) fn content_of(path: &Path, bytes: u64, flags: OFlag) -> i
     match usize::try_from(bytes) {
         Ok(0) => Ok(Content::Nothing),
         Ok(1..=TEXT_BYTES) => {
-            let safe = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-            let file = File::options().read(true).custom_flags((safe | flags).bits()).open(path)?;
-            let mut bytes = Vec::new();
-            file.take(TEXT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-            Ok(content(&bytes))
+            Ok(content(&SharedFile(safe_options(flags).open(path)?).read_all(0, TEXT_BYTES as u64 + 1)?))
         }
         _ => Ok(Content::Foreign),
     }

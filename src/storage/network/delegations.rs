@@ -12,8 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::restarts::Restarts;
-use crate::storage::daemon_dir;
-use crate::storage::mount::{Nfs4, STATISTICS, calls};
+use crate::storage::daemon_dir::{self, DaemonDir};
+use crate::storage::mount::{Mount, Nfs4, STATISTICS, calls};
 use crate::storage::ofd_lock;
 use crate::storage::ranges::ALL;
 use crate::systemd::ids;
@@ -30,7 +30,7 @@ const LOCKS_IF_BUSY: u64 = 32;
 /// What to do about it.
 const REMEDY: &str = "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/operating/nfs.md)";
 
-/// The same for a mount, whose server is not Linux if it grants them on NFS 4.0.
+/// What to do about delegations on a mount, whose server is not Linux if it grants them on NFS 4.0.
 #[must_use]
 pub fn remedy(nfs: &Nfs4) -> &'static str {
     if nfs.minor == 0 {
@@ -45,15 +45,15 @@ pub fn remedy(nfs: &Nfs4) -> &'static str {
 /// # Errors
 /// If files cannot be created or locked.
 pub fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
-    let folder = daemon_dir::create(directory)?;
+    let dir = DaemonDir::new(directory, &Mount::Nfs4(nfs.clone()));
+    dir.create()?;
     let name = daemon_dir::unique_name(daemon_dir::DELEGATION_PREFIX);
     let mut number = 0;
     saves_calls(PAUSE, |locks| {
         number += 1;
-        let path = folder.join(format!("{name}-{number}"));
+        let path = dir.path.join(format!("{name}-{number}"));
         let counted = calls_during(locks, &path, &nfs.mount_point);
-        // Nobody else knows the name.
-        let _ = fs::remove_file(&path);
+        daemon_dir::remove(&path);
         counted
     })
 }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_failure_is_no_answer() {
         let directory = tempfile::tempdir().unwrap();
-        fs::write(daemon_dir::path(directory.path()), "").unwrap();
+        fs::write(directory.path().join(daemon_dir::NAME), "").unwrap();
         for minor in [0, 2] {
             let error = granted(directory.path(), &Nfs4 { minor, ..mounted_at(directory.path()) }).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::NotADirectory);

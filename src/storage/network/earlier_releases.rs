@@ -1,17 +1,13 @@
 //! Daemons of earlier releases on CephFS: they lock ranges that do not exclude those of today, so
 //! nobody may run beside them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::OFlag;
-
+use crate::storage::daemon_dir::{DaemonDir, GATE, SharedFile, if_exists, safe_options};
 use crate::storage::ranges::Range;
-use crate::storage::{daemon_dir, ofd_lock};
 use distrilock_engine::Mode;
 
 /// How long a new daemon takes at most to replace the gate of earlier releases.
@@ -27,23 +23,21 @@ const EARLIER_RELEASE: &str = "a distrilockd of an earlier release runs on it, a
 ///
 /// # Errors
 /// If a daemon of such a release uses the directory: its locks exclude nobody here.
-pub(in crate::storage) fn exclude(directory: &Path, flags: OFlag) -> io::Result<()> {
-    let place = daemon_dir::create(directory)?.join(daemon_dir::GATE);
+pub(in crate::storage) fn exclude(dir: &DaemonDir) -> io::Result<()> {
+    let place = dir.path.join(GATE);
     let begun = Instant::now();
     loop {
-        daemon_dir::create_like(directory, place.clone())?;
-        match fs::symlink_metadata(&place) {
-            Ok(found) if found.is_dir() => return Ok(()),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        dir.create_subfolder(GATE)?;
+        if if_exists(fs::symlink_metadata(&place))?.is_some_and(|found| found.is_dir()) {
+            return Ok(());
         }
-        let gate = match daemon_dir::open_file(directory, daemon_dir::GATE, daemon_dir::with(flags), 0) {
+        let gate = match dir.open(GATE) {
             Err(error) if is_replaced(&error) => continue,
             opened => opened?,
         };
         // Whoever uses it has locked this byte, and whoever opens it now cannot. Another new daemon
         // has it for a moment, and replaces the file as well.
-        let is_used = !ofd_lock::set(&gate, Some(Mode::Exclusive), (0, 1))? || has_high_locks(directory, flags)?;
+        let is_used = !gate.lock_range(Mode::Exclusive, (0, 1))? || has_high_locks(dir)?;
         if is_used && begun.elapsed() > REPLACED_WITHIN {
             return Err(io::Error::other(EARLIER_RELEASE));
         }
@@ -68,19 +62,16 @@ fn is_replaced(error: &io::Error) -> bool {
 
 /// Whether a lock file is locked where only daemons of earlier releases lock it: they have the gate
 /// open only from time to time.
-fn has_high_locks(directory: &Path, flags: OFlag) -> io::Result<bool> {
-    for entry in fs::read_dir(directory)? {
+fn has_high_locks(dir: &DaemonDir) -> io::Result<bool> {
+    for entry in fs::read_dir(&dir.lock_directory)? {
         let entry = entry?;
         let path = entry.path();
         if path.extension().is_none_or(|extension| extension != "lck") || !entry.file_type()?.is_file() {
             continue;
         }
-        let flags = (flags | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
-        let file = match File::options().read(true).custom_flags(flags).open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            opened => opened.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?,
-        };
-        if ofd_lock::in_the_way(&file, Mode::Exclusive, HIGH)?.is_some() {
+        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let Some(file) = if_exists(safe_options(dir.open_flags).open(&path)).map_err(with_path)? else { continue };
+        if SharedFile(file).is_locked(HIGH)? {
             return Ok(true);
         }
     }
@@ -89,9 +80,12 @@ fn has_high_locks(directory: &Path, flags: OFlag) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs::File;
+    use std::path::Path;
 
-    const NONE: OFlag = OFlag::empty();
+    use super::*;
+    use crate::storage::mount::Mount;
+    use crate::storage::ofd_lock;
 
     fn locked(path: &Path, range: Range) -> File {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap();
@@ -105,16 +99,18 @@ mod tests {
     #[test]
     fn nobody_runs_beside_them() {
         let directory = tempfile::tempdir().unwrap();
-        let gate = daemon_dir::create(directory.path()).unwrap().join(daemon_dir::GATE);
+        let dir = DaemonDir::new(directory.path(), &Mount::Local);
+        dir.create().unwrap();
+        let gate = dir.path.join(GATE);
         let opened = locked(&gate, (0, 1));
         let held = locked(&directory.path().join("a.lck"), (1 << 61, 1));
         fs::create_dir(directory.path().join("folder.lck")).unwrap();
-        assert!(exclude(directory.path(), NONE).is_err());
+        assert!(exclude(&dir).is_err());
         drop(opened);
-        assert!(exclude(directory.path(), NONE).is_err());
+        assert!(exclude(&dir).is_err());
         drop(held);
         thread::scope(|scope| {
-            let starts = [(); 8].map(|()| scope.spawn(|| exclude(directory.path(), NONE)));
+            let starts = [(); 8].map(|()| scope.spawn(|| exclude(&dir)));
             starts.into_iter().for_each(|start| start.join().unwrap().unwrap());
         });
         assert!(File::options().read(true).write(true).open(&gate).is_err());

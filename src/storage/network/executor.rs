@@ -16,6 +16,7 @@ use super::Network;
 use super::backend::Backend;
 use super::unlink_helper;
 use crate::base::clock::now_ms;
+use crate::storage::daemon_dir::refresh;
 use crate::storage::file_id::FileId;
 use crate::storage::lock_directory::Files;
 use crate::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Performed, failed};
@@ -105,7 +106,7 @@ impl<'a> NetworkExecutor<'a> {
         match call {
             Call::Gate(mode) => {
                 self.gated_in = self.network.epoch();
-                self.network.gate(self.files.directory(), self.name, mode)
+                self.network.gate(&self.files.dir, self.name, mode)
             }
             Call::Gated => self.unbroken_since(self.gated_in),
             Call::Open { again } => self.open(again),
@@ -182,7 +183,7 @@ impl<'a> NetworkExecutor<'a> {
     /// it.
     fn refresh(&self) {
         // If it fails, the next call fails as well.
-        let _ = statx(CWD, self.files.directory(), AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS);
+        let _ = refresh(CWD, self.files.directory());
     }
 
     fn open(&mut self, again: bool) -> CallResult {
@@ -193,7 +194,7 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     fn open_with(&mut self, flags: OFlag) -> CallResult {
-        let flags = flags | self.network.open_flags();
+        let flags = flags | self.files.dir.open_flags;
         let (file, answer) = OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions());
         self.file = file;
         if let Some(file) = &mut self.file {
@@ -295,7 +296,7 @@ impl<'a> NetworkExecutor<'a> {
         let permissions = Permissions::from_bits_truncate(self.network.permissions());
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
         // The file may be new, and a delegation on it would outlive this descriptor.
-        let flags = flags | self.network.open_flags();
+        let flags = flags | self.files.dir.open_flags;
         let file = self.file();
         match open(&*file.path, flags, permissions) {
             // There was none: this is a new file, for the next process that opens it.

@@ -15,15 +15,13 @@ pub mod unlink_helper;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
 use nix::sys::uio::pread;
 
-use super::daemon_dir::file_mode;
+use super::daemon_dir::{DaemonDir, file_mode};
 use super::mount::{Ceph, Mount};
 use super::ofd_lock;
 use super::ranges::{Range, lowered};
@@ -54,9 +52,6 @@ pub struct Network {
     backend: Backend,
     server: String,
     deletes: bool,
-    /// It is mounted with `nocto`: opening a directory does not refresh its listing (nfs(5)).
-    pub(super) is_nocto: bool,
-    open_flags: OFlag,
     permissions: u32,
     gate: Mutex<UnlinkGuard>,
 }
@@ -80,25 +75,23 @@ impl Network {
             backend,
             server: mount.server().to_owned(),
             deletes: backend != Backend::Nfs4(0) && timing.is_some(),
-            is_nocto: matches!(mount, Mount::Nfs4(nfs) if nfs.options.iter().any(|option| option == "nocto")),
-            open_flags: mount.open_flags(),
             permissions,
-            gate: Mutex::new(UnlinkGuard::new(backend, permissions, mount.open_flags())),
+            gate: Mutex::new(UnlinkGuard::new(backend, permissions)),
         }
     }
 
     /// Locks a name's byte of the gate, or unlocks it.
-    pub(super) fn gate(&self, directory: &Path, name: &LockName, mode: Option<Mode>) -> CallResult {
+    pub(super) fn gate(&self, dir: &DaemonDir, name: &LockName, mode: Option<Mode>) -> CallResult {
         let mut reopened = false;
         loop {
-            let entered = locked(&self.gate).enter(directory, self.epoch(), name, mode);
+            let entered = locked(&self.gate).enter(dir, self.epoch(), name, mode);
             let (file, place) = match entered {
                 Ok(Some(entered)) => entered,
                 Ok(None) => return CallResult::No,
-                Err(error) => return gate_failed(directory, error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
+                Err(error) => return gate_failed(dir, error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
             };
             // Not under the mutex: the call may take as long as the server does not answer.
-            let set = ofd_lock::set(&*file, mode, (place, 1));
+            let set = ofd_lock::set(&file.0, mode, (place, 1));
             if set == Ok(true) {
                 return CallResult::Yes;
             }
@@ -107,7 +100,7 @@ impl Network {
             match set {
                 Ok(_) => return CallResult::No,
                 Err(_) if reopen => reopened = true,
-                Err(errno) => return gate_failed(directory, errno),
+                Err(errno) => return gate_failed(dir, errno),
             }
         }
     }
@@ -202,13 +195,6 @@ impl Network {
     /// possibly as other users.
     pub(super) fn permissions(&self) -> u32 {
         self.permissions
-    }
-
-    /// The flag with which files are opened: it keeps delegations away, and makes reads bypass the
-    /// caches.
-    #[must_use]
-    pub fn open_flags(&self) -> OFlag {
-        self.open_flags
     }
 
     /// Whether a read through a locked descriptor proves the lock.

@@ -4,23 +4,23 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use nix::fcntl::OFlag;
-use nix::libc::{EINVAL, EISDIR, ELOOP, ENXIO};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{CWD, OFlags};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::Network;
 use crate::base::host::host_name;
 use crate::base::shortage::{is_shortage, unless_short};
-use crate::limits::FOLDER_ENTRIES_MAX;
+use crate::storage::daemon_dir::{
+    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_one_of, names_in, refresh, unique_name,
+};
 use crate::storage::ranges::ALL;
-use crate::storage::{daemon_dir, ofd_lock};
 use distrilock_engine::Mode;
 
 /// How many times a file is created again because another daemon has removed it.
@@ -116,7 +116,7 @@ fn known<T: Default>(value: io::Result<T>) -> io::Result<T> {
 #[derive(Debug)]
 pub struct Presence {
     path: PathBuf,
-    file: fs::File,
+    file: SharedFile,
 }
 
 /// Whether the server still knows the lock on a daemon's own file.
@@ -133,48 +133,27 @@ impl Presence {
     ///
     /// # Errors
     /// If the directory or the file cannot be created or locked.
-    pub fn announce(directory: &Path, network: &Network, info: &DaemonInfo) -> io::Result<Self> {
-        let folder = daemon_dir::create(directory)?;
-        // Not a link to another directory.
-        daemon_dir::open(directory)?;
+    pub(crate) fn announce(dir: &DaemonDir, network: &Network, info: &DaemonInfo) -> io::Result<Self> {
+        let folder = dir.create().and_then(|()| dir.folder())?;
+        let text = serde_json::to_string(info).expect("it is plain text and numbers") + "\n";
         for _ in 0..ATTEMPTS_MAX {
-            let presence = Self::create(&folder, network, info)?;
-            let locked = ofd_lock::set(&presence.file, Some(Mode::Exclusive), ALL);
-            if locked.inspect_err(|_| daemon_dir::remove(&presence.path))? && presence.is_named()? {
-                return Ok(presence);
+            let name = unique_name(PRESENCE_PREFIX);
+            let new =
+                folder.open_unchecked(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, network.permissions())?;
+            let written = new.write_all_at(text.as_bytes(), 0).and_then(|()| new.sync_all());
+            drop(new);
+            let file = written.and_then(|()| folder.open_unchecked(&name, OFlags::RDWR, 0));
+            let (file, path) = (file.inspect_err(|_| dir.remove(&name))?, dir.path.join(&name));
+            if file.lock_range(Mode::Exclusive, ALL).inspect_err(|_| dir.remove(&name))? {
+                refresh(CWD, &dir.path)?;
+                if if_exists(fs::symlink_metadata(&path))?.is_some() {
+                    return Ok(Self { path, file });
+                }
             }
             // Before it was locked, another daemon took it for one that was left behind.
-            daemon_dir::remove(&presence.path);
+            dir.remove(&name);
         }
         Err(io::Error::other("other daemons keep removing this one's file"))
-    }
-
-    fn create(folder: &Path, network: &Network, info: &DaemonInfo) -> io::Result<Self> {
-        let path = folder.join(daemon_dir::unique_name(daemon_dir::PRESENCE_PREFIX));
-        let mut text = serde_json::to_vec(info).expect("it is plain text and numbers");
-        text.push(b'\n');
-        let flags = network.open_flags().bits();
-        let mut options = fs::File::options();
-        options.write(true).create_new(true).mode(network.permissions()).custom_flags(flags);
-        let fill = |mut written: fs::File| {
-            written.write_all(&text)?;
-            written.sync_all()?;
-            drop(written);
-            fs::File::options().read(true).write(true).custom_flags(flags).open(&path)
-        };
-        let file = fill(options.open(&path)?).inspect_err(|_| daemon_dir::remove(&path))?;
-        Ok(Self { path, file })
-    }
-
-    /// Whether the file is still there under its name, bypassing the caches.
-    fn is_named(&self) -> io::Result<bool> {
-        let folder = self.path.parent().expect("it lies in the folder of the daemons");
-        statx(CWD, folder, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS)?;
-        match fs::symlink_metadata(&self.path) {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Asks the server whether it still knows the lock on the file. This may take as long as the
@@ -183,7 +162,7 @@ impl Presence {
     /// # Errors
     /// If the answer says nothing about the lock.
     pub fn listen(&self, network: &Network) -> io::Result<PresenceLock> {
-        let proven = network.prove(&self.file, Mode::Exclusive, ALL)?;
+        let proven = network.prove(&self.file.0, Mode::Exclusive, ALL)?;
         Ok(if proven.is_some() { PresenceLock::Known } else { PresenceLock::Forgotten })
     }
 
@@ -205,22 +184,22 @@ pub struct Others {
 }
 
 /// Returns the daemons that run, except for the one whose file is `own`. Removes the files of
-/// daemons that do not run any more. `flags` are the mount's
-/// [`open_flags`](crate::storage::mount::Mount::open_flags).
+/// daemons that do not run any more.
 ///
 /// # Errors
 /// If the system has no resources for it just now.
-pub fn others(directory: &Path, flags: OFlag, own: Option<&Path>) -> io::Result<Others> {
+pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> {
     let mut seen: HashSet<String> = own.and_then(|own| own.file_name()?.to_str()).map(Into::into).into_iter().collect();
     let mut running = Vec::new();
     let mut look = || {
-        let now = daemon_dir::server_time(directory)?;
+        let now = dir.time_ms()?.div_euclid(1000);
+        let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
         let mut is_complete = true;
-        for name in presences(directory)? {
+        for name in names.collect::<io::Result<Vec<_>>>()? {
             if seen.contains(&name) {
                 continue;
             }
-            let Some(state) = look_at(directory, &name, flags, now)? else {
+            let Some(state) = look_at(dir, &name, now)? else {
                 // A daemon whose lock was dropped has just replaced its file.
                 is_complete = false;
                 continue;
@@ -241,16 +220,6 @@ pub fn others(directory: &Path, flags: OFlag, own: Option<&Path>) -> io::Result<
     Ok(Others { running, is_complete: false })
 }
 
-fn presences(directory: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(daemon_dir::path(directory))?.take(FOLDER_ENTRIES_MAX) {
-        let name = entry?.file_name().into_string().ok();
-        names.extend(name.filter(|name| name.starts_with(daemon_dir::PRESENCE_PREFIX)));
-    }
-    names.truncate(PRESENCES_MAX);
-    Ok(names)
-}
-
 /// Whether the daemon of a file runs.
 enum DaemonState {
     Runs(DaemonInfo),
@@ -261,25 +230,24 @@ enum DaemonState {
 
 /// Looks at a daemon's file. Returns `None` if the file is gone, is not written yet, or cannot be
 /// read.
-fn look_at(directory: &Path, name: &str, flags: OFlag, now: i64) -> io::Result<Option<DaemonState>> {
-    let file = match daemon_dir::open_file(directory, name, daemon_dir::with(flags), 0) {
+fn look_at(dir: &DaemonDir, name: &str, now: i64) -> io::Result<Option<DaemonState>> {
+    let file = match dir.open(name) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
         Err(error) => {
-            let is_no_file = matches!(error.raw_os_error(), Some(EINVAL | ELOOP | EISDIR | ENXIO));
+            let is_no_file = is_one_of(&error, &[Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NXIO]);
             return Ok(is_no_file.then_some(DaemonState::Foreign));
         }
     };
-    let mut text = Vec::new();
-    let read = io::Read::read_to_end(&mut io::Read::take(&file, PRESENCE_BYTES_MAX), &mut text);
-    let (Some(_), Some(metadata)) = (unless_short(read)?, unless_short(file.metadata())?) else {
+    let read = file.read_all(0, PRESENCE_BYTES_MAX);
+    let (Some(text), Some(metadata)) = (unless_short(read)?, unless_short(file.metadata())?) else {
         return Ok(None);
     };
     // A daemon whose lock was dropped creates a new file at once. So a daemon with a young file
     // runs, even if the file is not locked.
     let young = now - metadata.mtime() < YOUNG_SECONDS;
-    if !young && ofd_lock::set(&file, Some(Mode::Exclusive), ALL) == Ok(true) {
-        daemon_dir::remove(&daemon_dir::path(directory).join(name));
+    if !young && file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
+        dir.remove(name);
         return Ok(Some(DaemonState::Ended));
     }
     Ok(serde_json::from_slice(&text).ok().map(DaemonState::Runs))

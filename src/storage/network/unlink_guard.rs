@@ -3,26 +3,21 @@
 //! never deleted.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
-use rustix::fs::OFlags;
 
 use super::backend::Backend;
 use super::earlier_releases;
 use crate::base::checksum::fnv1a_64;
-use crate::storage::{daemon_dir, ofd_lock};
+use crate::storage::daemon_dir::{DaemonDir, GATE, SharedFile};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 
-/// On CephFS the gate is this file, in a directory whose name is [`daemon_dir::GATE`]. Earlier
+/// On CephFS the gate is this file, in a directory whose name is [`GATE`]. Earlier
 /// releases lock other ranges there, which do not exclude these. They cannot open a directory, so
 /// they grant nothing beside this one.
 const LOW_GATE: &str = "low";
@@ -30,7 +25,7 @@ const LOW_GATE: &str = "low";
 /// The bytes of names begin here. Before them, each daemon has an anchor, as it has on lock files.
 const FIRST: u64 = 1 << 32;
 
-/// The same on CephFS, where no range may reach 2^31 (`ranges`), and how many bytes there are.
+/// Where they begin on CephFS, whose ranges must stay below 2^31 (`ranges`), and their number.
 const LOW_FIRST: u64 = 1 << 8;
 const LOW_COUNT: u64 = 1 << 30;
 
@@ -41,29 +36,27 @@ pub(super) struct UnlinkGuard {
     backend: Backend,
     /// The mode of the file, if this process creates it.
     permissions: u32,
-    /// What the file is opened with.
-    flags: OFlag,
     /// The file, and the lease's [epoch](super::lease::Lease::epoch) in which it was opened: it is
     /// not used in later ones.
-    current: Option<(Arc<File>, u64)>,
+    current: Option<(Arc<SharedFile>, u64)>,
     /// The locked bytes. The file through which each was locked stays open until it is unlocked.
-    locked: HashMap<i64, Arc<File>>,
+    locked: HashMap<i64, Arc<SharedFile>>,
 }
 
 impl UnlinkGuard {
-    pub(in crate::storage) fn new(backend: Backend, permissions: u32, flags: OFlag) -> Self {
-        Self { backend, permissions, flags, current: None, locked: HashMap::new() }
+    pub(in crate::storage) fn new(backend: Backend, permissions: u32) -> Self {
+        Self { backend, permissions, current: None, locked: HashMap::new() }
     }
 
     /// Returns the file and the byte to lock or unlock; `None` if another name of this process uses
     /// the byte.
     pub(super) fn enter(
         &mut self,
-        directory: &Path,
+        dir: &DaemonDir,
         epoch: u64,
         name: &LockName,
         mode: Option<Mode>,
-    ) -> io::Result<Option<(Arc<File>, i64)>> {
+    ) -> io::Result<Option<(Arc<SharedFile>, i64)>> {
         let place = place_of(self.backend, name);
         if mode.is_none() {
             return Ok(self.locked.remove(&place).map(|file| (file, place)));
@@ -76,7 +69,7 @@ impl UnlinkGuard {
         self.current = self.current.take().filter(|(_, opened)| *opened == epoch);
         let file = match &self.current {
             Some((file, _)) => Arc::clone(file),
-            None => Arc::new(open(directory, self.backend, self.permissions, self.flags)?),
+            None => Arc::new(open(dir, self.backend, self.permissions)?),
         };
         self.current = Some((Arc::clone(&file), epoch));
         self.locked.insert(place, Arc::clone(&file));
@@ -89,7 +82,7 @@ impl UnlinkGuard {
     }
 
     /// The file through which a name's byte is locked.
-    pub(super) fn locked_through(&self, name: &LockName) -> Option<Arc<File>> {
+    pub(super) fn locked_through(&self, name: &LockName) -> Option<Arc<SharedFile>> {
         self.locked.get(&place_of(self.backend, name)).cloned()
     }
 
@@ -103,26 +96,17 @@ impl UnlinkGuard {
     }
 }
 
-fn open(directory: &Path, backend: Backend, permissions: u32, flags: OFlag) -> io::Result<File> {
-    daemon_dir::create(directory)?;
-    let direct = daemon_dir::with(flags);
+fn open(dir: &DaemonDir, backend: Backend, permissions: u32) -> io::Result<SharedFile> {
+    dir.create()?;
     let (folder, name) = if backend == Backend::Ceph {
-        earlier_releases::exclude(directory, flags)?;
-        (daemon_dir::open_folder(directory, daemon_dir::GATE)?, LOW_GATE)
+        earlier_releases::exclude(dir)?;
+        (dir.subfolder(GATE)?, LOW_GATE)
     } else {
-        (daemon_dir::open(directory)?, daemon_dir::GATE)
+        (dir.folder()?, GATE)
     };
-    let open = |flags| daemon_dir::open_file_in(&folder, name, direct | flags, permissions);
-    let file = match open(OFlags::CREATE | OFlags::EXCL) {
-        Ok(file) => {
-            // A collector runs with its user's umask, which must not matter here.
-            file.set_permissions(fs::Permissions::from_mode(permissions))?;
-            file
-        }
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => open(OFlags::empty())?,
-        Err(error) => return Err(error),
-    };
-    if !ofd_lock::set(&file, Some(Mode::Shared), (0, 1))? {
+    // A collector runs with its user's umask, which must not matter here.
+    let file = folder.open_for_all(name, permissions)?;
+    if !file.lock_range(Mode::Shared, (0, 1))? {
         return Err(Errno::EAGAIN.into());
     }
     Ok(file)
@@ -136,7 +120,7 @@ fn place_of(backend: Backend, name: &LockName) -> i64 {
     i64::try_from(place).expect("61 bits and a little fit")
 }
 
-pub(super) fn gate_failed(directory: &Path, errno: Errno) -> CallResult {
-    let path = daemon_dir::path(directory).join(daemon_dir::GATE);
+pub(super) fn gate_failed(dir: &DaemonDir, errno: Errno) -> CallResult {
+    let path = dir.path.join(GATE);
     CallResult::Failed(Fault::system(Operation::Lock, path.to_string_lossy(), errno as i32))
 }

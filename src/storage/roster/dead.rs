@@ -26,8 +26,8 @@ impl Files {
         if !first.is_active() || is_known(&locked(&self.roster.dead)) || table.is_alive(index)? {
             return Ok(());
         }
-        let list = daemon_dir::open_to_read(self.directory(), &name_list::file_name(first.id), self.folder_flags());
-        let (keys, record) = (list.ok().and_then(name_list::read), table.record(index)?);
+        let list = self.dir.open_to_read(&name_list::file_name(first.id));
+        let (keys, record) = (list.ok().and_then(|list| name_list::read(list.0)), table.record(index)?);
         if record.id != first.id || !record.is_active() {
             return Ok(());
         }
@@ -65,13 +65,13 @@ impl Files {
 
     /// The lists of names that have no record, as when somebody has deleted the table.
     pub(in crate::storage) fn orphaned_name_lists(&self) -> io::Result<Vec<String>> {
-        let mut lists = self.names_in_folder(&[daemon_dir::HELD_PREFIX])?;
+        let mut lists = self.dir.names(&[daemon_dir::HELD_PREFIX])?;
         for (_, record) in self.with_table(|open| open.table.records())? {
             let own = name_list::file_name(record.id);
             lists.retain(|list| *list != own);
         }
         // A list is removed before its record.
-        lists.retain(|list| daemon_dir::open_to_read(self.directory(), list, self.folder_flags()).is_ok());
+        lists.retain(|list| self.dir.open_to_read(list).is_ok());
         Ok(lists)
     }
 
@@ -93,7 +93,7 @@ impl Files {
     /// Whether a known death delays a name, and nobody has ended the delay at any daemon.
     pub(in crate::storage) fn is_delayed(&self, name: &LockName) -> bool {
         self.delaying(name).into_iter().any(|id| {
-            let is_kicked = kick_marker::exists(self.directory(), &name_list::file_name(id), name, self.folder_flags());
+            let is_kicked = self.dir.open_to_read(&kick_marker::file_name(&name_list::file_name(id), name)).is_ok();
             if is_kicked {
                 self.update_dead(id, |dead| _ = dead.kicked.insert(Key::of(name)));
             }
@@ -125,7 +125,7 @@ impl Files {
         for name in kicked {
             self.withheld.exempt(&name);
             for owner in self.delaying(&name).into_iter().map(name_list::file_name).chain(self.keepers_of(&name)) {
-                if let Err(error) = self.open_for_all(&kick_marker::file_name(&owner, &name)) {
+                if let Err(error) = self.dir.open_for_all(&kick_marker::file_name(&owner, &name)) {
                     tracing::warn!("cannot end the lock delay of {name}: {error}");
                 }
             }
@@ -138,7 +138,7 @@ impl Files {
         let is_new = |dead: &&DeadDaemon| dead.shown.is_none() && dead.until_ms > now_ms();
         let new: Vec<u64> = locked(&self.roster.dead).iter().filter(is_new).map(|dead| dead.id).collect();
         for id in new {
-            let entries = self.list(self.directory()).into_iter().flatten().flatten();
+            let entries = self.list().into_iter().flatten().flatten();
             let names = entries.filter_map(|entry| Self::name_of(entry.file_name().as_bytes()));
             let names = names.filter(|name| self.delaying(name).contains(&id)).take(KEPT_NAMES_MAX).collect();
             self.update_dead(id, |dead| dead.shown = Some(names));
@@ -148,9 +148,9 @@ impl Files {
     /// Writes what is left of a dead daemon's delay, so that it does not start over at the next
     /// daemon. When nothing is left, this vacates the index.
     pub(super) fn count_down(&self, table: &Table, index: usize, id: u64, stopped_ms: u64) -> io::Result<()> {
-        let (folder, list) = (daemon_dir::path(self.directory()), name_list::file_name(id));
+        let (folder, list) = (&self.dir.path, name_list::file_name(id));
         if stopped_ms > now_ms() {
-            let kicked = kick_marker::keys(&folder, &list);
+            let kicked = kick_marker::keys(folder, &list);
             self.update_dead(id, |dead| dead.kicked.extend(kicked));
         }
         if !table.lock_record(index)? {
@@ -162,7 +162,7 @@ impl Files {
                 table.write_record(index, Record { id, ..Record::default() })?;
                 table.write_buckets(index, &mut table.buckets(index)?, &[0; ROWS])?;
                 self.remove_name_list(id);
-                kick_marker::remove_all(&folder, &list);
+                kick_marker::remove_all(folder, &list);
                 table.write_record(index, Record::default())
             }
             left_ms => table.write_record(index, Record { delay_ms: record.delay_ms.min(left_ms + 1), ..record }),

@@ -1,14 +1,11 @@
 //! A daemon joins the roster, and leaves it.
 
-use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rustix::fs::OFlags;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::name_list;
@@ -19,7 +16,7 @@ use crate::base::clock::now_ms;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::limits::{ALONE_MS, ALONE_NETWORK_MS, ROSTER_DAEMONS_MAX};
-use crate::storage::daemon_dir::{self, ROSTER, is_no_file};
+use crate::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::storage::lock_directory::Files;
 use crate::storage::network::backend::Backend;
 
@@ -121,36 +118,18 @@ impl Files {
     }
 
     fn open_table(&self) -> io::Result<OpenTable> {
-        daemon_dir::create(self.directory())?;
-        let (mut file, is_writable) = match self.open_for_all(ROSTER) {
+        self.dir.create()?;
+        let (mut file, is_writable) = match self.dir.open_for_all(ROSTER) {
             Ok(file) => (file, true),
             // It can still wait for the holders of others.
-            Err(error) => {
-                (daemon_dir::open_to_read(self.directory(), ROSTER, self.folder_flags()).map_err(|_| error)?, false)
-            }
+            Err(error) => (self.dir.open_to_read(ROSTER).map_err(|_| error)?, false),
         };
         if self.network().is_some_and(|network| network.backend() == Backend::Ceph)
-            && let Some(high) = HIGH_DESCRIPTORS.iter().find_map(|number| fcntl_dupfd_cloexec(&file, *number).ok())
+            && let Some(high) = HIGH_DESCRIPTORS.iter().find_map(|number| fcntl_dupfd_cloexec(&file.0, *number).ok())
         {
-            file = high.into();
+            file = SharedFile(high.into());
         }
         Ok(OpenTable { kept: KeptUntilDropped(file.as_raw_fd()), table: Table(file), is_writable, index: None })
-    }
-
-    /// Opens a file of `.distrilock/`, or creates it for all users of the lock directory.
-    pub(super) fn open_for_all(&self, name: &str) -> io::Result<File> {
-        let mode = daemon_dir::file_mode(fs::metadata(self.directory())?.mode());
-        let open = |flags| daemon_dir::open_file(self.directory(), name, self.folder_flags() | flags, mode);
-        match open(OFlags::CREATE | OFlags::EXCL) {
-            Ok(file) => {
-                // The umask has narrowed it. Some file systems have no modes.
-                let _ = file.set_permissions(Permissions::from_mode(mode));
-                Ok(file)
-            }
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => open(OFlags::empty()),
-            // A file server may refuse to create it before it looks whether it exists.
-            Err(error) => open(OFlags::empty()).map_err(|_| error),
-        }
     }
 
     /// Takes an index under a new ID, and writes all that the daemon has in use.
@@ -181,13 +160,13 @@ impl Files {
     }
 
     pub(super) fn create_name_list(&self, own: &mut Registration) {
-        let file = self.open_for_all(&name_list::file_name(own.record.id)).ok();
+        let file = self.dir.open_for_all(&name_list::file_name(own.record.id)).ok().map(|file| file.0);
         own.file = file.filter(|file| own.names.write_all(file).is_ok());
     }
 
     pub(super) fn remove_name_list(&self, id: u64) {
         if id != 0 {
-            daemon_dir::remove(&daemon_dir::path(self.directory()).join(name_list::file_name(id)));
+            self.dir.remove(&name_list::file_name(id));
         }
     }
 }
@@ -212,8 +191,7 @@ fn take_index(table: &Table, own_id: u64) -> io::Result<(usize, Record)> {
 
 /// Whether there is no roster that this daemon could ever read. It then grants without one.
 fn is_unavailable(error: &io::Error) -> bool {
-    let causes = [Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT];
-    is_no_file(error) || Errno::from_io_error(error).is_some_and(|errno| causes.contains(&errno))
+    is_no_file(error) || is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT])
 }
 
 /// Writes that no holder is left, and returns the daemon's ID. Another daemon clears its buckets.
@@ -224,8 +202,8 @@ fn leave(table: &Table, index: usize) -> io::Result<u64> {
 
 /// Leaves the roster in place of a dead daemon, whose holders have stopped.
 pub fn leave_as_keeper(table: OwnedFd, index: u16) {
-    let table = Table(table.into());
-    if let (Ok(id), Some(path)) = (leave(&table, index.into()), daemon_dir::path_of(&table.0)) {
+    let table = Table(SharedFile(table.into()));
+    if let (Ok(id), Some(path)) = (leave(&table, index.into()), daemon_dir::path_of(&*table.0)) {
         daemon_dir::remove(&path.with_file_name(name_list::file_name(id)));
     }
 }

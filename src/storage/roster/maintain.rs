@@ -79,8 +79,7 @@ impl Files {
     fn check_registration(&self, open: &OpenTable, records: &[(usize, Record)]) -> io::Result<bool> {
         // A file server reports a deleted file by itself.
         if self.network().is_none() {
-            let (file, named) =
-                (open.table.0.metadata()?, fs::symlink_metadata(daemon_dir::path(self.directory()).join(ROSTER)));
+            let (file, named) = (open.table.0.metadata()?, fs::symlink_metadata(self.dir.path.join(ROSTER)));
             match named {
                 Ok(named) if (named.dev(), named.ino()) != (file.dev(), file.ino()) || file.len() < table::BYTES => {
                     return Ok(false);

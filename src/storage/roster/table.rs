@@ -13,7 +13,6 @@
 //! afterwards (`__fput` in fs/file_table.c). Closing any descriptor of the file drops them too, so
 //! a process must never open it twice.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
@@ -22,6 +21,7 @@ use rustix::io::Errno;
 
 use crate::base::checksum::fnv1a_64;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS, ROSTER_DAEMONS_MAX as DAEMONS};
+use crate::storage::daemon_dir::SharedFile;
 use crate::storage::ofd_lock;
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
@@ -93,7 +93,7 @@ impl Record {
 
 /// The open file.
 #[derive(Debug)]
-pub(super) struct Table(pub(super) File);
+pub(super) struct Table(pub(super) SharedFile);
 
 impl Table {
     /// Gives the file its size, and its blocks where possible: the disk may be full later.
@@ -101,32 +101,24 @@ impl Table {
         if self.0.metadata()?.len() >= BYTES {
             return Ok(());
         }
-        match fallocate(&self.0, FallocateFlags::empty(), 0, BYTES) {
+        match fallocate(&*self.0, FallocateFlags::empty(), 0, BYTES) {
             Err(errno @ (Errno::NOSPC | Errno::DQUOT)) => Err(errno.into()),
             Err(_) => self.0.set_len(BYTES),
             Ok(()) => Ok(()),
         }
     }
 
-    /// Reads into zeroed bytes. Those beyond the end of the file stay as they are.
-    fn read(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        match self.0.read_exact_at(bytes, offset) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            read => read,
-        }
-    }
-
     /// The records that are not vacant, with their indexes.
     pub(super) fn records(&self) -> io::Result<Vec<(usize, Record)>> {
         let mut records = [[0; RECORD_BYTES]; DAEMONS];
-        self.read(records.as_flattened_mut(), 0)?;
+        self.0.fill(records.as_flattened_mut(), 0)?;
         let used = records.iter().enumerate().filter(|(_, bytes)| **bytes != [0; RECORD_BYTES]);
         Ok(used.map(|(index, bytes)| (index, Record::decode(bytes))).collect())
     }
 
     pub(super) fn record(&self, index: usize) -> io::Result<Record> {
         let mut bytes = [0; RECORD_BYTES];
-        self.read(&mut bytes, record_offset(index))?;
+        self.0.fill(&mut bytes, record_offset(index))?;
         Ok(Record::decode(&bytes))
     }
 
@@ -137,7 +129,7 @@ impl Table {
     /// The daemons but `own` that have a name of this key's bucket in use.
     pub(super) fn users(&self, key: Key, own: usize) -> io::Result<Vec<usize>> {
         let ((row, bit), mut bytes) = (key.bucket(), [0; DAEMONS]);
-        self.read(&mut bytes, offset(row, 0))?;
+        self.0.fill(&mut bytes, offset(row, 0))?;
         bytes.get_mut(own).into_iter().for_each(|byte| *byte = 0);
         // The usual case, which the compiler vectorizes.
         if bytes.iter().fold(0, |all, byte| all | byte) & bit == 0 {
@@ -148,7 +140,7 @@ impl Table {
 
     pub(super) fn buckets(&self, index: usize) -> io::Result<Buckets> {
         let mut rows = vec![0; ROWS * DAEMONS];
-        self.read(&mut rows, offset(0, 0))?;
+        self.0.fill(&mut rows, offset(0, 0))?;
         Ok(std::array::from_fn(|row| rows[row * DAEMONS + index]))
     }
 
@@ -178,11 +170,11 @@ impl Table {
     }
 
     fn set(&self, mode: Option<Mode>, index: usize, length: i64) -> io::Result<bool> {
-        Ok(ofd_lock::set_for_process(&self.0, mode, (record_offset(index).cast_signed(), length))?)
+        Ok(ofd_lock::set_for_process(&*self.0, mode, (record_offset(index).cast_signed(), length))?)
     }
 
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
-        Ok(ofd_lock::in_the_way(&self.0, Mode::Shared, (record_offset(index).cast_signed() + 1, 1))?.is_some())
+        Ok(ofd_lock::in_the_way(&*self.0, Mode::Shared, (record_offset(index).cast_signed() + 1, 1))?.is_some())
     }
 }
 

@@ -6,19 +6,14 @@
 //! Names may have a date in them, so such files pile up. Each directory has a limit, and where
 //! there are many, a new file makes a few go that nobody can need any more.
 
-use std::ffi::CStr;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-
-use rustix::fs::{AtFlags, Dir, OFlags, statat, unlinkat};
 
 use super::tally::Tally;
 use crate::base::shortage::is_shortage;
 use crate::limits::{STAMP_KEPT_MS, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX};
-use crate::storage::daemon_dir::{self, is_no_file, open_file_in, server_time_ms};
+use crate::storage::daemon_dir::{Folder, SharedFile, if_exists, is_no_file};
 use crate::storage::lock_directory::Files;
 use distrilock_engine::fault::{Cause, Operation};
 use distrilock_engine::{FileOp, Mode, Outcome};
@@ -40,16 +35,13 @@ pub(super) struct Kind {
 
 impl Kind {
     /// The name whose file this is.
-    fn name_of(&self, file: &CStr) -> Option<LockName> {
-        LockName::parse(file.to_bytes().strip_suffix(self.suffix.as_bytes())?).ok()
+    fn name_of(&self, file: &str) -> Option<LockName> {
+        LockName::parse(file.strip_suffix(self.suffix)?.as_bytes()).ok()
     }
 
     /// What is in an open file, and some more if that is too much.
-    pub(in crate::storage) fn read(&self, file: &File) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; self.bytes_max + 1];
-        let count = file.read_at(&mut bytes, 0)?;
-        bytes.truncate(count);
-        Ok(bytes)
+    pub(in crate::storage) fn read(&self, file: &SharedFile) -> io::Result<Vec<u8>> {
+        file.read_record(0, self.bytes_max + 1)
     }
 }
 
@@ -67,31 +59,25 @@ impl<'a> NameFile<'a> {
     }
 
     pub(in crate::storage) fn path(&self) -> PathBuf {
-        daemon_dir::path(self.files.directory()).join(self.kind.folder).join(&self.file)
+        self.files.dir.path.join(self.kind.folder).join(&self.file)
     }
 
     /// What is in it; `None` if there is none.
     pub(in crate::storage) fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        match self.open() {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            opened => self.kind.read(&opened?).map(Some),
-        }
+        self.open()?.map(|file| self.kind.read(&file)).transpose()
     }
 
-    pub(in crate::storage) fn open(&self) -> io::Result<File> {
-        open_file_in(&self.folder()?, &self.file, self.files.folder_flags(), 0)
+    /// Opens it, if it exists.
+    pub(super) fn open(&self) -> io::Result<Option<SharedFile>> {
+        if_exists(self.files.dir.subfolder(self.kind.folder).and_then(|folder| folder.open(&self.file)))
     }
 
-    /// Opens it, after making one if there is none.
-    pub(super) fn open_or_create(&self) -> Result<File, Cause> {
-        match self.open() {
-            Err(error) if error.kind() == ErrorKind::NotFound => self.create(),
-            opened => opened.map_err(write_failed),
-        }
+    pub(super) fn open_or_create(&self) -> Result<SharedFile, Cause> {
+        self.open().map_err(write_failed)?.map_or_else(|| self.create(), Ok)
     }
 
     /// Replaces the beginning of the open file.
-    pub(in crate::storage) fn write(&self, file: &File, text: &[u8]) -> Result<(), Cause> {
+    pub(in crate::storage) fn write(&self, file: &SharedFile, text: &[u8]) -> Result<(), Cause> {
         file.write_all_at(text, 0).map_err(write_failed)?;
         // On a network file system the next holder may be on another host.
         if self.files.network().is_some() {
@@ -100,28 +86,21 @@ impl<'a> NameFile<'a> {
         Ok(())
     }
 
-    fn folder(&self) -> io::Result<OwnedFd> {
-        daemon_dir::open_folder(self.files.directory(), self.kind.folder)
-    }
-
     /// Makes a new one, and room for it if there are many.
-    fn create(&self) -> Result<File, Cause> {
-        let directory = self.files.directory();
-        let made = daemon_dir::create(directory)
-            .and_then(|folder| daemon_dir::create_like(directory, folder.join(self.kind.folder)));
-        let folder = made.and_then(|_| self.folder()).map_err(write_failed)?;
-        let mode = daemon_dir::file_mode(fs::metadata(directory).map_err(write_failed)?.mode());
-        let tally = Tally::read(self.files, self.kind.folder, &folder).map_or_else(|| self.count(&folder), Ok)?;
-        let flags = self.files.folder_flags() | OFlags::CREATE;
-        let file = open_file_in(&folder, &self.file, flags, mode).map_err(write_failed)?;
-        tally.add(self.files, self.kind.folder, &folder, mode);
+    fn create(&self) -> Result<SharedFile, Cause> {
+        let (dir, name) = (&self.files.dir, self.kind.folder);
+        let folder = dir.create_subfolder(name).and_then(|()| dir.subfolder(name)).map_err(write_failed)?;
+        let mode = dir.file_mode().map_err(write_failed)?;
+        let tally = Tally::read(dir, name, &folder).map_or_else(|| self.count(&folder), Ok)?;
+        let file = folder.create(&self.file, mode).map_err(write_failed)?;
+        tally.add(dir, name, &folder, mode);
         Ok(file)
     }
 
     /// Counts the files of its kind, after some have made room, and refuses one too many.
-    fn count(&self, folder: &OwnedFd) -> Result<Tally, Cause> {
-        let entries = Dir::read_from(folder).map_err(|errno| write_failed(errno.into()))?;
-        let names: Vec<LockName> = entries.filter_map(|entry| self.kind.name_of(entry.ok()?.file_name())).collect();
+    fn count(&self, folder: &Folder) -> Result<Tally, Cause> {
+        let entries = folder.names().map_err(write_failed)?;
+        let names: Vec<LockName> = entries.filter_map(|entry| self.kind.name_of(&entry.ok()?)).collect();
         let gone = if names.len() >= STAMPS_MANY { self.files.delete_old(self.kind, folder, &names) } else { 0 };
         let left = names.len() - gone;
         if left >= STAMPS_MAX { Err(Cause::StampsFull) } else { Ok(Tally::counted(left, gone)) }
@@ -144,18 +123,13 @@ impl Files {
         kind: &'static Kind,
         mut see: impl FnMut(LockName, &[u8]),
     ) -> io::Result<usize> {
-        let folder = match daemon_dir::open_folder(self.directory(), kind.folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
-            opened => opened?,
-        };
-        self.refresh_listing(&folder, "")?;
-        let (mut entries, mut unread) = (Dir::read_from(&folder)?, 0);
+        let Some(folder) = self.dir.subfolder_to_list(kind.folder)? else { return Ok(0) };
+        let (mut entries, mut unread) = (folder.names()?, 0);
         // Daemons that add files at the same moment can exceed the limit a little.
         for entry in entries.by_ref().take(2 * STAMPS_MAX) {
             let entry = entry?;
-            let Some(name) = kind.name_of(entry.file_name()) else { continue };
-            let opened = open_file_in(&folder, &format!("{name}{}", kind.suffix), self.folder_flags(), 0);
-            match opened.and_then(|file| kind.read(&file)) {
+            let Some(name) = kind.name_of(&entry) else { continue };
+            match folder.open(&entry).and_then(|file| kind.read(&file)) {
                 Ok(bytes) => see(name, &bytes),
                 Err(error) if is_shortage(&error) => return Err(error),
                 Err(error) => unread += usize::from(!is_no_file(&error)),
@@ -168,15 +142,15 @@ impl Files {
     /// names, each time at others, since a run waits for it. None goes on a network file system: if
     /// this host is cut off meanwhile, the deletion may take effect when another host has written a
     /// new run into the same file (decision 8).
-    pub(super) fn delete_old(&self, kind: &'static Kind, folder: &OwnedFd, names: &[LockName]) -> usize {
+    pub(super) fn delete_old(&self, kind: &'static Kind, folder: &Folder, names: &[LockName]) -> usize {
         if self.network().is_some() {
             return 0;
         }
-        let Ok(now_ms) = server_time_ms(self.directory()) else { return 0 };
+        let Ok(now_ms) = self.time_ms() else { return 0 };
         let start = usize::try_from(now_ms.unsigned_abs()).unwrap_or_default() % names.len();
         let some = names[start..].iter().chain(&names[..start]).take(STAMPS_LOOKED_AT);
         let was_written_long_ago = |name: &&LockName| {
-            let found = statat(folder, format!("{name}{}", kind.suffix), AtFlags::SYMLINK_NOFOLLOW);
+            let found = folder.stat(&format!("{name}{}", kind.suffix));
             let age_ms = |seconds: i64| now_ms.saturating_sub(seconds.saturating_mul(1000)).unsigned_abs();
             found.is_ok_and(|found| age_ms(found.st_mtime) > STAMP_KEPT_MS)
         };
@@ -186,13 +160,11 @@ impl Files {
 
     /// Deletes a file if it has expired. Whoever reads or writes it holds the lock of its name; so
     /// that lock is taken meanwhile, and nobody is waited for.
-    fn delete_if_old(&self, kind: &'static Kind, folder: &OwnedFd, name: &LockName, now_ms: i64) -> bool {
+    fn delete_if_old(&self, kind: &'static Kind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
         let (lock, outcome) = self.perform(name, FileOp::Try(Mode::Exclusive), None);
         let file = NameFile::of(self, kind, name);
         let is_expired = || file.read().is_ok_and(|read| read.is_some_and(|text| (kind.is_expired)(&text, now_ms)));
-        let is_gone = outcome == Outcome::Locked
-            && is_expired()
-            && unlinkat(folder, file.file.as_str(), AtFlags::empty()).is_ok();
+        let is_gone = outcome == Outcome::Locked && is_expired() && folder.remove(&file.file).is_ok();
         if lock.is_some() {
             drop(self.perform(name, FileOp::Retire, lock));
         }

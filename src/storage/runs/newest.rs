@@ -9,20 +9,18 @@
 //! Holders can share a name, so a writer locks the record. A reader does not: a daemon that stalls
 //! while it only reads must not keep others from granting.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
 
-use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use super::name_file::{Kind, NameFile};
-use crate::base::clock::now_ms;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
+use crate::storage::daemon_dir::{self, ARRIVALS, SharedFile, if_exists, poll, reread, sync_directory};
+use crate::storage::framed_text;
 use crate::storage::lock_directory::Files;
-use crate::storage::{daemon_dir, framed_text, ofd_lock};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_protocol::name::LockName;
@@ -38,8 +36,10 @@ const PAGE_BYTES: usize = 4096;
 const WRITERS: i64 = 1 << 24;
 
 /// How often a record is read before it counts as damaged, since it may be being written.
-const READINGS_MAX: usize = 3;
-const PAUSE: Duration = Duration::from_millis(2);
+const READINGS_MAX: u32 = 3;
+
+/// The pause between two tries of a writer's lock.
+const PAUSE_MS: RangeInclusive<u64> = 2..=2;
 
 /// Only a file that has not been written for a year is asked whether it has expired.
 const SEQUENCES: Kind = Kind {
@@ -104,22 +104,15 @@ fn framed(head: &str, content: &impl Serialize) -> Vec<u8> {
 }
 
 /// Locks one of a file's records until the file is closed. Returns false if that takes too long.
-fn lock_to_write(file: &File, record: u64) -> io::Result<bool> {
-    let end_ms = now_ms() + RECORD_WAIT_MS_MAX;
-    while !ofd_lock::set(file, Some(Mode::Exclusive), (WRITERS + record.cast_signed(), 1))? {
-        if now_ms() >= end_ms {
-            return Ok(false);
-        }
-        std::thread::sleep(PAUSE);
-    }
-    Ok(true)
+fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
+    poll(RECORD_WAIT_MS_MAX, &PAUSE_MS, || file.lock_range(Mode::Exclusive, (WRITERS + record.cast_signed(), 1)))
 }
 
 /// The record of a name's sequence number, locked for writing.
 pub(crate) struct SequenceFile<'a> {
     files: &'a Files,
     named: NameFile<'a>,
-    file: File,
+    file: SharedFile,
     bytes: Vec<u8>,
 }
 
@@ -141,11 +134,8 @@ impl SequenceFile<'_> {
             }
             self.file.sync_data()?;
             // The names of a new file and of its directories have to last as well.
-            let path = self.named.path();
-            let mut folders = path.ancestors().skip(1).take(3).filter(|_| self.bytes.is_empty());
-            folders.try_for_each(
-                |folder| if self.files.network().is_some() { Ok(()) } else { File::open(folder)?.sync_all() },
-            )
+            let needs_sync = self.bytes.is_empty() && !self.files.dir.is_remote;
+            self.named.path().ancestors().skip(1).take(3).filter(|_| needs_sync).try_for_each(sync_directory)
         };
         write().map_err(failed(Operation::Write, &self.named.path()))
     }
@@ -155,14 +145,9 @@ impl Files {
     /// The highest sequence number of a name.
     pub(crate) fn sequence(&self, name: &LockName) -> Result<Option<Sequence>, RecordError> {
         let named = NameFile::of(self, &SEQUENCES, name);
-        for _ in 0..READINGS_MAX {
-            let bytes = named.read().map_err(failed(Operation::Read, &named.path()))?;
-            match parse(&bytes.unwrap_or_default()) {
-                Some(recorded) => return Ok(recorded),
-                None => std::thread::sleep(PAUSE),
-            }
-        }
-        Err(RecordError::Damaged(text_of(&named.path())))
+        let read = reread(READINGS_MAX, |_| Ok(parse(&named.read()?.unwrap_or_default())));
+        let path = named.path();
+        read.map_err(failed(Operation::Read, &path))?.ok_or_else(|| RecordError::Damaged(text_of(&path)))
     }
 
     /// Opens that record to change it, and creates it if there is none.
@@ -182,24 +167,15 @@ impl Files {
 
     /// The newest granted request of a key, if it is remembered.
     pub(crate) fn arrival(&self, key: u64) -> Result<Option<Arrival>, RecordError> {
-        let page = match self.open_arrivals(OFlags::empty(), 0) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            opened => opened.and_then(|file| read_page(&file, key)),
-        };
-        Ok(page.map_err(self.arrivals_failed(Operation::Read))?.into_iter().find(|arrival| arrival.key == key))
+        let page = if_exists(self.dir.open(ARRIVALS).and_then(|file| read_page(&file, key)));
+        let page = page.map_err(failed(Operation::Read, &self.dir.path.join(ARRIVALS)))?;
+        Ok(page.into_iter().flatten().find(|arrival| arrival.key == key))
     }
 
     /// Records a granted request, unless what is recorded for its key `is_newer`.
     pub(crate) fn record_arrival(&self, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> Result<(), RecordError> {
         let record = || {
-            // In a sticky directory, O_CREAT is refused for the file of another user.
-            let file = match self.open_arrivals(OFlags::empty(), 0) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    daemon_dir::create(self.directory())?;
-                    self.open_arrivals(OFlags::CREATE, daemon_dir::file_mode(fs::metadata(self.directory())?.mode()))?
-                }
-                opened => opened?,
-            };
+            let (file, _) = self.dir.open_or_create(ARRIVALS)?;
             // A writer that stalls may be about another name, so this one goes on without the lock.
             let key = own.key;
             lock_to_write(&file, key % ARRIVAL_PAGES)?;
@@ -217,16 +193,7 @@ impl Files {
             // Nothing that waits on this host outlives its power.
             if self.network().is_some() { file.sync_data() } else { Ok(()) }
         };
-        record().map_err(self.arrivals_failed(Operation::Write))
-    }
-
-    fn open_arrivals(&self, flags: OFlags, mode: u32) -> io::Result<File> {
-        daemon_dir::open_file(self.directory(), daemon_dir::ARRIVALS, self.folder_flags() | flags, mode)
-    }
-
-    fn arrivals_failed(&self, operation: Operation) -> impl Fn(io::Error) -> RecordError {
-        let path = daemon_dir::path(self.directory()).join(daemon_dir::ARRIVALS);
-        move |error| failed(operation, &path)(error)
+        record().map_err(failed(Operation::Write, &self.dir.path.join(ARRIVALS)))
     }
 }
 
@@ -235,21 +202,21 @@ fn offset_of(key: u64) -> u64 {
 }
 
 /// The entries on the page of a key, the last one first. A damaged page has none.
-fn read_page(file: &File, key: u64) -> io::Result<Vec<Arrival>> {
-    for _ in 0..READINGS_MAX {
-        let mut bytes = vec![0; PAGE_BYTES];
-        file.read_at(&mut bytes, offset_of(key))?;
-        match framed_text::content_of(ARRIVALS_HEAD, &bytes) {
-            Some(content) => return Ok(serde_json::from_slice(content).unwrap_or_default()),
-            None if bytes[0] == 0 => break,
-            None => std::thread::sleep(PAUSE),
-        }
-    }
-    Ok(Vec::new())
+fn read_page(file: &SharedFile, key: u64) -> io::Result<Vec<Arrival>> {
+    let read = |_| {
+        let bytes = file.read_record(offset_of(key), PAGE_BYTES)?;
+        Ok(match framed_text::content_of(ARRIVALS_HEAD, &bytes) {
+            Some(content) => Some(serde_json::from_slice(content).unwrap_or_default()),
+            None => matches!(bytes[..], [] | [0, ..]).then(Vec::new),
+        })
+    };
+    reread(READINGS_MAX, read).map(Option::unwrap_or_default)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Later releases have to read this text. Whatever is left of it when it is cut or changed is

@@ -17,7 +17,7 @@ use super::by_job::ByJob;
 use super::name_file::{Kind, NameFile};
 use super::stamp_text::{self, STAMPS};
 use crate::limits::STAMP_KEPT_MS;
-use crate::storage::daemon_dir::{self, server_time_ms};
+use crate::storage::daemon_dir;
 use crate::storage::framed_text::{content_of, text};
 use crate::storage::lock_directory::Files;
 use distrilock_engine::fault::{Cause, Fault, Operation};
@@ -277,7 +277,7 @@ impl Files {
 
     fn written(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
         let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
-        let now_ms = || server_time_ms(self.directory()).map_err(failed);
+        let now_ms = || self.time_ms().map_err(failed);
         let (end, ended_ms) = match run.state {
             Some(RunState::Ended { took_ms, status }) => {
                 (Some(RunEnd { took_ms: took_ms.into(), status }), Some(now_ms()?))
@@ -339,7 +339,7 @@ impl Files {
         Ok((runs, unread))
     }
 
-    /// The same for one name.
+    /// What is known of the runs under one name, for display only.
     ///
     /// # Errors
     /// If one of its files cannot be read.
@@ -355,16 +355,13 @@ impl Files {
     }
 }
 
-/// Changes a file, unless somebody else's text is there. If there is no file, one is made if it
-/// `creates`.
-fn update(file: &NameFile<'_>, creates: bool, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
-    let opened = match creates {
-        true => file.open_or_create()?,
-        false => match file.open() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            opened => opened.map_err(|error| Cause::io(Operation::WriteStamp, &error))?,
-        },
+/// Changes a file, unless somebody else's text is there. Creates the file if `create` is set.
+fn update(file: &NameFile<'_>, create: bool, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
+    let opened = match create {
+        true => Some(file.open_or_create()?),
+        false => file.open().map_err(|error| Cause::io(Operation::WriteStamp, &error))?,
     };
+    let Some(opened) = opened else { return Ok(()) };
     let before = ENDS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     let mut run = change(match content(&before) {
         Content::Foreign => return Err(Cause::ForeignStamp),
@@ -426,7 +423,7 @@ mod tests {
 
     fn known(directory: &Path, lock: &str) -> Option<KnownRun> {
         let files = Files::new(directory.to_owned());
-        let now_ms = server_time_ms(directory).unwrap();
+        let now_ms = files.time_ms().unwrap();
         let known = files.run(&name(lock), now_ms).unwrap();
         let (mut all, unread) = files.runs(now_ms, || ()).unwrap();
         assert_eq!((&all.remove(&name(lock)), unread), (&known, 0), "alone and among all");
@@ -514,7 +511,7 @@ mod tests {
     fn runs_are_shown() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
-        let now_ms = server_time_ms(directory.path()).unwrap();
+        let now_ms = files.time_ms().unwrap();
         assert!(files.runs(now_ms, || ()).unwrap().0.is_empty());
         files.stamp(&name("n"), Some(Run::new(60_000, 90_000)));
         files.stamp(&name("forgotten"), Some(Run::new(u32::MAX, 1)));

@@ -12,7 +12,6 @@ use std::io;
 
 use super::name_file::NameFile;
 use super::stamp_text::{Content, STAMPS, content, text};
-use crate::storage::daemon_dir::server_time_ms;
 use crate::storage::lock_directory::Files;
 use distrilock_engine::Run;
 use distrilock_engine::fault::{Cause, Fault, Operation};
@@ -43,9 +42,7 @@ impl Files {
             // so that no stamp lasts forever.
             Content::Run { began_ms, .. } => {
                 let began_ms = job.map_or(Some(began_ms), |job| self.by_job(name).began_ms(began_ms, job));
-                began_ms
-                    .map(|began_ms| Ok(server_time_ms(self.directory()).map_err(failed)?.abs_diff(began_ms)))
-                    .transpose()
+                began_ms.map(|began_ms| Ok(self.time_ms().map_err(failed)?.abs_diff(began_ms))).transpose()
             }
             Content::Foreign => Err(Cause::ForeignStamp),
         }
@@ -65,7 +62,7 @@ impl Files {
         let began_ms = match run.is_forgotten() {
             // No period reaches back to 1970.
             true => 0,
-            false => server_time_ms(self.directory()).map_err(failed)?.saturating_sub(run.age_ms.into()),
+            false => self.time_ms().map_err(failed)?.saturating_sub(run.age_ms.into()),
         };
         stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
         Ok(Some(run.age_ms.into()))
@@ -79,7 +76,6 @@ mod tests {
     use super::super::stamp_text::{TEXT_BYTES, text_without_period};
     use super::*;
     use crate::limits::{STAMP_KEPT_MS, STAMPS_MAX};
-    use crate::storage::daemon_dir;
     use distrilock_engine::{FileOp, Mode, Outcome};
 
     fn stamp(files: &Files, age_ms: Option<u32>) -> CallResult {
@@ -110,7 +106,7 @@ mod tests {
         let files = Files::new(directory.path().to_owned());
         stamp(&files, Some(0));
         let path = directory.path().join(".distrilock/stamps/n.run");
-        let ahead = server_time_ms(directory.path()).unwrap() + 3_600_000;
+        let ahead = files.time_ms().unwrap() + 3_600_000;
         fs::write(&path, text(ahead, 0)).unwrap();
         let CallResult::Stamp(Some(age_ms)) = stamp(&files, None) else { panic!("no stamp") };
         assert!((3_000_000..=3_600_000).contains(&age_ms), "{age_ms}");
@@ -186,7 +182,7 @@ mod tests {
         let files = Files::new(directory.path().to_owned());
         stamp(&files, Some(0));
         let folder = directory.path().join(".distrilock/stamps");
-        let now_ms = server_time_ms(directory.path()).unwrap();
+        let now_ms = files.time_ms().unwrap();
         let day_ms = 86_400_000;
         let year_ms = i64::try_from(STAMP_KEPT_MS).unwrap();
         let of_age = |age_ms: i64, period_ms: u64| text(now_ms - age_ms, period_ms);
@@ -212,7 +208,7 @@ mod tests {
         let (lock, outcome) = files.perform(&held, FileOp::Try(Mode::Exclusive), None);
         assert_eq!(outcome, Outcome::Locked);
         let names: Vec<LockName> = all.iter().map(|(name, ..)| LockName::parse(name.as_bytes()).unwrap()).collect();
-        let opened = daemon_dir::open_folder(directory.path(), STAMPS.folder).unwrap();
+        let opened = files.dir.subfolder(STAMPS.folder).unwrap();
         assert_eq!(files.delete_old(&STAMPS, &opened, &names), 3);
         for (name, _, stays) in all {
             assert_eq!(folder.join(format!("{name}.run")).exists(), stays, "{name}");

@@ -6,17 +6,13 @@
 //! deletes leads to a count. Two changes within one tick of the clock can look like one; the files
 //! are therefore counted now and then anyway, and more often the closer they are to their limit.
 
-use std::fs::File;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{STAMPS_MAX, STAMPS_TALLIED};
-use crate::storage::daemon_dir::{self, TALLY_SUFFIX};
+use crate::storage::daemon_dir::{DaemonDir, Folder, TALLY_SUFFIX};
 use crate::storage::framed_text::{content_of, text};
-use crate::storage::lock_directory::Files;
 
 /// What this version begins with.
 const HEAD: &str = "distrilock count 1 ";
@@ -35,8 +31,8 @@ pub(super) struct Tally {
 /// A directory's inode and change time.
 type Version = (u64, i64, i64);
 
-fn version(folder: &OwnedFd) -> Option<Version> {
-    let found = File::from(folder.try_clone().ok()?).metadata().ok()?;
+fn version(folder: &Folder) -> Option<Version> {
+    let found = folder.descriptor.metadata().ok()?;
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }
 
@@ -49,19 +45,18 @@ impl Tally {
     }
 
     /// The tally of a directory, if it is up to date and allows another file.
-    pub(super) fn read(files: &Files, name: &str, folder: &OwnedFd) -> Option<Self> {
-        let mut bytes = [0; BYTES_MAX];
-        let count = open(files, name, OFlags::empty(), 0)?.read_at(&mut bytes, 0).ok()?;
-        let (tally, of): (Self, Version) = serde_json::from_slice(content_of(HEAD, &bytes[..count])?).ok()?;
+    pub(super) fn read(dir: &DaemonDir, name: &str, folder: &Folder) -> Option<Self> {
+        let bytes = dir.open(&format!("{name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
+        let (tally, of): (Self, Version) = serde_json::from_slice(content_of(HEAD, &bytes)?).ok()?;
         let has_room = tally.credit > 0 && tally.files.saturating_add(tally.credit) < STAMPS_MAX;
         (has_room && Some(of) == version(folder)).then_some(tally)
     }
 
     /// Records that a file has just been added. If that fails, the next one is counted in.
-    pub(super) fn add(self, files: &Files, name: &str, folder: &OwnedFd, mode: u32) {
+    pub(super) fn add(self, dir: &DaemonDir, name: &str, folder: &Folder, mode: u32) {
         if self.files >= STAMPS_TALLIED
             && let Some(of) = version(folder)
-            && let Some(file) = open(files, name, OFlags::CREATE, mode)
+            && let Ok(file) = dir.folder().and_then(|top| top.create(&format!("{name}{TALLY_SUFFIX}"), mode))
         {
             let tally = Self { files: self.files + 1, credit: self.credit.saturating_sub(1) };
             let json = serde_json::to_vec(&(tally, of)).expect("it is plain numbers");
@@ -70,15 +65,12 @@ impl Tally {
     }
 }
 
-fn open(files: &Files, name: &str, flags: OFlags, mode: u32) -> Option<File> {
-    daemon_dir::open_file(files.directory(), &format!("{name}{TALLY_SUFFIX}"), files.folder_flags() | flags, mode).ok()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::fs::{self, File};
 
     use super::*;
+    use crate::storage::Files;
     use distrilock_engine::Run;
     use distrilock_engine::fault::Cause;
     use distrilock_engine::steps::call::CallResult;
@@ -98,10 +90,10 @@ mod tests {
         assert!(!path("stamps.count").exists(), "a few are counted");
         let first = STAMPS_MAX - 16;
         (1..first).for_each(|n| drop(File::create(path(&format!("stamps/n{n}.run"))).unwrap()));
-        let folder = daemon_dir::open_folder(directory.path(), "stamps").unwrap();
+        let folder = daemons[0].dir.subfolder("stamps").unwrap();
         for (n, credit) in (first..).zip([3, 2, 1]) {
             assert_eq!(stamp(n), CallResult::Stamp(Some(0)));
-            assert_eq!(Tally::read(&daemons[0], "stamps", &folder), Some(Tally { files: n + 1, credit }));
+            assert_eq!(Tally::read(&daemons[0].dir, "stamps", &folder), Some(Tally { files: n + 1, credit }));
         }
         fs::write(path("stamps.count"), "my notes").unwrap();
         (first + 3..STAMPS_MAX).for_each(|n| assert_eq!(stamp(n), CallResult::Stamp(Some(0)), "{n}"));
