@@ -16,6 +16,7 @@ pub mod origin;
 pub mod pem;
 pub mod shortage;
 pub mod sync;
+pub(crate) mod time_namespace;
 pub mod time_slice;
 pub mod wall_clock;
 pub mod wildcard;

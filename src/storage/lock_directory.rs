@@ -3,10 +3,12 @@
 use std::ffi::{CString, OsString};
 use std::fs;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::stat;
 use rustix::fs::CWD;
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use sha2::{Digest, Sha256};
 
 use super::daemon_dir::DaemonDir;
@@ -64,6 +66,14 @@ impl Files {
     pub(super) fn list(&self) -> io::Result<fs::ReadDir> {
         self.dir.refresh_listing(CWD, self.directory())?;
         fs::read_dir(self.directory())
+    }
+
+    /// An inotify(7) instance that reports when a file of the lock directory is closed.
+    pub(crate) fn watch_closes(&self) -> io::Result<OwnedFd> {
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+        let any_close = WatchFlags::CLOSE_WRITE | WatchFlags::CLOSE_NOWRITE | WatchFlags::ONLYDIR;
+        inotify::add_watch(&events, self.directory(), any_close)?;
+        Ok(events)
     }
 
     /// The time in milliseconds since 1970 on the clock that stamps files.

@@ -351,7 +351,8 @@ fn only_storage_makes_file_calls() {
     let elsewhere = |source: &Source| !FILE_PLACES.iter().any(|place| source.is_in(place));
     for source in sources().iter().filter(|source| elsewhere(source)) {
         for (n, line) in source.code() {
-            for word in FILE_WORDS.into_iter().filter(|word| mentions(line, word)) {
+            let more = ["std::fs", "fs::read", "FileExt"].into_iter().filter(|_| source.is_in("src/peers"));
+            for word in FILE_WORDS.into_iter().chain(more).filter(|word| mentions(line, word)) {
                 let known = |(path, known): &(&str, &str)| source.path == format!("src/{path}") && *known == word;
                 unused.retain(|exception| !known(exception));
                 if !FILE_WORDS_ELSEWHERE.iter().any(|(path, word, _)| known(&(path, word))) {

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::inotify::{self, CreateFlags, Reader, WatchFlags};
+use rustix::fs::inotify::Reader;
 use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{sleep, timeout};
@@ -56,10 +56,7 @@ impl WakeUpService {
     }
 
     fn open(&self) -> io::Result<AsyncFd<OwnedFd>> {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let any_close = WatchFlags::CLOSE_WRITE | WatchFlags::CLOSE_NOWRITE | WatchFlags::ONLYDIR;
-        inotify::add_watch(&events, self.locks.storage.files.directory(), any_close)?;
-        watched(events)
+        watched(self.locks.storage.files.watch_closes()?)
     }
 
     /// Has each name tried whose file was closed. Events that overflow the kernel's queue are lost;

@@ -1,0 +1,32 @@
+//! The offset of this process's time namespace.
+
+use std::fs;
+
+/// How far this process's boot clock is ahead of the host's (time_namespaces(7)). The file is about
+/// the namespace of its children: where that is another one, or the kernel has none, this is 0.
+pub(crate) fn namespace_offset_ms() -> i64 {
+    let [own, of_children] = ["time", "time_for_children"].map(|it| fs::read_link(format!("/proc/self/ns/{it}")).ok());
+    let text = fs::read_to_string("/proc/self/timens_offsets").ok().filter(|_| own == of_children);
+    text.and_then(|text| boot_offset_ms(&text)).unwrap_or_default()
+}
+
+fn boot_offset_ms(offsets: &str) -> Option<i64> {
+    // The first kernels that have the file name the clock by its number.
+    let mut lines = offsets.lines().map(str::split_whitespace);
+    let mut words = lines.find_map(|mut words| matches!(words.next(), Some("boottime" | "7")).then_some(words))?;
+    let [seconds, nanos] = [words.next()?.parse::<i64>().ok()?, words.next()?.parse().ok()?];
+    seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The nanoseconds of a negative offset count upwards, as in any timespec.
+    #[test]
+    fn offsets_of_a_time_namespace() {
+        assert_eq!(boot_offset_ms("monotonic      5      0\nboottime    3600   7000000\n"), Some(3_600_007));
+        assert_eq!(boot_offset_ms("1 0 0\n7 -2 500000000\n"), Some(-1500));
+        assert_eq!(boot_offset_ms("monotonic 5 0\nboottime\n"), None);
+    }
+}
