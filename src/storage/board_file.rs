@@ -25,6 +25,9 @@ use crate::base::shortage::is_shortage;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};
 use distrilock_engine::Mode;
 
+/// The size of the longest board with its first line.
+const FILE_BYTES_MAX: usize = BOARD_BYTES_MAX + head_bytes(HEAD);
+
 /// How every board begins. A version follows.
 const MAGIC: &str = "distrilock board ";
 
@@ -267,7 +270,7 @@ impl Files {
     fn open_board<C>(&self, name: String) -> io::Result<BoardFile<C>> {
         let file = self.dir.open(&name)?;
         let metadata = file.metadata()?;
-        let bytes = usize::try_from(metadata.size()).ok().filter(|bytes| *bytes <= BOARD_BYTES_MAX + head_bytes(HEAD));
+        let bytes = usize::try_from(metadata.size()).ok().filter(|bytes| *bytes <= FILE_BYTES_MAX);
         let bytes = bytes.ok_or(io::ErrorKind::FileTooLarge)?;
         let written = (metadata.mtime(), metadata.mtime_nsec());
         // Asked before it is read: a daemon that ends in between has written what is read.
@@ -303,7 +306,7 @@ impl<C: BoardContent> BoardFile<C> {
         let attempt = |earlier: u32| {
             if earlier > 0 {
                 let size = usize::try_from(self.file.metadata()?.size()).unwrap_or(usize::MAX);
-                (self.bytes, *bytes_left) = (size.min(BOARD_BYTES_MAX + head_bytes(HEAD)), room);
+                (self.bytes, *bytes_left) = (size.min(FILE_BYTES_MAX), room);
             }
             self.read(bytes_left, read)?;
             Ok((!self.is_missed() || self.is_left_out).then_some(()))

@@ -2,6 +2,9 @@
 //! checksum. So a reader can tell a torn text from a whole one, and what was there before does not
 //! matter.
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 use crate::base::checksum::fnv1a;
 
 /// What the first line has after its beginning: ten digits of the length, a space, eight digits of
@@ -26,4 +29,14 @@ pub(crate) fn content_of<'a>(head: &str, text: &'a [u8]) -> Option<&'a [u8]> {
     let (length, sum) = std::str::from_utf8(frame).ok()?.strip_suffix('\n')?.split_once(' ')?;
     let content = content.get(..length.parse().ok()?)?;
     (u32::from_str_radix(sum, 16) == Ok(fnv1a(content))).then_some(content)
+}
+
+/// The text for a value in JSON.
+pub(super) fn json_text(head: &str, value: &impl Serialize) -> Vec<u8> {
+    text(head, &serde_json::to_vec(value).expect("it is plain text and numbers"))
+}
+
+/// The value in a whole [`json_text`].
+pub(super) fn json_of<T: DeserializeOwned>(head: &str, text: &[u8]) -> Option<T> {
+    serde_json::from_slice(content_of(head, text)?).ok()
 }

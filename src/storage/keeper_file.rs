@@ -102,10 +102,7 @@ impl KeeperFile {
     pub fn raise_to(self: &Arc<Self>, delay_ms: u64) {
         let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
         if has_risen || self.is_retry_due() {
-            let file = Arc::clone(self);
-            if std::thread::Builder::new().name("keeper-file".into()).spawn(move || file.write_and_sync()).is_err() {
-                self.write_later();
-            }
+            self.in_thread(Self::write_and_sync).unwrap_or_else(|_| self.write_later());
         }
     }
 
@@ -154,10 +151,12 @@ impl KeeperFile {
     /// Makes the new file survive a loss of power, which holders on other hosts outlive. A thread
     /// of its own does that, so that a busy disk does not hold up sessions that are handed over.
     pub(crate) fn sync_soon(self: &Arc<Self>) {
+        self.in_thread(Self::sync).unwrap_or_else(|_| self.sync());
+    }
+
+    fn in_thread(self: &Arc<Self>, work: fn(&Self)) -> io::Result<()> {
         let file = Arc::clone(self);
-        if std::thread::Builder::new().name("keeper-file".into()).spawn(move || file.sync()).is_err() {
-            self.sync();
-        }
+        std::thread::Builder::new().name("keeper-file".into()).spawn(move || work(&file)).map(drop)
     }
 
     /// On ext4, XFS and Btrfs, this also saves the name of a new file.
@@ -429,10 +428,7 @@ impl Files {
     /// Its replacement withholds every name, since others may have deleted its lock files by now.
     /// Other hosts may find its file weeks later, and withhold only names whose lock files exist.
     pub fn withhold(&self, crashed: &Crashed, delay_ms: u64) {
-        let names = self.list().and_then(|entries| {
-            let name_of = |entry: fs::DirEntry| Self::name_of(entry.file_name().as_encoded_bytes());
-            entries.filter_map(|entry| entry.map(name_of).transpose()).collect()
-        });
+        let names = self.lock_names().and_then(Iterator::collect);
         let all = crashed.is_of_this_host || names.is_err();
         self.withheld.begin(WithheldNames { with_files: names.unwrap_or_default(), all }, now_ms() + delay_ms);
     }

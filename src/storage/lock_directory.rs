@@ -68,6 +68,13 @@ impl Files {
         fs::read_dir(self.directory())
     }
 
+    /// The names that have lock files.
+    pub(super) fn lock_names(&self) -> io::Result<impl Iterator<Item = io::Result<LockName>>> {
+        Ok(self
+            .list()?
+            .filter_map(|entry| entry.map(|it| Self::name_of(it.file_name().as_encoded_bytes())).transpose()))
+    }
+
     /// An inotify(7) instance that reports when a file of the lock directory is closed.
     pub(crate) fn watch_closes(&self) -> io::Result<OwnedFd> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;

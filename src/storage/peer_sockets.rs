@@ -22,18 +22,6 @@ const ATTEMPTS_MAX: u8 = 5;
 /// may be of daemons that are gone.
 const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 
-/// A socket, open by its path only.
-#[derive(Debug)]
-pub(crate) struct OpenedSocket(File);
-
-impl OpenedSocket {
-    /// A path to it, whatever becomes of its name.
-    #[must_use]
-    pub(crate) fn path(&self) -> PathBuf {
-        proc_path(&self.0)
-    }
-}
-
 /// The directory of the daemons' sockets, with one of this daemon.
 #[derive(Debug)]
 pub(crate) struct PeerSockets {
@@ -77,18 +65,18 @@ impl PeerSockets {
             .map_err(|error| Fault::io(Operation::Read, folder.to_string_lossy(), &error))
     }
 
-    /// Opens another daemon's socket, for connect(2) by [`OpenedSocket::path`].
+    /// Opens another daemon's socket, for connect(2) by its [`proc_path`].
     ///
     /// # Errors
     /// If it is not a socket of this directory, by that name alone, of this daemon's user or group,
     /// or of root or the directory's group.
-    pub(crate) fn open(&self, socket: &str) -> io::Result<OpenedSocket> {
+    pub(crate) fn open(&self, socket: &str) -> io::Result<File> {
         let (opened, stat) = self.folder.open_socket(socket)?;
         let known = stat.st_uid == 0
             || stat.st_uid == geteuid().as_raw()
             || stat.st_gid == getegid().as_raw()
             || stat.st_gid == self.folder.descriptor.metadata()?.gid();
-        if known { Ok(OpenedSocket(opened)) } else { Err(Errno::EPERM.into()) }
+        if known { Ok(opened) } else { Err(Errno::EPERM.into()) }
     }
 
     /// A path to a socket that fits into a socket's address (unix(7): 108 bytes), however deep the
@@ -136,7 +124,7 @@ mod tests {
         let (two, _listener) = PeerSockets::join(&local(&directory), 2).unwrap();
         assert_eq!(two.others().unwrap(), [&*one.own]);
         assert_eq!(number_of(&one.own), Some(1));
-        UnixStream::connect(two.open(&one.own).unwrap().path()).unwrap();
+        UnixStream::connect(proc_path(&two.open(&one.own).unwrap())).unwrap();
         listener.accept().unwrap();
         one.leave();
         assert_eq!(two.others().unwrap(), [""; 0]);

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::message::{self, WakeUp};
 use super::{WakeUpService, holder};
 use crate::limits::PEERS_MAX;
+use crate::storage::daemon_dir::proc_path;
 use crate::storage::peer_sockets::PeerSockets;
 use distrilock_engine::Input;
 
@@ -94,7 +95,7 @@ impl WakeUpService {
 /// Connects to a daemon, or removes its socket if it was killed.
 async fn connect(peer_sockets: &PeerSockets, socket: &str) -> io::Result<UnixStream> {
     let opened = peer_sockets.open(socket)?;
-    UnixStream::connect(opened.path()).await.inspect_err(|error| {
+    UnixStream::connect(proc_path(&opened)).await.inspect_err(|error| {
         if error.kind() == io::ErrorKind::ConnectionRefused {
             peer_sockets.remove(socket);
         }

@@ -50,8 +50,8 @@ mod root;
 mod shared_file;
 
 pub(super) use errors::{if_exists, is_no_file, is_one_of};
-pub(super) use folder::{Folder, names_in, path_of, proc_path, refresh, safe_options, sync_directory};
-pub(crate) use folder::{remove, unique_name};
+pub(super) use folder::{Folder, names_in, path_of, refresh, safe_options, sync_directory};
+pub(crate) use folder::{proc_path, remove, unique_name};
 pub(super) use owned_file::OwnedFile;
 pub(super) use retry::{poll, reread};
 pub(crate) use root::DaemonDir;

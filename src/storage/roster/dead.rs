@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 
 use super::name_list;
@@ -138,8 +137,7 @@ impl Files {
         let is_new = |dead: &&DeadDaemon| dead.shown.is_none() && dead.until_ms > now_ms();
         let new: Vec<u64> = locked(&self.roster.dead).iter().filter(is_new).map(|dead| dead.id).collect();
         for id in new {
-            let entries = self.list().into_iter().flatten().flatten();
-            let names = entries.filter_map(|entry| Self::name_of(entry.file_name().as_bytes()));
+            let names = self.lock_names().into_iter().flatten().flatten();
             let names = names.filter(|name| self.delaying(name).contains(&id)).take(KEPT_NAMES_MAX).collect();
             self.update_dead(id, |dead| dead.shown = Some(names));
         }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::name_file::{Kind, NameFile};
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use crate::storage::daemon_dir::{self, ARRIVALS, SharedFile, if_exists, poll, reread, sync_directory};
-use crate::storage::framed_text;
+use crate::storage::framed_text::{content_of, json_of, json_text};
 use crate::storage::lock_directory::Files;
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
@@ -96,11 +96,7 @@ fn parse(bytes: &[u8]) -> Option<Option<Sequence>> {
     if bytes.len() <= SEQUENCE_BYTES && bytes.iter().all(|byte| *byte == 0) {
         return Some(None);
     }
-    serde_json::from_slice(framed_text::content_of(SEQUENCE_HEAD, bytes)?).ok().map(Some)
-}
-
-fn framed(head: &str, content: &impl Serialize) -> Vec<u8> {
-    framed_text::text(head, &serde_json::to_vec(content).expect("it is plain text and numbers"))
+    json_of(SEQUENCE_HEAD, bytes).map(Some)
 }
 
 /// Locks one of a file's records until the file is closed. Returns false if that takes too long.
@@ -125,7 +121,7 @@ impl SequenceFile<'_> {
     /// Makes it say this, or nothing, and waits for the disk. It is never deleted: on a network
     /// file system that could take effect after another host has written to it (decision 8).
     pub(crate) fn write(&self, sequence: Option<&Sequence>) -> Result<(), RecordError> {
-        let mut text = sequence.map(|sequence| framed(SEQUENCE_HEAD, sequence)).unwrap_or_default();
+        let mut text = sequence.map(|sequence| json_text(SEQUENCE_HEAD, sequence)).unwrap_or_default();
         text.resize(SEQUENCE_BYTES, 0);
         let write = || {
             self.file.write_all_at(&text, 0)?;
@@ -186,10 +182,10 @@ impl Files {
             page.retain(|other| other.key != key);
             page.insert(0, own);
             page.truncate(ARRIVALS_PER_PAGE);
-            while framed(ARRIVALS_HEAD, &page).len() > PAGE_BYTES {
+            while json_text(ARRIVALS_HEAD, &page).len() > PAGE_BYTES {
                 page.pop();
             }
-            file.write_all_at(&framed(ARRIVALS_HEAD, &page), offset_of(key))?;
+            file.write_all_at(&json_text(ARRIVALS_HEAD, &page), offset_of(key))?;
             // Nothing that waits on this host outlives its power.
             if self.network().is_some() { file.sync_data() } else { Ok(()) }
         };
@@ -205,7 +201,7 @@ fn offset_of(key: u64) -> u64 {
 fn read_page(file: &SharedFile, key: u64) -> io::Result<Vec<Arrival>> {
     let read = |_| {
         let bytes = file.read_record(offset_of(key), PAGE_BYTES)?;
-        Ok(match framed_text::content_of(ARRIVALS_HEAD, &bytes) {
+        Ok(match content_of(ARRIVALS_HEAD, &bytes) {
             Some(content) => Some(serde_json::from_slice(content).unwrap_or_default()),
             None => matches!(bytes[..], [] | [0, ..]).then(Vec::new),
         })

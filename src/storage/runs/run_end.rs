@@ -18,7 +18,7 @@ use super::name_file::{Kind, NameFile};
 use super::stamp_text::{self, STAMPS};
 use crate::limits::STAMP_KEPT_MS;
 use crate::storage::daemon_dir;
-use crate::storage::framed_text::{content_of, text};
+use crate::storage::framed_text::{json_of, json_text};
 use crate::storage::lock_directory::Files;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::{Run, RunState, SessionId};
@@ -210,7 +210,7 @@ fn content(bytes: &[u8]) -> Content {
     if bytes.len() > ENDS.bytes_max {
         return Content::Foreign;
     }
-    if let Some(written) = content_of(HEAD, bytes).and_then(|json| serde_json::from_slice::<Written>(json).ok()) {
+    if let Some(written) = json_of(HEAD, bytes) {
         return Content::Run(written);
     }
     // Blocks that were allocated to a file and never written read as zeros.
@@ -369,7 +369,7 @@ fn update(file: &NameFile<'_>, create: bool, change: impl FnOnce(Written) -> Wri
         Content::Nothing => Written::default(),
     });
     loop {
-        let text = text(HEAD, &serde_json::to_vec(&run).expect("it is plain text and numbers"));
+        let text = json_text(HEAD, &run);
         if text.len() <= ENDS.bytes_max || !run.jobs.shorten() {
             return file.write(&opened, &text);
         }
@@ -602,7 +602,7 @@ mod tests {
             let (by, mut jobs) = (Some((SessionId(u64::MAX), Some(u32::MAX))), ByJob::default());
             jobs.note(began_ms);
             let run = Written { began_ms, period_ms, counts, host, end, ended_ms: Some(began_ms), job: Some(JobKey(u32::MAX)), by, jobs };
-            let mut bytes = text(HEAD, &serde_json::to_vec(&run).unwrap());
+            let mut bytes = json_text(HEAD, &run);
             proptest::prop_assert!(bytes.len() <= ENDS.bytes_max);
             bytes.resize(ENDS.bytes_max, b'}');
             proptest::prop_assert_eq!(content(&bytes), Content::Run(run));

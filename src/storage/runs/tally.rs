@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{STAMPS_MAX, STAMPS_TALLIED};
 use crate::storage::daemon_dir::{DaemonDir, Folder, TALLY_SUFFIX};
-use crate::storage::framed_text::{content_of, text};
+use crate::storage::framed_text::{json_of, json_text};
 
 /// What this version begins with.
 const HEAD: &str = "distrilock count 1 ";
@@ -47,7 +47,7 @@ impl Tally {
     /// The tally of a directory, if it is up to date and allows another file.
     pub(super) fn read(dir: &DaemonDir, name: &str, folder: &Folder) -> Option<Self> {
         let bytes = dir.open(&format!("{name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
-        let (tally, of): (Self, Version) = serde_json::from_slice(content_of(HEAD, &bytes)?).ok()?;
+        let (tally, of): (Self, Version) = json_of(HEAD, &bytes)?;
         let has_room = tally.credit > 0 && tally.files.saturating_add(tally.credit) < STAMPS_MAX;
         (has_room && Some(of) == version(folder)).then_some(tally)
     }
@@ -59,8 +59,7 @@ impl Tally {
             && let Ok(file) = dir.folder().and_then(|top| top.create(&format!("{name}{TALLY_SUFFIX}"), mode))
         {
             let tally = Self { files: self.files + 1, credit: self.credit.saturating_sub(1) };
-            let json = serde_json::to_vec(&(tally, of)).expect("it is plain numbers");
-            let _ = file.write_all_at(&text(HEAD, &json), 0);
+            let _ = file.write_all_at(&json_text(HEAD, &(tally, of)), 0);
         }
     }
 }
