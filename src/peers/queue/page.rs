@@ -35,7 +35,7 @@ pub(super) struct QueuePage {
     pub(super) overflow: Option<LogEnd>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) newer: Vec<WrittenSupersede>,
-    /// The same for requests that have a sequence number, with that.
+    /// Requests that replace older ones by a sequence number, each with its number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) numbered: Vec<(WrittenSupersede, u64)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

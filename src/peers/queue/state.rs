@@ -38,7 +38,7 @@ impl QueueConfig {
     /// On a network file system it takes a write to the server's disk, and a poll.
     pub(super) const NETWORK: Self = Self { shown_after_ms: 200, slack_ms: 500, is_woken: false, wakes_late: false };
 
-    /// The same with wake-ups by UDP.
+    /// For a network file system with wake-ups by UDP.
     pub(super) const NETWORK_WOKEN: Self = Self { slack_ms: Self::NETWORK.slack_ms, wakes_late: false, ..Self::LOCAL };
 }
 

@@ -11,7 +11,7 @@ pub(super) fn entries(table: &[u8]) -> Vec<MountEntry> {
     table.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect()
 }
 
-/// The same, read from its beginning.
+/// The entries of an open /proc/self/mountinfo, read from its beginning.
 pub(super) fn entries_of(table: &mut fs::File) -> io::Result<Vec<MountEntry>> {
     let mut bytes = Vec::new();
     table.rewind()?;

@@ -122,7 +122,7 @@ impl Mount {
         Self::with_doubt(directory).map(|(mount, _)| mount)
     }
 
-    /// The same, and why it may not be what it seems.
+    /// Recognises what is mounted under a directory, and why it may not be what it seems.
     ///
     /// # Errors
     /// If locks there cannot be trusted.

@@ -21,7 +21,7 @@ use distrilock_protocol::name::LockName;
 
 /// A kind of such files.
 #[derive(Debug)]
-pub(super) struct Kind {
+pub(super) struct NameFileKind {
     /// Their directory in `.distrilock/`.
     pub(in crate::storage) folder: &'static str,
     /// How their names end: no longer than that of a lock file, so that the longest name fits.
@@ -33,7 +33,7 @@ pub(super) struct Kind {
     pub(super) is_expired: fn(&[u8], i64) -> bool,
 }
 
-impl Kind {
+impl NameFileKind {
     /// The name whose file this is.
     fn name_of(&self, file: &str) -> Option<LockName> {
         LockName::parse(file.strip_suffix(self.suffix)?.as_bytes()).ok()
@@ -48,13 +48,13 @@ impl Kind {
 /// The file of a name.
 pub(super) struct NameFile<'a> {
     files: &'a Files,
-    kind: &'static Kind,
+    kind: &'static NameFileKind,
     /// What it is called in the directory.
     file: String,
 }
 
 impl<'a> NameFile<'a> {
-    pub(in crate::storage) fn of(files: &'a Files, kind: &'static Kind, name: &LockName) -> Self {
+    pub(in crate::storage) fn of(files: &'a Files, kind: &'static NameFileKind, name: &LockName) -> Self {
         Self { files, kind, file: format!("{name}{}", kind.suffix) }
     }
 
@@ -120,7 +120,7 @@ impl Files {
     /// If the directory cannot be read, or the system has no resources just now.
     pub(super) fn each_name_file(
         &self,
-        kind: &'static Kind,
+        kind: &'static NameFileKind,
         mut see: impl FnMut(LockName, &[u8]),
     ) -> io::Result<usize> {
         let Some(folder) = self.dir.subfolder_to_list(kind.folder)? else { return Ok(0) };
@@ -142,7 +142,7 @@ impl Files {
     /// names, each time at others, since a run waits for it. None goes on a network file system: if
     /// this host is cut off meanwhile, the deletion may take effect when another host has written a
     /// new run into the same file (decision 8).
-    pub(super) fn delete_old(&self, kind: &'static Kind, folder: &Folder, names: &[LockName]) -> usize {
+    pub(super) fn delete_old(&self, kind: &'static NameFileKind, folder: &Folder, names: &[LockName]) -> usize {
         if self.network().is_some() {
             return 0;
         }
@@ -160,7 +160,7 @@ impl Files {
 
     /// Deletes a file if it has expired. Whoever reads or writes it holds the lock of its name; so
     /// that lock is taken meanwhile, and nobody is waited for.
-    fn delete_if_old(&self, kind: &'static Kind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
+    fn delete_if_old(&self, kind: &'static NameFileKind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
         let (lock, outcome) = self.perform(name, FileOp::Try(Mode::Exclusive), None);
         let file = NameFile::of(self, kind, name);
         let is_expired = || file.read().is_ok_and(|read| read.is_some_and(|text| (kind.is_expired)(&text, now_ms)));

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::name_file::{Kind, NameFile};
+use super::name_file::{NameFile, NameFileKind};
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use crate::storage::daemon_dir::{self, ARRIVALS, SharedFile, if_exists, poll, reread, sync_directory};
 use crate::storage::framed_text::{content_of, json_of, json_text};
@@ -42,7 +42,7 @@ const READINGS_MAX: u32 = 3;
 const PAUSE_MS: RangeInclusive<u64> = 2..=2;
 
 /// Only a file that has not been written for a year is asked whether it has expired.
-const SEQUENCES: Kind = Kind {
+const SEQUENCES: NameFileKind = NameFileKind {
     folder: daemon_dir::SEQUENCES,
     suffix: ".seq",
     bytes_max: SEQUENCE_BYTES,

@@ -14,7 +14,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::by_job::ByJob;
-use super::name_file::{Kind, NameFile};
+use super::name_file::{NameFile, NameFileKind};
 use super::stamp_text::{self, STAMPS};
 use crate::limits::STAMP_KEPT_MS;
 use crate::storage::daemon_dir;
@@ -33,7 +33,7 @@ const MAGIC: &str = "distrilock end ";
 const HEAD: &str = "distrilock end 1 ";
 
 /// The files.
-const ENDS: Kind = Kind {
+const ENDS: NameFileKind = NameFileKind {
     folder: daemon_dir::ENDS,
     suffix: ".end",
     // Earlier releases take a longer file for somebody else's.

@@ -1,6 +1,6 @@
 //! The text of a stamp, and for how long it matters.
 
-use super::name_file::Kind;
+use super::name_file::NameFileKind;
 use crate::limits::STAMP_KEPT_MS;
 use crate::storage::daemon_dir;
 
@@ -11,7 +11,7 @@ const MAGIC: &str = "distrilock run ";
 pub(in crate::storage) const TEXT_BYTES: usize = MAGIC.len() + 20 + 1 + 20 + 1;
 
 /// The files of the stamps.
-pub(in crate::storage) const STAMPS: Kind = Kind {
+pub(in crate::storage) const STAMPS: NameFileKind = NameFileKind {
     folder: daemon_dir::STAMPS,
     suffix: ".run",
     bytes_max: TEXT_BYTES,
