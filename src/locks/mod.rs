@@ -421,7 +421,8 @@ impl Locks {
     fn freed_of_pool(&self, pool: &LockName, op: FileOp) {
         let given = match op {
             FileOp::Give { first, count, .. } => Some(first..first + count),
-            FileOp::Take { joins: true, .. } | FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => return,
+            _ if op.joins() => return,
+            FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => return,
             _ => None,
         };
         self.member_queues.freed(self.consulted_peers(), pool, given.as_ref());
@@ -533,7 +534,8 @@ impl Locks {
         let mut sheds_left = SHEDS_PER_CALL_MAX;
         // Slots that are taken but lack their fence, and why.
         let mut unfenced = None;
-        let plan = matches!(op, FileOp::Take { of: 0, .. }).then(|| self.shards.of(name).plan(name)).flatten();
+        let slots_mode = op.slots().map(|(of, _)| Mode::Slots(of));
+        let plan = matches!(op, FileOp::TakeFromPool { .. }).then(|| self.shards.of(name).plan(name)).flatten();
         loop {
             let Performed { file: left, outcome, gone_while_held, leaves_file } =
                 self.storage.files.perform_and_look(name, op, file, plan.as_deref());
@@ -558,10 +560,10 @@ impl Locks {
             }
             sheds_left -= 1;
             file = left;
-            if let FileOp::Take { of, .. } | FileOp::ProbeFence(Mode::Slots(of)) = op
+            if let Some(mode) = slots_mode
                 && let Outcome::Taken { slots, fence: Some(Err(fault)) } = outcome
             {
-                op = FileOp::ProbeFence(Mode::Slots(of));
+                op = FileOp::ProbeFence(mode);
                 unfenced = Some((slots, fault));
             }
         }

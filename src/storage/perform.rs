@@ -74,7 +74,7 @@ impl Files {
 
     /// Whether a try can be refused without touching its file.
     fn is_known_withheld(&self, name: &LockName, op: FileOp, file: Option<&OpenFile>) -> bool {
-        let must_unlock = file.is_some_and(OpenFile::is_locked) && !matches!(op, FileOp::Take { joins: true, .. });
+        let must_unlock = file.is_some_and(OpenFile::is_locked) && !op.joins();
         file.is_none() && self.withheld.left_ms(name).is_some() || !must_unlock && self.is_delayed(name)
     }
 
@@ -90,7 +90,7 @@ impl Files {
 
     /// Gives back what a try has locked.
     fn undo(&self, name: &LockName, op: FileOp, mut tried: Performed) -> Performed {
-        let (FileOp::Take { of, joins: true, .. }, Outcome::Taken { slots, .. }) = (op, &tried.outcome) else {
+        let (true, Some((of, _)), Outcome::Taken { slots, .. }) = (op.joins(), op.slots(), &tried.outcome) else {
             return Performed {
                 gone_while_held: tried.gone_while_held,
                 ..self.execute(name, FileOp::Unlock, tried.file, None)

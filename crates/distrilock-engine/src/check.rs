@@ -76,6 +76,9 @@ fn check_holders<F>(name: &LockName, record: &Record<F>) {
             File::InFlight { op: FileOp::Take { of, joins: true, .. } | FileOp::Give { of, .. }, .. } => {
                 assert_eq!(Mode::Slots(*of), holder.mode(), "I2: {name}");
             }
+            File::InFlight { op: FileOp::TakeFromPool { joins: true, .. }, .. } => {
+                assert_eq!(Mode::POOL, holder.mode(), "I2: {name}");
+            }
             _ => panic!("I2: {name} is held without a locked file"),
         }
     }

@@ -23,7 +23,7 @@ impl<F> Record<F> {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => {
                 self.tried(cx, file, op, mode, outcome);
             }
-            FileOp::Take { of: 0, joins, .. } => self.took_of_pool(cx, file, joins, outcome),
+            FileOp::TakeFromPool { joins, .. } => self.took_of_pool(cx, file, joins, outcome),
             FileOp::Take { of, joins, .. } => self.took(cx, file, of, joins, outcome),
             FileOp::Give { of, .. } => self.gave(cx, file, of, outcome),
             FileOp::Probe(mode) | FileOp::ProbeFence(mode) | FileOp::Stamp(mode, ..) => {

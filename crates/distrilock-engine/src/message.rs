@@ -263,12 +263,19 @@ pub enum FileOp {
     /// sessions already, and keeps them; otherwise any lock that the given file has is released
     /// first.
     Take {
-        /// How many slots there are; 0 for a pool, where [`Engine::plan`](crate::Engine::plan) says
-        /// what to take.
+        /// How many slots there are.
         of: u16,
         /// How many of them to take.
         take: u16,
         /// Whether sessions hold slots through the file.
+        joins: bool,
+        /// Whether to take a fence as well.
+        fence: bool,
+    },
+    /// Take what [`Engine::plan`](crate::Engine::plan) chooses from a pool, by the steps of
+    /// [`FileOp::Take`].
+    TakeFromPool {
+        /// Whether sessions hold a part of the pool through the file.
         joins: bool,
         /// Whether to take a fence as well.
         fence: bool,
@@ -291,7 +298,7 @@ pub enum FileOp {
     Stamp(Mode, SessionId, Option<Run>),
     /// Unlock the file and keep it open.
     Unlock,
-    /// The same, and find out whether somebody had deleted it.
+    /// Unlock the file, keep it open, and find out whether somebody had deleted it.
     UnlockAndLook,
     /// Remove the file if nobody else locks it; unlock and close it.
     Retire,
@@ -306,14 +313,36 @@ impl FileOp {
     /// Whether it may lock the file for requests that want the name.
     #[must_use]
     pub fn tries(self) -> bool {
-        matches!(self, Self::Try(_) | Self::Retry(_) | Self::TryFence(_) | Self::Take { .. })
+        matches!(self, Self::Try(_) | Self::Retry(_) | Self::TryFence(_)) || self.slots().is_some()
+    }
+
+    /// For a take: how many slots there are, and how many to take. A lock file records a pool as
+    /// zero slots.
+    #[must_use]
+    pub fn slots(self) -> Option<(u16, u16)> {
+        match self {
+            Self::Take { of, take, .. } => Some((of, take)),
+            Self::TakeFromPool { .. } => Some((0, 0)),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a take that keeps what sessions already hold through the file.
+    #[must_use]
+    pub fn joins(self) -> bool {
+        matches!(self, Self::Take { joins: true, .. } | Self::TakeFromPool { joins: true, .. })
+    }
+
+    pub(crate) fn takes_fence(self) -> bool {
+        matches!(self, Self::TryFence(_) | Self::ProbeFence(_))
+            || matches!(self, Self::Take { fence: true, .. } | Self::TakeFromPool { fence: true, .. })
     }
 
     /// Whether it takes a fence, and therefore waits for the disk and for other processes that take
     /// one; or opens the file of a stamp.
     #[must_use]
     pub fn may_wait(self) -> bool {
-        matches!(self, Self::TryFence(_) | Self::ProbeFence(_) | Self::Take { fence: true, .. } | Self::Stamp(..))
+        self.takes_fence() || matches!(self, Self::Stamp(..))
     }
 }
 

@@ -113,7 +113,7 @@ impl<F> Record<F> {
                 let tried = &mut self.pool.get_or_insert_default().tried;
                 if !is_contended || tried.as_deref() != Some(&plan) {
                     *tried = Some(plan.into());
-                    return Some(FileOp::Take { of: 0, take: 0, joins, fence });
+                    return Some(FileOp::TakeFromPool { joins, fence });
                 }
             }
             // No other process is in anybody's way, so nothing is polled.

@@ -413,7 +413,7 @@ impl<F> Record<F> {
             FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) => self.waiters.all_are_tried(),
             // Slots are for the first waiter alone: if it leaves in the meantime, the outcome says
             // nothing to those behind it.
-            FileOp::Take { .. } => self.waiters.first_is_tried(),
+            FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.waiters.first_is_tried(),
             FileOp::Look => self.waiters.look(),
             FileOp::Give { .. } | FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => {}
         }

@@ -70,7 +70,7 @@ impl<'a> NetworkExecutor<'a> {
 
     pub(in crate::storage) fn perform(mut self, op: FileOp, plan: Option<&Plan>) -> Performed {
         // Who joins other holders of slots loses them together with these.
-        let joins = matches!(op, FileOp::Take { joins: true, .. });
+        let joins = op.joins();
         if op.tries() && !joins && self.network.is_in_doubt() {
             // Whoever waits tries again until it is over.
             if self.file.as_ref().is_some_and(OpenFile::is_locked) {

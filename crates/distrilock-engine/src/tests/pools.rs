@@ -49,7 +49,7 @@ impl Pooled {
 
     fn complete(&mut self, op: FileOp) -> Effects {
         let outcome = match op {
-            FileOp::Take { .. } => match self.n.engine.plan(&name("n")).unwrap().choose(&self.elsewhere) {
+            FileOp::TakeFromPool { .. } => match self.n.engine.plan(&name("n")).unwrap().choose(&self.elsewhere) {
                 Some(slots) => Outcome::Taken { slots, fence: None },
                 None => Outcome::Refused,
             },

@@ -117,7 +117,9 @@ impl Steps {
         let first = match op {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) if open => Call::Lock(mode),
             FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) => Call::Open,
-            FileOp::Take { joins, .. } => Self::begin_take(joins, open, locked.is_some()),
+            FileOp::Take { joins, .. } | FileOp::TakeFromPool { joins, .. } => {
+                Self::begin_take(joins, open, locked.is_some())
+            }
             FileOp::Give { first, count, .. } => Call::UnlockSlots(first, count),
             FileOp::Retire if locked != Some(Mode::Exclusive) => Call::LockToDelete,
             FileOp::Peek if !open => Call::OpenToRead,
@@ -140,7 +142,7 @@ impl Steps {
         }
         match self.op {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => self.try_step(mode, result),
-            FileOp::Take { .. } => self.take_step(result),
+            FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.take_step(result),
             FileOp::Give { .. } => Next::End(match result {
                 CallResult::Failed(fault) => Outcome::Failed(fault),
                 _ => Outcome::Given,
@@ -364,7 +366,8 @@ impl Steps {
     }
 
     fn take_step(&mut self, result: CallResult) -> Next {
-        let FileOp::Take { of, take, joins, fence } = self.op else { unreachable!("only a take takes these steps") };
+        let (of, take) = self.op.slots().expect("only a take takes these steps");
+        let (joins, fence) = (self.op.joins(), self.op.takes_fence());
         match (self.asked, result) {
             (Call::Open | Call::Yield, CallResult::Yes) => self.ask(Call::LockTurn),
             (Call::Open, CallResult::Failed(fault)) => Next::End(Outcome::Failed(fault)),

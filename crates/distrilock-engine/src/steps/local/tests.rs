@@ -212,7 +212,7 @@ fn every_path_ends() {
             FileOp::TryFence(_) => {
                 matches!(outcome, Outcome::Fenced(_) | Outcome::Disagrees(_)) || is_refusal(&outcome)
             }
-            FileOp::Take { joins, .. } => {
+            FileOp::Take { joins, .. } | FileOp::TakeFromPool { joins, .. } => {
                 let taken = matches!(outcome, Outcome::Taken { .. } | Outcome::Disagrees(_));
                 taken || is_refusal(&outcome) || (joins && matches!(outcome, Outcome::Lost(_)))
             }

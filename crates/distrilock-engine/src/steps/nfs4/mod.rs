@@ -259,16 +259,16 @@ impl Steps {
             proofs: 0,
         };
         let next = match op {
-            FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) | FileOp::Take { .. } if start.lost => {
-                steps.start_over()
+            _ if op.tries() && start.lost => steps.start_over(),
+            FileOp::Take { .. } | FileOp::TakeFromPool { .. } if !op.joins() && steps.is_locked() => {
+                steps.ask(Call::Unlock)
             }
-            FileOp::Take { joins: false, .. } if steps.is_locked() => steps.ask(Call::Unlock),
-            FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) | FileOp::Take { .. } if start.open => {
-                steps.opened()
-            }
-            FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) | FileOp::Take { .. } => {
-                steps.ask(Call::Gate(Some(Mode::Shared)))
-            }
+            _ if op.tries() && start.open => steps.opened(),
+            FileOp::Try(_)
+            | FileOp::Retry(_)
+            | FileOp::TryFence(_)
+            | FileOp::Take { .. }
+            | FileOp::TakeFromPool { .. } => steps.ask(Call::Gate(Some(Mode::Shared))),
             FileOp::Give { first, count, .. } => steps.ask(Call::UnlockSlots(first, count)),
             FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire if start.lost => steps.let_go(Then::End),
             FileOp::Unlock | FileOp::UnlockAndLook => steps.ask(Call::Unlock),
@@ -292,9 +292,12 @@ impl Steps {
             // Whatever the result, there is no other way on.
             (Phase::Leaving(then), _) => self.gone(then),
             (Phase::Deleting | Phase::DeletingDead, _) => self.delete_step(&result),
-            (Phase::Fresh | Phase::Working, FileOp::Take { .. }) => self.take_step(result),
+            (Phase::Fresh | Phase::Working, FileOp::Take { .. } | FileOp::TakeFromPool { .. }) => {
+                self.take_step(result)
+            }
             (_, FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode)) => self.try_step(mode, result),
             (_, FileOp::Take { of, .. }) => self.try_step(Mode::Slots(of), result),
+            (_, FileOp::TakeFromPool { .. }) => self.try_step(Mode::POOL, result),
             (_, FileOp::Give { .. }) => Next::End(match result {
                 CallResult::Failed(fault) => Outcome::Failed(fault),
                 _ => Outcome::Given,
@@ -502,7 +505,8 @@ impl Steps {
 /// certainly held since the file was proven.
 impl Steps {
     fn take_step(&mut self, result: CallResult) -> Next {
-        let FileOp::Take { of, take, joins, fence } = self.op else { unreachable!("only a take takes these steps") };
+        let (of, take) = self.op.slots().expect("only a take takes these steps");
+        let (joins, fence) = (self.op.joins(), self.op.takes_fence());
         match (self.asked, result) {
             (Call::Yield, _) => self.ask(Call::LockTurn),
             // This comes first, because the lock that the file had is useless.
