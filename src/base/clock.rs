@@ -15,6 +15,13 @@ pub fn now_ms() -> u64 {
     u64::try_from(seconds * 1000 + nanos / 1_000_000).expect("the time since a start is not negative")
 }
 
+/// The time until this clock's next full second. The main thread's periodic tasks and the engine's
+/// fallback tries all run then, since waking a thread costs more than their work.
+#[must_use]
+pub fn until_next_second() -> Duration {
+    Duration::from_millis(1000 - now_ms() % 1000)
+}
+
 /// A time in whole milliseconds, as this clock counts.
 #[must_use]
 pub fn millis(time: Duration) -> u64 {

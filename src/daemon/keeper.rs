@@ -17,7 +17,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{Shutdown, UnixAddr, getsockname, getsockopt, shutdown, sockopt};
 use nix::unistd::alarm;
 
-use crate::base::clock::now_ms;
+use crate::base::clock::{now_ms, until_next_second};
 use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
 use crate::locks::Locks;
@@ -36,9 +36,6 @@ const NAME: &std::ffi::CStr = c"lock-keeper";
 
 /// If a call to a file server hangs, an alarm kills the keeper this many seconds after its time.
 const ALARM_LATER_S: u32 = 2;
-
-/// How often the daemon checks that its keeper lives.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// How often the keeper checks whether an administrator has ended a delay, in milliseconds.
 const KICK_POLL_MS: u64 = 250;
@@ -90,7 +87,7 @@ impl Keeper {
             if self.process.is_none() {
                 return Some(());
             }
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(until_next_second()).await;
         }
     }
 

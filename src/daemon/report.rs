@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use crate::base::clock::until_next_second;
 use crate::health::Diagnosis;
 use crate::limits::{STALL_LOGGED_MS, STALL_SHOWN_MS};
 use crate::monitors::survey::Survey;
@@ -62,11 +63,8 @@ const SHORTAGE_TICKS: u32 = 3;
 pub(super) async fn report(shared: Arc<Shared>, notifier: Arc<Notifier>) {
     let (mut reported, mut faults) = (status(&shared, false), BTreeMap::new());
     let (mut shortages, mut calm_ticks) = (shared.telemetry.log.count(Trouble::Exhausted), SHORTAGE_TICKS);
-    let mut ticks = interval(Duration::from_secs(1));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks.tick().await;
     loop {
-        ticks.tick().await;
+        sleep(until_next_second()).await;
         shared.telemetry.log.summarise();
         shared.telemetry.history.summarise();
         if let Some((thread, turn)) = shared.telemetry.stalls.take_lately()

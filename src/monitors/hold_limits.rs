@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 
 use crate::access::Access;
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{millis, now_ms, until_next_second};
 use crate::base::time_slice::TimeSlice;
 use crate::locks::Locks;
 use crate::telemetry::description::{Cause, Revocation};
@@ -18,10 +18,8 @@ use distrilock_protocol::name::LockName;
 
 /// Looks once a second, for as long as the daemon lives.
 pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
-    let mut ticks = interval(Duration::from_secs(1));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        sleep(until_next_second()).await;
         let Some(least) = access.hold_max_least() else { continue };
         // A session may hold many locks, and is looked at once.
         let mut known = HashSet::new();
