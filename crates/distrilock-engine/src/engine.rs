@@ -49,7 +49,7 @@ pub struct Engine<F> {
     pub(crate) config: Config,
     /// Boxed: on average, half of the places in a tree's nodes are empty.
     pub(crate) records: BTreeMap<LockName, Box<Record<F>>>,
-    lists: Lists,
+    pub(crate) lists: Lists,
     /// `None` until the settings are known: requests for pools wait for them.
     pools: Option<Arc<Pools>>,
     /// What the clock is known to show; copied into claims for those who look, and subtracted for
@@ -63,7 +63,7 @@ pub struct Engine<F> {
 
 /// What names stand in, besides the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Lists {
+pub(crate) struct Lists {
     /// Names whose file was idle at some time since they joined the queue, oldest first. A name
     /// leaves it when it retires, or when its turn comes and it is not idle.
     lingering: VecDeque<LockName>,
@@ -614,6 +614,12 @@ impl<F> Engine<F> {
 }
 
 impl Lists {
+    /// Whether this record's file stays open when it is released.
+    pub(crate) fn lingers<F>(&self, config: &Config, record: &Record<F>) -> bool {
+        config.linger_ms > 0
+            && (config.linger_evicts || record.linger.is_listed() || self.lingering.len() < config.linger_files_max)
+    }
+
     /// Settles a name that has this record: the record is looked up only once for each input.
     fn settle<F>(
         &mut self,
@@ -622,9 +628,7 @@ impl Lists {
         record: &mut Record<F>,
         otherwise: Option<FileOp>,
     ) -> Rest {
-        let has_place =
-            config.linger_evicts || record.linger.is_listed() || self.lingering.len() < config.linger_files_max;
-        if let Some(op) = record.next(cx, config.linger_ms > 0 && has_place).or(otherwise) {
+        if let Some(op) = record.next(cx, self.lingers(config, record)).or(otherwise) {
             record.begin(cx, op);
         }
         self.rest(config, cx, record)

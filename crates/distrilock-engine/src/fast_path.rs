@@ -2,8 +2,13 @@
 //! nobody wants, and releases it again. Neither queues an effect. The caller makes the file calls
 //! at once, and unless they succeed, nothing has changed.
 //!
+//! Creating or deleting a file can wait for the disk. For a new name, the engine therefore only
+//! marks the operation as in flight (I4), and the caller carries it out without the shard's mutex.
+//!
 //! Everything else takes the slow path through [`Engine::input`]. The model checks that both ways
 //! end in the same state, wherever both can be taken.
+
+use std::collections::btree_map::Entry;
 
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::name::LockName;
@@ -12,8 +17,11 @@ use distrilock_protocol::want::Mode;
 use crate::admission::Admission;
 use crate::claim::Claim;
 use crate::engine::Engine;
-use crate::message::{HoldEnd, Past};
+use crate::message::{FileOp, HoldEnd, Past};
 use crate::record::{File, Record};
+use crate::state::Leftover;
+
+const TRY: FileOp = FileOp::Try(Mode::Exclusive);
 
 /// A file was locked exclusively on the fast path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +46,7 @@ impl<F> Engine<F> {
             .get_mut(name)
             .filter(|record| record.admission == Admission::Open && record.idles() && !self.closing)?;
         let locked = record.file.set(Some(Mode::Exclusive), lock)?;
-        let holder = Claim { fence: locked.fence, ..Claim::new(session, Mode::Exclusive.into(), now_ms) };
-        let past = Past::granted(&holder);
-        record.holders.push_back(holder);
-        record.used_at_once();
+        let past = record.grant_at_once(session, locked.fence, now_ms);
         self.check(name);
         Some((past, locked))
     }
@@ -55,8 +60,9 @@ impl<F> Engine<F> {
         now_ms: u64,
         unlock: impl FnOnce(&mut F) -> bool,
     ) -> Option<Past> {
-        let stays_open = self.config.linger_ms > 0;
-        let record = self.records.get_mut(name).filter(|record| stays_open && record.is_only_held_by(session))?;
+        let stays_open = |record: &Record<F>| self.config.linger_ms > 0 && record.linger.is_listed();
+        let record =
+            self.records.get_mut(name).filter(|record| stays_open(record) && record.is_only_held_by(session))?;
         record.file.set(None, |file| unlock(file).then_some(()))?;
         let holder = record.holders.pop_front().expect("the session holds it");
         record.turn.unlocked();
@@ -64,14 +70,63 @@ impl<F> Engine<F> {
         self.check(name);
         Some(Past::ended(&holder, now_ms, HoldEnd::Released))
     }
+
+    /// Begins an exclusive try for a name that has no record. The caller has to carry it out, and
+    /// to complete it with [`Engine::grant_new`] or [`Input::Done`](crate::Input::Done).
+    pub fn begin_new(&mut self, name: &LockName) -> Option<FileOp> {
+        let (false, Entry::Vacant(entry)) = (self.closing, self.records.entry(name.clone())) else { return None };
+        entry.insert(Box::default()).file.begin(TRY, Vec::new());
+        Some(TRY)
+    }
+
+    /// Grants a name whose `file` the try of [`Engine::begin_new`] has locked (I3), and takes the
+    /// file. Returns `None`, and leaves the try in flight, if anything has come in between.
+    pub fn grant_new(
+        &mut self,
+        name: &LockName,
+        session: SessionId,
+        now_ms: u64,
+        file: &mut Option<F>,
+    ) -> Option<Past> {
+        let record = self.records.get_mut(name).expect("a name with an operation in flight has a record (I10)");
+        assert!(matches!(record.file, File::InFlight { op: TRY, .. }), "{name} is not being tried (I4)");
+        if record.admission != Admission::Open || !record.is_unused() || self.closing {
+            return None;
+        }
+        (record.file, record.leftover) = (File::locked(file.take(), Mode::Exclusive), Leftover::Nothing);
+        let past = record.grant_at_once(session, None, now_ms);
+        self.check(name);
+        Some(past)
+    }
+
+    /// Ends a session's exclusive hold of a name that nobody else wants. Returns the hold, and the
+    /// operation that unlocks its file. The caller has to carry that out before it answers (I9),
+    /// and to complete it with [`Input::Done`](crate::Input::Done).
+    pub fn begin_release(
+        &mut self,
+        name: &LockName,
+        session: SessionId,
+        now_ms: u64,
+    ) -> Option<(Past, Claim, FileOp, Option<F>)> {
+        let record = self.records.get_mut(name).filter(|record| record.is_only_held_by(session))?;
+        let holder = record.holders.pop_front().expect("the session holds it");
+        let op = if self.lists.lingers(&self.config, record) { FileOp::Unlock } else { FileOp::Retire };
+        Some((Past::ended(&holder, now_ms, HoldEnd::Released), holder, op, record.file.begin(op, Vec::new())))
+    }
 }
 
 impl<F> Record<F> {
-    /// The session holds the name exclusively, nobody else wants it, and its file has a place among
-    /// those that linger.
+    fn grant_at_once(&mut self, session: SessionId, fence: Option<u64>, now_ms: u64) -> Past {
+        let holder = Claim { fence, ..Claim::new(session, Mode::Exclusive.into(), now_ms) };
+        let past = Past::granted(&holder);
+        self.holders.push_back(holder);
+        self.used_at_once();
+        past
+    }
+
+    /// The session holds the name exclusively, and nobody else wants it.
     fn is_only_held_by(&self, session: SessionId) -> bool {
         matches!(self.file, File::Locked(_, Mode::Exclusive))
-            && self.linger.is_listed()
             && self.holders.front().is_some_and(|holder| holder.session == session)
             && self.waiters.is_empty()
             && self.queries.is_empty()

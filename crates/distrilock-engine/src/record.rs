@@ -102,7 +102,7 @@ impl<F> File<F> {
     }
 
     /// Begins an operation, and returns the file for it.
-    fn begin(&mut self, op: FileOp, queries: Vec<Query>) -> Option<F> {
+    pub(crate) fn begin(&mut self, op: FileOp, queries: Vec<Query>) -> Option<F> {
         match std::mem::replace(self, Self::InFlight { op, queries }) {
             Self::Idle(file) | Self::Locked(file, _) => Some(file),
             Self::Closed => None,

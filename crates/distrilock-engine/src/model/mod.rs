@@ -339,6 +339,8 @@ enum Action {
 thread_local! {
     /// How often the fast path was compared with the long one.
     static FAST_PATHS: Cell<usize> = const { Cell::new(0) };
+    /// A bit for each step of the fast path for new names that was compared.
+    static NEW_NAME_STEPS: Cell<u8> = const { Cell::new(0) };
 }
 
 /// What the sessions and the contender may do in one exploration.
@@ -740,6 +742,33 @@ impl World {
         }
     }
 
+    /// Each step of the fast path for new names leaves the engine as inputs of the slow path do.
+    /// The model goes on from those states, so it covers whatever can happen between the steps.
+    fn check_new_name_path(&self) {
+        for (n, state) in self.sessions.iter().enumerate() {
+            let (name, session, is_idle) = (name(), SessionId(n as u64), *state == Session::default());
+            let acquire = Input::Acquire { asked: asked(n), want: Want::PLAIN, wait: false };
+            let leave = Input::Leave { name: name.clone(), session };
+            let mut fast = self.engine.clone();
+            let (step, inputs) = match &self.daemon {
+                None if is_idle && fast.begin_new(&name).is_some() => (0, vec![acquire, leave]),
+                Some(under_way @ UnderWay { op: FileOp::Try(Mode::Exclusive), file, .. })
+                    if is_idle
+                        && under_way.clone().step(DAEMON, &mut self.kernel.clone()) == Some(Outcome::Locked)
+                        && fast.grant_new(&name, session, NOW_MS, &mut { *file }).is_some() =>
+                {
+                    (1, vec![acquire, Input::Done { name, file: *file, outcome: Outcome::Locked, leaves_file: false }])
+                }
+                _ if fast.begin_release(&name, session, NOW_MS).is_some() => (2, vec![leave]),
+                _ => continue,
+            };
+            let mut slow = self.engine.clone();
+            inputs.into_iter().for_each(|input| slow.input(input, &mut Vec::new()));
+            assert_eq!(fast, slow, "step {step} for a new name ends elsewhere than the slow path");
+            NEW_NAME_STEPS.set(NEW_NAME_STEPS.get() | 1 << step);
+        }
+    }
+
     /// Where the lock is free and requests wait, the daemon's own steps and timers grant it (M7).
     fn check_progress(&self) {
         let is_held = |world: &Self| world.sessions.iter().any(|session| session.holds.is_some());
@@ -763,6 +792,7 @@ impl World {
     fn check(&self, scope: &Scope) {
         self.engine.check_all();
         self.check_fast_paths(EXCLUSIVE);
+        self.check_new_name_path();
         if self.fences < scope.fences {
             self.check_fast_paths(FENCED);
         }
@@ -1066,6 +1096,10 @@ fn explored(scope: &Scope) {
     let states = explore(World::new(scope), |world| world.actions(scope), World::act, |world| world.check(scope));
     let fast_paths = FAST_PATHS.take();
     println!("{states} states in {:?}, {fast_paths} fast paths", start.elapsed());
+    assert!(
+        NEW_NAME_STEPS.take() == 0b111 || !scope.ends || !scope.wants.contains(&EXCLUSIVE),
+        "a step was never compared"
+    );
     assert!(states > 1000, "the model explores next to nothing");
     assert_eq!(fast_paths > 0, scope.linger_ms > 0, "the fast path is for files that linger");
 }

@@ -16,6 +16,7 @@ use Mode::{Exclusive, Shared};
 mod contention;
 mod crowd;
 mod leftovers;
+mod new_names;
 mod order;
 mod pools;
 mod run;
