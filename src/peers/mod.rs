@@ -1,7 +1,8 @@
 //! All that passes between the daemons of a lock directory. It is advisory: it decides who tries a
 //! lock and when, and the lock on the file decides who holds it. The worst that a mistake here can
 //! do is that a request waits longer, goes first, is replaced or outlasts a newer one, or that a
-//! listing is wrong.
+//! listing is wrong. Only `queue::supersede` can end a hold: that of a holder that has agreed to be
+//! replaced.
 //!
 //! - `queue` orders the waiters of all daemons, through one file with a page for each daemon.
 //! - `newest` refuses a request if the lock directory says that a newer one has been granted.

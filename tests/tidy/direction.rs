@@ -52,7 +52,7 @@ const WITHOUT_CIRCLES: [&str; 14] = [
 const HUBS: [&str; 2] = ["src/session/mod.rs", "crates/distrilock-protocol/src/v1/op/mod.rs"];
 
 /// What a place must not mention, and why. A place is a file or a folder of the project.
-const FORBIDDEN: [(&str, &[&str], &str); 15] = [
+const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     (
         "crates/distrilock-engine/src",
         &[
@@ -123,6 +123,11 @@ const FORBIDDEN: [(&str, &[&str], &str); 15] = [
         &["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_and_look"],
         "peers are advisory: they only submit ADVISORY_INPUTS, and touch no lock file",
     ),
+    (
+        "src/name_settings",
+        &["submit", "Input", "Notice", "at_once", "set_draining", "take_over", "perform"],
+        "settings take effect only through the table that they give to locks",
+    ),
     ("src/peers/board", &["submit", "Input"], "boards only show locks"),
     ("src/peers/queue", &["Notice", "hand_over"], "the queue reaches sessions only through locks"),
     ("src/peers/wake", &["Notice", "hand_over"], "wake-ups reach sessions only through locks"),
@@ -141,7 +146,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 15] = [
 
 /// What `monitors` and `peers` may submit: each makes the engine try a lock sooner or later, move a
 /// request up in its queue or refuse it.
-const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
+pub(crate) const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
 
 /// Words of those who carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];

@@ -10,3 +10,4 @@ mod graph;
 mod manual;
 mod shape;
 mod sources;
+mod wrappers;
