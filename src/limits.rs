@@ -132,6 +132,9 @@ pub const RUNS_STALE_MS: u64 = 60_000;
 /// many milliseconds: well below [`BOARD_WAIT_MS_MAX`], after which the storage seems to hang.
 pub const RUNS_REST_MS_MAX: u64 = 250;
 
+/// Waiting questions about the runs of one name. Only a hung lock directory lets so many pile up.
+pub(crate) const RUNS_QUESTIONS_MAX: usize = 65_536;
+
 /// Lists whose next page needs no new reading, and for how many milliseconds after the last page.
 pub const LIST_CURSORS_MAX: usize = 256;
 /// See [`LIST_CURSORS_MAX`].

@@ -3,6 +3,7 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use tokio::runtime::Handle;
 
@@ -10,6 +11,7 @@ use crate::access::Access;
 use crate::base::budget::Budget;
 use crate::limits;
 use crate::locks::Locks;
+use crate::locks::mailbox::{Notice, Ticket};
 use crate::locks::storage::Storage;
 use crate::monitors::deadlocks::Deadlocks;
 use crate::monitors::storage_health::HealthCheck;
@@ -22,6 +24,7 @@ use crate::settings::Settings;
 use crate::telemetry::Telemetry;
 use crate::tls::Tls;
 use crate::views::watchers::Watchers;
+use distrilock_engine::SessionId;
 
 /// What all sessions of a daemon share. Each part knows those that it needs: `boards`,
 /// `health_check` and `deadlocks` know `locks`, and all of them can tell what happens. None knows
@@ -62,6 +65,9 @@ pub struct Shared {
     hand_overs: AtomicU64,
     /// Descriptors from this number on are the reserve for lock files.
     reserve_from: u64,
+    /// The main thread's runtime.
+    timers: Handle,
+    next_ticket: AtomicU64,
 }
 
 /// What there is for all sessions together. Of each, every session may always have some; what goes
@@ -114,14 +120,14 @@ impl Shared {
         let watchers = Arc::new(Watchers::default());
         let newest = Newest::new(Arc::clone(&locks), Arc::clone(&peers), &settings, timers.clone());
         let parts = (Arc::clone(&locks), Arc::clone(&peers), Arc::clone(&telemetry));
-        let history = Arc::new(DirectoryHistory::new(parts, &settings, node.clone(), timers.clone()));
+        let history = Arc::new(DirectoryHistory::new(parts, &settings, node.clone()));
         let boards = Boards::new(
             Arc::clone(&locks),
             Arc::clone(&telemetry),
             Arc::clone(&watchers),
             &settings,
             node.clone(),
-            timers.clone(),
+            Arc::clone(&peers),
         );
         Self {
             budgets: Budgets::new(&settings),
@@ -131,7 +137,7 @@ impl Shared {
             boards: Arc::new(boards),
             history,
             watchers,
-            health_check: Arc::new(HealthCheck::new(Arc::clone(&locks), timers)),
+            health_check: Arc::new(HealthCheck::new(Arc::clone(&locks))),
             settings,
             node,
             access,
@@ -141,7 +147,20 @@ impl Shared {
             telemetry,
             hand_overs: AtomicU64::new(0),
             reserve_from: limits::reserve_from(descriptors_max),
+            timers,
+            next_ticket: AtomicU64::new(1),
         }
+    }
+
+    /// Awaits a future on the main thread for a session, which cannot await. The session then gets
+    /// [`Notice::Ready`] with the returned ticket.
+    pub(crate) fn await_for(&self, session: SessionId, wait: impl Future<Output = ()> + Send + 'static) -> Ticket {
+        let (ticket, locks) = (Ticket(self.next_ticket.fetch_add(1, Ordering::Relaxed)), Arc::clone(&self.locks));
+        self.timers.spawn(async move {
+            wait.await;
+            locks.mailboxes.post(session, Notice::Ready(ticket)).into_iter().for_each(Waker::wake);
+        });
+        ticket
     }
 
     /// How often sessions have been handed from one process of the daemon to the next.

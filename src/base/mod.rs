@@ -2,6 +2,7 @@
 //! knows a lock.
 
 pub mod budget;
+pub(crate) mod cached;
 pub mod checksum;
 pub mod clock;
 pub mod direct;
@@ -20,3 +21,4 @@ pub(crate) mod time_namespace;
 pub mod time_slice;
 pub mod wall_clock;
 pub mod wildcard;
+pub(crate) mod worker;

@@ -61,14 +61,14 @@ impl CurrentSettings {
         self.table.read().unwrap_or_else(PoisonError::into_inner).admission(name)
     }
 
-    /// Replaces the table, and returns the old one.
-    pub(super) fn replace(&self, new: Arc<SettingsTable>) -> Arc<SettingsTable> {
+    /// Replaces the table.
+    pub(super) fn replace(&self, new: Arc<SettingsTable>) {
         *self.own_host.write().unwrap_or_else(PoisonError::into_inner) = Host::local();
         locked(&self.doubted).clear();
         let any = !new.is_empty();
-        let old = std::mem::replace(&mut *self.table.write().unwrap_or_else(PoisonError::into_inner), new);
+        // A large table takes too long to drop under the lock.
+        let _old = std::mem::replace(&mut *self.table.write().unwrap_or_else(PoisonError::into_inner), new);
         self.any.store(any, Ordering::SeqCst);
-        old
     }
 
     /// A call to the file server that began at this time has shown that the table is current.

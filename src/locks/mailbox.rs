@@ -46,11 +46,8 @@ pub enum Notice {
         /// For how many milliseconds it is certain to be held; `None`: the doubt is over.
         valid_ms: Option<u64>,
     },
-    /// The boards of other daemons were read for the question with this number, or it takes too
-    /// long.
-    BoardsRead(u64),
-    /// The change of the settings with this number has an outcome.
-    Configured(u64),
+    /// The wait for the disk that has this ticket is over.
+    Ready(Ticket),
     /// A request for several locks has some, and waits for one that is paused.
     Paused(RequestId),
     /// There is a new snapshot for those who watch.
@@ -75,6 +72,10 @@ pub enum Notice {
     /// The daemon stops.
     Stop,
 }
+
+/// Identifies one wait of a session for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket(pub(crate) u64);
 
 /// Which request is replaced, and by whom.
 #[derive(Debug)]

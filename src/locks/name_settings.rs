@@ -19,13 +19,9 @@ impl Locks {
     /// thread calls this at a time.
     pub(crate) fn set_name_settings(self: &Arc<Self>, new: SettingsTable) {
         let new = Arc::new(new);
-        let old = self.name_settings.replace(Arc::clone(&new));
-        self.settings_changed(&old, &new);
-    }
-
-    fn settings_changed(self: &Arc<Self>, _old: &SettingsTable, new: &SettingsTable) {
+        self.name_settings.replace(Arc::clone(&new));
         self.set_admissions();
-        self.set_pools(new);
+        self.set_pools(&new);
         for ((session, request), awaited) in self.gatherings.under_way() {
             if new.pause(&awaited).is_some() {
                 self.mailboxes.post(session, Notice::Paused(request)).into_iter().for_each(Waker::wake);
@@ -39,11 +35,6 @@ impl Locks {
         if self.name_settings.checked(begun_ms) {
             self.set_admissions();
         }
-    }
-
-    /// Tells a session that its change with this number has an outcome.
-    pub(crate) fn tell_configured(&self, session: SessionId, number: u64) {
-        self.mailboxes.post(session, Notice::Configured(number)).into_iter().for_each(Waker::wake);
     }
 
     /// Corrects the admission of each known name. Patterns are matched while no shard is

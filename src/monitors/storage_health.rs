@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::survey::Survey;
+use crate::base::cached::{Cached, Generation};
 use crate::base::host::open_descriptors;
 use crate::base::sync::locked;
+use crate::base::worker::{SubmitError, Worker};
 use crate::limits::{CHECKUP_EVERY_MS, CHECKUP_WAIT_MS_MAX, SURVEY_EVERY_MS};
 use crate::locks::Locks;
 
@@ -20,23 +20,21 @@ use crate::locks::Locks;
 #[derive(Debug)]
 pub struct HealthCheck {
     locks: Arc<Locks>,
+    /// A second thread can check the storage while the first one surveys it.
+    worker: Arc<Worker<(), ()>>,
+    checkup: Cached<Option<Result<Duration, Arc<str>>>>,
+    survey: Cached<Survey>,
     state: Mutex<CheckState>,
-    done: Notify,
     patience: Duration,
-    runtime: Handle,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct CheckState {
-    /// When the one under way began.
-    began: Option<Instant>,
-    /// When the last one ended, and what it found.
-    last: Option<(Instant, Result<Duration, Arc<str>>)>,
+    /// When the checkup under way started.
+    started: Option<Instant>,
+    /// The latest survey. Only callers that wait for the checkup that starts it wait for it too.
+    survey: Option<Generation>,
     descriptors: Option<usize>,
-    survey: Survey,
-    /// When the last survey ended.
-    surveyed: Option<Instant>,
-    is_surveying: bool,
 }
 
 /// What a checkup has found.
@@ -52,58 +50,51 @@ pub struct Health {
 }
 
 impl HealthCheck {
-    /// Of the directory of these locks.
-    pub(crate) fn new(locks: Arc<Locks>, runtime: Handle) -> Self {
-        Self {
-            locks,
-            runtime,
-            state: Mutex::default(),
-            done: Notify::new(),
-            patience: Duration::from_millis(CHECKUP_WAIT_MS_MAX),
-        }
+    pub(crate) fn new(locks: Arc<Locks>) -> Self {
+        let (checkup, survey, state) = Default::default();
+        let worker = Worker::new("checkup", 2, 1, Some(Duration::ZERO));
+        Self { locks, worker, checkup, survey, state, patience: Duration::from_millis(CHECKUP_WAIT_MS_MAX) }
     }
 
     /// Finds out whether the storage answers. A finding is good for a second, however many ask.
-    pub async fn health(self: &Arc<Self>) -> Health {
-        // Before looking: a checkup that ends in between is not missed.
-        let ended = self.done.notified();
-        if self.refresh() {
-            let _ = timeout(self.patience, ended).await;
-        }
+    pub(crate) async fn health(self: &Arc<Self>) -> Health {
+        let (earlier_survey, checkup) = (self.state().survey, self.refresh());
+        let checked = async {
+            self.checkup.wait(checkup).await;
+            if let Some(survey) = self.state().survey.filter(|survey| Some(*survey) != earlier_survey) {
+                self.survey.wait(survey).await;
+            }
+        };
+        let _ = timeout(self.patience, checked).await;
         self.latest()
-    }
-
-    /// Passes the result of [`health`](Self::health) to a function, on the main thread.
-    pub(crate) fn check_then(self: &Arc<Self>, then: impl FnOnce(Health) + Send + 'static) {
-        let own = Arc::clone(self);
-        self.runtime.spawn(async move { then(own.health().await) });
     }
 
     /// What is known without asking the storage. The daemon's start counts as a first checkup.
     pub(crate) fn latest(&self) -> Health {
         let state = locked(&self.state);
-        let storage = match state.began.map(|began| began.elapsed()).filter(|time| *time >= self.patience) {
+        let storage = match state.started.map(|started| started.elapsed()).filter(|time| *time >= self.patience) {
             Some(time) => Err(format!("the storage has not answered for {:.1} s", time.as_secs_f64()).into()),
-            None => state.last.as_ref().map_or(Ok(Duration::ZERO), |(_, storage)| storage.clone()),
+            None => self.checkup.latest().unwrap_or(Ok(Duration::ZERO)),
         };
-        Health { storage, descriptors: state.descriptors, survey: state.survey.clone() }
+        Health { storage, descriptors: state.descriptors, survey: self.survey.latest() }
     }
 
-    /// Starts a checkup, unless the last one is fresh. Returns whether one is under way.
-    pub(crate) fn refresh(self: &Arc<Self>) -> bool {
-        let mut state = locked(&self.state);
-        if state.last.as_ref().is_some_and(|(at, _)| at.elapsed() < Duration::from_millis(CHECKUP_EVERY_MS)) {
-            return false;
-        }
-        if state.began.is_none() {
-            state.began = Some(Instant::now());
-            drop(state);
-            let own = Arc::clone(self);
-            if let Err(error) = std::thread::Builder::new().name("checkup".into()).spawn(move || own.check()) {
+    /// Starts a checkup, unless the last one is fresh or still under way.
+    pub(crate) fn refresh(self: &Arc<Self>) -> Generation {
+        let (now, own) = (Instant::now(), Arc::clone(self));
+        self.checkup.refresh(now, Duration::from_millis(CHECKUP_EVERY_MS), || {
+            locked(&self.state).started = Some(now);
+            // With one checkup at a time, the queue is never full.
+            if let Err(SubmitError::NoThread(error)) =
+                self.worker.submit((), move |jobs| jobs.for_each(|_| own.check()))
+            {
                 self.end(Err(format!("cannot start a thread to try the storage out: {error}").into()));
             }
-        }
-        true
+        })
+    }
+
+    fn state(&self) -> CheckState {
+        *locked(&self.state)
     }
 
     fn check(&self) {
@@ -121,19 +112,17 @@ impl HealthCheck {
     /// slow survey never counts as silence of the storage.
     fn end(&self, storage: Result<Duration, Arc<str>>) {
         let rest = Duration::from_millis(self.locks.storage.files.network().map_or(0, |_| SURVEY_EVERY_MS));
-        let mut state = locked(&self.state);
-        let is_due = storage.is_ok() && !state.is_surveying && state.surveyed.is_none_or(|at| at.elapsed() >= rest);
-        (state.began, state.last) = (None, Some((Instant::now(), storage)));
-        if is_due {
-            state.is_surveying = true;
-            let previous = state.survey.clone();
-            drop(state);
-            let survey = Survey::take(&self.locks, previous);
-            state = locked(&self.state);
-            (state.survey, state.surveyed, state.is_surveying) = (survey, Some(Instant::now()), false);
+        let (mut state, mut is_due) = (locked(&self.state), false);
+        if storage.is_ok() {
+            state.survey = Some(self.survey.refresh(Instant::now(), rest, || is_due = true));
         }
+        state.started = None;
+        self.checkup.finish(Instant::now(), Some(Some(storage)));
         drop(state);
-        self.done.notify_waiters();
+        if is_due {
+            let survey = Survey::take(&self.locks, self.survey.latest());
+            self.survey.finish(Instant::now(), Some(survey));
+        }
     }
 }
 
@@ -150,12 +139,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let locks = Locks::of_directory(directory.path(), runtime.handle());
-        let mut health_check = Arc::new(HealthCheck {
-            patience: Duration::from_millis(20),
-            ..HealthCheck::new(locks, runtime.handle().clone())
-        });
+        let mut health_check = Arc::new(HealthCheck { patience: Duration::from_millis(20), ..HealthCheck::new(locks) });
         // The thread that hangs.
-        locked(&health_check.state).began = Some(Instant::now());
+        health_check.checkup.reread(|| locked(&health_check.state).started = Some(Instant::now()));
         for _ in 0..3 {
             let why = runtime.block_on(health_check.health()).storage.unwrap_err();
             assert!(why.contains("not answered"), "{why}");
@@ -178,8 +164,7 @@ mod tests {
         let gone = directory.path().join("gone");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let locks = Locks::of_directory(&gone, runtime.handle());
-        let health_check =
-            Arc::new(HealthCheck { patience: PATIENCE, ..HealthCheck::new(locks, runtime.handle().clone()) });
+        let health_check = Arc::new(HealthCheck { patience: PATIENCE, ..HealthCheck::new(locks) });
         let health = runtime.block_on(health_check.health());
         let why = health.storage.unwrap_err();
         assert!(why.contains("gone/.distrilock: No such file"), "{why}");

@@ -9,13 +9,14 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
+use crate::base::worker::{SubmitError, Worker};
 use crate::limits::{CONFIGURE_PARTS_MAX, CONFIGURES_MAX, SETTINGS_POLL_MS, STAGED_KEPT_MS, STAGED_MAX};
 use crate::locks::Locks;
 use distrilock_engine::SessionId;
@@ -23,12 +24,8 @@ use distrilock_protocol::v1::{Change, Configure, Configured, ErrorWord};
 pub(crate) use edit::Refused;
 use reader::Reader;
 
-/// From here on, the numbers of a session's questions are those of changes. Those of readings of
-/// the boards stay below.
-pub(crate) const FIRST_CHANGE: u64 = 1 << 63;
-
-/// What comes of a change, once that is known.
-pub(crate) type Outcome = Arc<OnceLock<Result<Configured, Refused>>>;
+/// The result of a change.
+pub(crate) type Outcome = Result<Configured, Refused>;
 
 /// Reads and changes the settings in the lock directory.
 #[derive(Debug)]
@@ -42,8 +39,7 @@ pub(crate) struct SettingsStore {
     /// Changes of this daemon take turns here, and not by polling the lock of the files.
     writing: Mutex<()>,
     staged: Mutex<BTreeMap<SessionId, Staged>>,
-    under_way: AtomicUsize,
-    next_number: AtomicU64,
+    worker: Arc<Worker<Outcome>>,
 }
 
 /// The changes of a session that has more to send.
@@ -64,8 +60,7 @@ impl SettingsStore {
             thread: OnceLock::new(),
             writing: Mutex::default(),
             staged: Mutex::default(),
-            under_way: AtomicUsize::new(0),
-            next_number: AtomicU64::new(FIRST_CHANGE),
+            worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
         }
     }
 
@@ -132,36 +127,24 @@ impl SettingsStore {
         Ok(None)
     }
 
-    /// Begins a change. The session is told the returned number when the outcome is there.
+    /// Starts a change, and returns its outcome to come.
     pub(crate) fn configure(
         self: &Arc<Self>,
-        session: SessionId,
         changes: Vec<Change>,
         by: String,
-    ) -> Result<(u64, Outcome), Refused> {
-        let one_more = |count| (count < CONFIGURES_MAX).then_some(count + 1);
-        if self.under_way.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more).is_err() {
-            let message =
-                format!("{CONFIGURES_MAX} changes of the settings are under way, which is the limit; try again");
-            return Err((ErrorWord::Limit, message));
-        }
-        let (number, outcome) = (self.next_number.fetch_add(1, Ordering::Relaxed), Outcome::default());
-        let (store, result) = (Arc::clone(self), Arc::clone(&outcome));
-        let work = move || {
-            result.get_or_init(|| store.carry_out(changes, &by));
-            store.under_way.fetch_sub(1, Ordering::SeqCst);
-            store.locks.tell_configured(session, number);
-        };
-        match thread::Builder::new().name("configure".into()).spawn(work) {
-            Ok(_) => Ok((number, outcome)),
-            Err(error) => {
-                self.under_way.fetch_sub(1, Ordering::SeqCst);
-                Err((ErrorWord::Limit, format!("the daemon cannot start a thread for the change: {error}; try again")))
+    ) -> Result<impl Future<Output = Outcome> + use<>, Refused> {
+        let store = Arc::clone(self);
+        let why = match self.worker.run(move || store.apply(changes, &by)) {
+            Ok(outcome) => return Ok(async { outcome.await.expect("a worker answers every job that is awaited") }),
+            Err(SubmitError::Full) => {
+                format!("{CONFIGURES_MAX} changes of the settings are under way, which is the limit")
             }
-        }
+            Err(SubmitError::NoThread(error)) => format!("the daemon cannot start a thread for the change: {error}"),
+        };
+        Err((ErrorWord::Limit, format!("{why}; try again")))
     }
 
-    fn carry_out(&self, changes: Vec<Change>, by: &str) -> Result<Configured, Refused> {
+    fn apply(&self, changes: Vec<Change>, by: &str) -> Outcome {
         let turn = locked(&self.writing);
         let written = write::change(&self.locks, changes, by);
         drop(turn);

@@ -1,13 +1,13 @@
-//! Requests about the locks of all daemons of the directory: `peek` and `list` with `all`. Other
-//! daemons' boards tell what is beyond this daemon (`peers::board`). If they were not read
-//! just now, the session keeps the question until they are.
+//! Answers a [`Question`]. One that needs the disk waits in the session's queue of work until its
+//! ticket is ready (decision 47); a long answer takes several turns.
 
 use super::Session;
 use super::listing::PartialListing;
-use super::question::Question;
+use super::question::{Question, Slot};
 use super::work::Work;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::BOARD_QUESTIONS_MAX;
+use crate::locks::mailbox::Ticket;
 use crate::peers::board::cursors::Cursor;
 use crate::peers::board::runs::RunsQuestion;
 use distrilock_protocol::name::LockName;
@@ -28,7 +28,7 @@ impl Session {
         let goes_on = cursor.is_some_and(|cursor| boards.cursors.take(&cursor)) && !boards.last_read().is_outdated();
         let mut page = PartialListing::after(after, all);
         if has_runs {
-            let read = if goes_on { boards.latest_runs() } else { RunsQuestion::about(None) };
+            let read = if goes_on { boards.runs.latest() } else { RunsQuestion::about(None) };
             page = page.with_runs(read, runs == RunsListed::Only);
         }
         let question = Question::List { id, page };
@@ -37,27 +37,43 @@ impl Session {
 
     /// Answers a question, or keeps it until the boards are read.
     pub(super) fn look_everywhere(&mut self, question: Question, out: &mut Vec<u8>) {
-        let questions = || self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count();
-        let may_wait = !self.hands_over && self.bye.is_none() && questions() < BOARD_QUESTIONS_MAX;
-        let runs = question.runs().cloned();
-        let awaited = if may_wait { self.shared.boards.await_reading(self.id, runs) } else { None };
-        if awaited.is_some() {
-            self.begin(Work::Answer { question: question.into(), awaited });
-        } else {
-            self.answer_now(question, out);
+        let may_wait = !self.hands_over && self.bye.is_none() && self.refusal_of_question().is_none();
+        match self.shared.boards.reading(question.runs().cloned()).filter(|_| may_wait) {
+            Some(reading) => self.answer_after(reading, question),
+            None => self.answer_now(question, out),
         }
     }
 
-    /// The questions with these numbers need not wait any more.
-    pub(super) fn make_answerable(&mut self, which: impl Fn(u64) -> bool) {
+    /// Keeps a question until the `result` is in its slot.
+    pub(super) fn answer_with<T: Send + Sync + 'static>(
+        &mut self,
+        result: impl Future<Output = T> + Send + 'static,
+        question: impl FnOnce(Slot<T>) -> Question,
+    ) {
+        let slot = Slot::default();
+        let question = question(Slot::clone(&slot));
+        self.answer_after(async move { _ = slot.set(result.await) }, question);
+    }
+
+    fn answer_after(&mut self, wait: impl Future<Output = ()> + Send + 'static, question: Question) {
+        let awaited = Some(self.shared.await_for(self.id, wait));
+        self.begin(Work::Answer { question: question.into(), awaited });
+    }
+
+    /// Lets the selected questions be answered.
+    pub(super) fn stop_awaiting(&mut self, is_selected: impl Fn(&Question, Ticket) -> bool) {
         for work in &mut self.work {
-            // Nothing is known of the history before it is read, so a goodbye waits for that.
-            if let Work::Answer { awaited, question } = work
-                && !matches!(&**question, Question::History { answer, .. } if answer.get().is_none())
-            {
-                *awaited = awaited.filter(|number| !which(*number));
+            if let Work::Answer { awaited, question } = work {
+                awaited.take_if(|ticket| is_selected(question, *ticket));
             }
         }
+    }
+
+    /// Why no further question may wait, if the session is at its limit.
+    pub(super) fn refusal_of_question(&self) -> Option<String> {
+        let questions = self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count();
+        (questions >= BOARD_QUESTIONS_MAX)
+            .then(|| format!("{BOARD_QUESTIONS_MAX} questions of this session are unanswered; wait for the replies"))
     }
 
     /// Answers a question with what is known, after those that came before. If that takes long, the
@@ -118,7 +134,7 @@ impl Session {
             }
             Question::Settings { id, query } => self.answer_settings(id, query, out),
             Question::Configured { id, outcome } => {
-                self.answer_configure(id.as_ref(), &outcome, out);
+                self.answer_configure(id.as_ref(), outcome.get(), out);
                 None
             }
             Question::History { id, answer } => {

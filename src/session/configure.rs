@@ -2,7 +2,6 @@
 
 use super::Session;
 use super::question::Question;
-use super::work::Work;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::LIST_BYTES_ENOUGH;
@@ -77,24 +76,19 @@ impl Session {
             return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
         }
         let store = &self.shared.settings_store;
-        let begun = store.collect(self.id, configure).and_then(|changes| {
-            changes.map(|changes| store.configure(self.id, changes, self.describe_as_author())).transpose()
-        });
+        let begun = store
+            .collect(self.id, configure)
+            .and_then(|changes| changes.map(|changes| store.configure(changes, self.describe_as_author())).transpose());
         match begun {
             Ok(None) => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
-            Ok(Some((number, outcome))) => {
-                self.begin(Work::Answer {
-                    question: Question::Configured { id, outcome }.into(),
-                    awaited: Some(number),
-                });
-            }
+            Ok(Some(outcome)) => self.answer_with(outcome, |outcome| Question::Configured { id, outcome }),
             Err((word, message)) => self.refuse(id.as_ref(), word, &message, out),
         }
     }
 
     /// Only a hand-over makes a session answer before the outcome is there.
-    pub(super) fn answer_configure(&mut self, id: Option<&Id>, outcome: &Outcome, out: &mut Vec<u8>) {
-        match outcome.get() {
+    pub(super) fn answer_configure(&mut self, id: Option<&Id>, outcome: Option<&Outcome>, out: &mut Vec<u8>) {
+        match outcome {
             Some(Ok(configured)) => self.codec.send_v1(&Reply::yes(id, configured), out),
             Some(Err((word, message))) => self.refuse(id, word.clone(), message, out),
             None => {

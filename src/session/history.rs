@@ -1,15 +1,10 @@
 //! `history`: another thread reads it and makes the page, and the session keeps the question until
 //! then.
 
-use std::sync::{Arc, OnceLock};
-use std::task::Waker;
-
 use super::Session;
 use super::question::Question;
-use super::work::Work;
 use crate::access::{Demand, Right};
-use crate::limits::{BOARD_QUESTIONS_MAX, LIST_BYTES_ENOUGH};
-use crate::locks::mailbox::Notice;
+use crate::limits::LIST_BYTES_ENOUGH;
 use crate::peers::history::{HistoryAnswer, HistoryError, HistoryQuestion};
 use distrilock_protocol::v1::{ErrorWord, HistoryQuery, Id, Reply};
 
@@ -22,19 +17,11 @@ impl Session {
         if self.hands_over {
             return self.answer_history(id.as_ref(), None, out);
         }
-        if self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count() >= BOARD_QUESTIONS_MAX {
-            let message =
-                format!("{BOARD_QUESTIONS_MAX} questions of this session are unanswered; wait for the replies");
+        if let Some(message) = self.refusal_of_question() {
             return self.refuse(id.as_ref(), ErrorWord::Limit, &message, out);
         }
-        let (answer, number) = (Arc::new(OnceLock::new()), self.shared.boards.question_number());
-        let (slot, locks, session) = (Arc::clone(&answer), Arc::clone(&self.shared.locks), self.id);
         let question = HistoryQuestion { query, allowed: self.sight(), bytes: LIST_BYTES_ENOUGH };
-        self.shared.history.ask_then(question, move |answer| {
-            slot.get_or_init(|| answer);
-            locks.mailboxes.post(session, Notice::BoardsRead(number)).into_iter().for_each(Waker::wake);
-        });
-        self.begin(Work::Answer { question: Question::History { id, answer }.into(), awaited: Some(number) });
+        self.answer_with(self.shared.history.ask(question), |answer| Question::History { id, answer });
     }
 
     /// There is no answer yet if the session is handed over.

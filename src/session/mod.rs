@@ -400,9 +400,7 @@ impl Session {
                 self.codec.send_v1(&event, out);
             }
             Notice::Doubt { .. } => {}
-            Notice::BoardsRead(question) | Notice::Configured(question) => {
-                self.make_answerable(|number| number == question)
-            }
+            Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
             Notice::Paused(request) => self.wait_alone(request, out),
             Notice::NewSnapshot => self.snapshot_is_new(),
             Notice::Revoked(revocation) => self.revoked(&revocation, out),

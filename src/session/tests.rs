@@ -6,6 +6,7 @@ use super::*;
 use crate::access::{Identity, Rules};
 use crate::limits::{BOARD_QUESTIONS_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
 use crate::locks::CountFrom;
+use crate::locks::mailbox::Ticket;
 use crate::shared::Budgets;
 
 /// A daemon's lock table over a directory of its own.
@@ -416,6 +417,7 @@ fn questions_are_answered_in_pieces() {
     }
     assert!(!asker.can_answer());
     table.shared.boards.end();
+    table.timers.block_on(std::future::poll_fn(|cx| asker.0.mailbox.poll(cx)));
     assert_eq!(asker.read(), [""; 0]);
     let mut full = vec![b'x'; OUTBOX_BYTES_PAUSE];
     asker.0.receive(b"{\"id\":\"bye\",\"op\":\"bye\"}\n", &mut full).unwrap();
@@ -441,7 +443,7 @@ fn each_question_is_answered_when_it_can_be() {
     }
     for id in [2, 1] {
         let mut out = Vec::new();
-        asker.0.handle(Notice::BoardsRead(id), &mut out);
+        asker.0.handle(Notice::Ready(Ticket(id)), &mut out);
         asker.work(&mut TimeSlice::endless(), &mut out);
         let answers = lines(&out);
         assert!(answers.len() == 1 && answers[0].starts_with(&format!(r#"{{"id":{id},"ok":true"#)), "{answers:?}");

@@ -11,7 +11,6 @@ use crate::access::{Demand, Origin, Right};
 use crate::account::disagreement;
 use crate::base::clock::millis;
 use crate::base::time_slice::TimeSlice;
-use crate::name_settings::FIRST_CHANGE;
 use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, Input, Mode, Run, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
@@ -107,7 +106,7 @@ impl Session {
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Pong { valid_ms }), out);
             }
             Op::Bye => {
-                self.make_answerable(|number| number < FIRST_CHANGE);
+                self.stop_awaiting(|question, _| !question.delays_bye());
                 self.bye(id, out);
             }
         }

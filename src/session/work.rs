@@ -8,6 +8,7 @@ use super::{Kind, ReplyTo, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::OUTBOX_BYTES_PAUSE;
 use crate::locks::Source;
+use crate::locks::mailbox::Ticket;
 use crate::views::snapshot::Snapshot;
 use distrilock_engine::{Input, RequestId, Withdrawal};
 use distrilock_protocol::name::LockName;
@@ -23,8 +24,8 @@ pub(super) enum Work {
     Leave(std::vec::IntoIter<LockName>),
     /// Tells the client that locks are lost, from the first one after this.
     TellLosses { after: Option<LockName> },
-    /// Answers a question, as soon as the boards of other daemons with this number are read.
-    Answer { question: Box<Question>, awaited: Option<u64> },
+    /// Answers a question, once the `awaited` ticket is ready.
+    Answer { question: Box<Question>, awaited: Option<Ticket> },
     /// Shows a client that watches what has changed.
     Show(Showing),
 }

@@ -10,7 +10,7 @@ use super::queue_position::Queue;
 use super::waits::RemoteWaits;
 use crate::account::{Claimant, LockView};
 use crate::base::clock::{millis, now_ms};
-use crate::limits::{BOARD_FRESH_MS, PLACE_AGE_MS_MAX};
+use crate::limits::PLACE_AGE_MS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::LockDelay;
 
@@ -102,9 +102,5 @@ impl RemoteLocks {
             lock.map_times(|age_ms| now_ms.saturating_sub(age_ms));
             (name.clone(), lock)
         })
-    }
-
-    pub(crate) fn is_fresh(&self) -> bool {
-        self.read.is_some() && self.age_ms() < BOARD_FRESH_MS
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::content::{Board, LockText};
 use super::daemons::DaemonList;
-use super::{Boards, LastBoard, orphans, runs_reader};
+use super::{Boards, LastBoard, orphans};
 use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
@@ -26,7 +26,7 @@ use crate::views::snapshot::Snapshot;
 use crate::views::waits::{ShownWaits, Waits};
 use distrilock_protocol::v1::{DelayWord, LockDelay};
 
-/// Starts both threads and that of the runs, before there are sessions.
+/// Starts both threads and those of the runs, before there are sessions.
 ///
 /// # Errors
 /// If the system refuses a thread.
@@ -34,10 +34,7 @@ pub(crate) fn start(boards: &Arc<Boards>, state: &Arc<PeerState>) -> io::Result<
     let (exchange, watched) = (BoardThread::new(Arc::clone(boards), Arc::clone(state)), Arc::clone(boards));
     let threads = [spawn("boards", move || exchange.run())?, spawn("snapshots", move || take_snapshots(&watched))?];
     boards.watchers.threads.set(threads).expect("the daemon starts only once");
-    let (asked, state) = (Arc::clone(boards), Arc::clone(state));
-    let reader = spawn("runs", move || runs_reader::serve(&asked, &state))?;
-    boards.runs.thread.set(reader).expect("the daemon starts only once");
-    Ok(())
+    boards.runs.start()
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
@@ -64,7 +61,7 @@ fn take_snapshots(boards: &Boards) {
         rest(boards, Instant::now(), patience, || !boards.watchers.has_new_watcher() || boards.is_fresh());
         let begun = Instant::now();
         shards.collect(&boards.locks, WATCH_LOCKS_PER_SHARD_MAX);
-        let elsewhere = Arc::clone(&locked(&boards.shown));
+        let elsewhere = boards.last_read();
         let snapshot = Snapshot::new(
             &boards.watchers.snapshot(),
             shards.locks().cloned(),
@@ -140,10 +137,7 @@ impl BoardThread {
             }
             let reads = boards.is_asked();
             if reads {
-                // Whoever asks about runs from now on waits for the next reading.
-                let latest = locked(&boards.askers).asked;
                 self.read_others();
-                boards.answer(latest);
                 // The first snapshot may wait for it.
                 boards.watchers.wake();
             }
@@ -151,10 +145,7 @@ impl BoardThread {
             // Only a reading delays the next one: what is known may be of any age otherwise.
             let due = earliest.max(begun + every);
             rest(&boards, if reads { earliest } else { begun }, due, || {
-                if boards.is_awaited() && boards.is_fresh() {
-                    boards.answer(0);
-                }
-                boards.is_awaited() || boards.watchers.has_new_watcher() && !boards.is_fresh()
+                boards.shown.is_wanted() || boards.watchers.has_new_watcher() && !boards.is_fresh()
             });
         }
         // The board stays locked until the process ends: an unlocked one is that of a dead daemon.
@@ -271,6 +262,7 @@ impl BoardThread {
 
     /// Reads the boards of others.
     fn read_others(&mut self) {
+        self.boards.shown.start();
         let files = &self.boards.locks.storage.files;
         let begun_ms = now_ms();
         let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
@@ -278,7 +270,10 @@ impl BoardThread {
         // Without a clock nothing is old.
         let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
         // While resources are short, what was read before is all that is known.
-        let Ok(found) = files.boards(self.own.as_ref(), now_ms, &mut self.read) else { return };
+        let Ok(found) = files.boards(self.own.as_ref(), now_ms, &mut self.read) else {
+            self.boards.shown.finish(Instant::now(), None);
+            return;
+        };
         let dead = found.iter().filter(|found| !found.runs).count();
         // A file server also drops the board's lock of a daemon that lives, with its lease.
         if std::mem::replace(&mut self.dead, dead) < dead && files.network().is_none() {
@@ -292,16 +287,16 @@ impl BoardThread {
         }
         new.unread = self.read.unread;
         new.add_kept(files.kept_locks());
-        let old = std::mem::replace(&mut *locked(&self.boards.shown), Arc::new(new));
+        let old = self.boards.shown.finish(Instant::now(), Some(Arc::new(new)));
         // It may take long to drop, which neither those who look now nor those who still look into
         // the old one should wait for.
-        while Arc::strong_count(&old) > 1 {
+        while old.as_ref().is_some_and(|old| Arc::strong_count(old) > 1) {
             thread::sleep(Duration::from_millis(1));
         }
-        if self.boards.wants_daemons.swap(false, Ordering::Relaxed) {
+        if self.boards.daemons.is_wanted() {
             let own = (self.boards.node.as_str(), std::process::id());
             let list = DaemonList::of(&found, self.read.unread, files.live_daemons(), own);
-            *locked(&self.boards.daemons) = Some((Instant::now(), Arc::new(list)));
+            self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
         }
     }
 }

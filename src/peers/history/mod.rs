@@ -28,7 +28,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -36,6 +35,7 @@ use super::state::PeerState;
 use crate::access::Allowed;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
+use crate::base::worker::{Jobs, SubmitError, Worker};
 use crate::limits::{
     BOARD_REST_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_ANSWER_MS_MAX, HISTORY_BYTES, HISTORY_EVERY_MS,
     HISTORY_QUESTIONS_MAX, HISTORY_READ_KEPT_MS, HISTORY_RETRY_MS,
@@ -84,16 +84,13 @@ pub(crate) struct DirectoryHistory {
     /// The bound; 0: this daemon keeps no history.
     bytes: u64,
     started_ms: u64,
-    /// The main thread's runtime.
-    timers: Handle,
-    state: Mutex<State>,
+    reader: Arc<Worker<HistoryAnswer, HistoryQuestion>>,
+    state: Mutex<WriterState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    questions: Vec<(HistoryQuestion, oneshot::Sender<HistoryAnswer>)>,
-    has_reader: bool,
+struct WriterState {
     /// How many rounds the writer has begun and finished, and how many the reader waits for.
     begun: u64,
     finished: u64,
@@ -109,9 +106,10 @@ impl DirectoryHistory {
         (locks, peers, telemetry): (Arc<Locks>, Arc<PeerState>, Arc<Telemetry>),
         settings: &Settings,
         node: String,
-        timers: Handle,
     ) -> Self {
         let (bytes, started_ms) = (settings.history_bytes(), now_ms());
+        let keep_alive = Duration::from_millis(HISTORY_READ_KEPT_MS);
+        let reader = Worker::new("history-reader", 1, HISTORY_QUESTIONS_MAX, Some(keep_alive));
         Self {
             locks,
             peers,
@@ -119,7 +117,7 @@ impl DirectoryHistory {
             node,
             bytes,
             started_ms,
-            timers,
+            reader,
             state: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -144,44 +142,19 @@ impl DirectoryHistory {
 
     /// Asks, and returns the answer to come.
     pub(crate) fn ask(self: &Arc<Self>, question: HistoryQuestion) -> impl Future<Output = HistoryAnswer> + use<> {
-        let asked = self.enqueue(question);
+        let history = Arc::clone(self);
+        let asked = self.reader.submit(question, move |jobs| history.read(jobs)).map_err(|error| match error {
+            SubmitError::Full => HistoryError::TooMany,
+            SubmitError::NoThread(error) => HistoryError::Failed(Arc::new(error)),
+        });
         async move {
             let answer = timeout(Duration::from_millis(HISTORY_ANSWER_MS_MAX), asked?).await;
             answer.ok().and_then(Result::ok).unwrap_or(Err(HistoryError::Slow))
         }
     }
 
-    /// The same for a session, which cannot await: the main thread calls `then` with the answer.
-    pub(crate) fn ask_then(
-        self: &Arc<Self>,
-        question: HistoryQuestion,
-        then: impl FnOnce(HistoryAnswer) + Send + 'static,
-    ) {
-        let answer = self.ask(question);
-        self.timers.spawn(async move { then(answer.await) });
-    }
-
-    fn enqueue(self: &Arc<Self>, question: HistoryQuestion) -> Result<oneshot::Receiver<HistoryAnswer>, HistoryError> {
-        let mut state = locked(&self.state);
-        state.questions.retain(|(_, to)| !to.is_closed());
-        if state.questions.len() >= HISTORY_QUESTIONS_MAX {
-            return Err(HistoryError::TooMany);
-        }
-        if !state.has_reader {
-            let history = Arc::clone(self);
-            let started = thread::Builder::new().name("history-reader".into()).spawn(move || history.read());
-            started.map_err(|error| HistoryError::Failed(Arc::new(error)))?;
-            state.has_reader = true;
-        }
-        let (to, answer) = oneshot::channel();
-        state.questions.push((question, to));
-        drop(state);
-        self.changed.notify_all();
-        Ok(answer)
-    }
-
     /// Waits until something is so, but no longer than until a time.
-    fn wait(&self, until: Instant, is_so: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+    fn wait(&self, until: Instant, is_so: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
         let left = until.saturating_duration_since(Instant::now());
         let waited = self.changed.wait_timeout_while(locked(&self.state), left, |state| !is_so(state));
         waited.unwrap_or_else(PoisonError::into_inner).0
@@ -225,17 +198,9 @@ impl DirectoryHistory {
     }
 
     /// The thread that reads, until nobody has asked for a while.
-    fn read(&self) {
+    fn read(&self, mut jobs: Jobs<HistoryAnswer, HistoryQuestion>) {
         let (mut reader, mut reading) = (Reader::default(), None);
-        loop {
-            let until = Instant::now() + Duration::from_millis(HISTORY_READ_KEPT_MS);
-            let mut state = self.wait(until, |state| !state.questions.is_empty());
-            let questions = std::mem::take(&mut state.questions);
-            state.has_reader = !questions.is_empty();
-            drop(state);
-            if questions.is_empty() {
-                return;
-            }
+        while let Some(questions) = jobs.next_batch() {
             let queries = Vec::from_iter(questions.iter().map(|(question, _)| &question.query));
             let read = self
                 .refresh(&mut reader, &mut reading, &queries)

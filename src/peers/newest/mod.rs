@@ -6,18 +6,17 @@
 
 mod check;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::fmt;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::state::PeerState;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
+use crate::base::worker::Worker;
 use crate::limits::{ARRIVAL_WAIT_MS_MAX, NEWEST_TASKS_MAX, NEWEST_THREADS_MAX, SEQUENCE_POLL_MS};
 use crate::locks::Locks;
 use crate::locks::mailbox::Verdict;
@@ -43,20 +42,8 @@ pub(crate) struct Newest {
     /// How long a session waits for a verdict.
     timeout: Duration,
     timers: Handle,
-    pool: Mutex<Pool>,
+    worker: Arc<Worker<()>>,
     waiting: Mutex<Waiting>,
-}
-
-#[derive(Default)]
-struct Pool {
-    tasks: VecDeque<Box<dyn FnOnce() + Send>>,
-    threads: usize,
-}
-
-impl fmt::Debug for Pool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} tasks for {} threads", self.tasks.len(), self.threads)
-    }
 }
 
 /// The waiting requests that have a number.
@@ -73,14 +60,14 @@ impl Newest {
             peers,
             timeout: settings.storage_timeout,
             timers,
-            pool: Mutex::default(),
+            worker: Worker::new("newest", NEWEST_THREADS_MAX, NEWEST_TASKS_MAX, Some(Duration::ZERO)),
             waiting: Mutex::default(),
         }
     }
 
     /// Whether a verdict may be on its way.
     pub(crate) fn is_busy(&self) -> bool {
-        locked(&self.pool).threads > 0
+        self.worker.is_busy()
     }
 
     /// Checks a request that has just come. The verdict follows the answers that are under way:
@@ -142,16 +129,17 @@ impl Newest {
             sleep(rest.max(Duration::from_millis(SEQUENCE_POLL_MS))).await;
             let (begun, mut last) = (Instant::now(), None);
             while let Some(lock) = self.next_watched(last.take()) {
-                let (newest, (done, ended)) = (Arc::clone(&self), oneshot::channel::<()>());
+                let newest = Arc::clone(&self);
                 last = Some(lock.clone());
-                self.run(move || {
+                let read = self.worker.run(move || {
                     // What cannot be read now is read under the lock.
                     if let Ok(Some(recorded)) = newest.locks.storage.files.sequence(&lock) {
                         newest.refuse_lower(&lock, &recorded);
                     }
-                    drop(done);
                 });
-                let _ = ended.await;
+                if let Ok(read) = read {
+                    let _ = read.await;
+                }
             }
             rest = begun.elapsed().min(self.timeout) * REST_FACTOR;
             let mut waiting = locked(&self.waiting);
@@ -192,17 +180,13 @@ impl Newest {
         lock: LockName,
         find: impl FnOnce(&Self) -> Verdict + Send + 'static,
     ) {
-        let (newest, (done, ended)) = (Arc::clone(self), oneshot::channel());
-        self.run(move || {
-            // A request that has been refused meanwhile must not be recorded.
-            if !done.is_closed() {
-                newest.locks.tell_verdict(session, request, find(&newest));
-                let _ = done.send(());
-            }
-        });
+        let newest = Arc::clone(self);
+        // The thread posts the verdict itself: a hand-over expects it once `is_busy` is false.
+        let posted = self.worker.run(move || newest.locks.tell_verdict(session, request, find(&newest))).ok();
         let (locks, limit) = (Arc::clone(&self.locks), self.timeout);
         self.timers.spawn(async move {
-            if timeout(limit, ended).await != Ok(Ok(())) {
+            // The timeout cancels the job, since a refused request must not be recorded.
+            if timeout(limit, async { posted?.await.ok() }).await != Ok(Some(())) {
                 let message = format!(
                     "the lock directory did not say in time whether a newer request has had the lock {lock}: check its \
                      disk or its file server, and try again"
@@ -210,26 +194,5 @@ impl Newest {
                 locks.tell_verdict(session, request, Verdict::Refused(lock, ErrorWord::Storage, message));
             }
         });
-    }
-
-    /// Gives a task to the threads. It is dropped if there are too many, or no thread can start.
-    fn run(self: &Arc<Self>, task: impl FnOnce() + Send + 'static) {
-        let mut pool = locked(&self.pool);
-        if pool.threads < NEWEST_THREADS_MAX {
-            let newest = Arc::clone(self);
-            let serve = move || std::iter::from_fn(|| newest.next_task()).for_each(|task| task());
-            pool.threads += usize::from(std::thread::Builder::new().name("newest".into()).spawn(serve).is_ok());
-        }
-        if pool.threads > 0 && pool.tasks.len() < NEWEST_TASKS_MAX {
-            pool.tasks.push_back(Box::new(task));
-        }
-    }
-
-    /// If there is none, the thread that asks has to end.
-    fn next_task(&self) -> Option<Box<dyn FnOnce() + Send>> {
-        let mut pool = locked(&self.pool);
-        let task = pool.tasks.pop_front();
-        pool.threads -= usize::from(task.is_none());
-        task
     }
 }

@@ -199,7 +199,8 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
 /// A page of the last runs of jobs, through any daemon of the directory.
 pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
     let after = name(query, "after")?;
-    let runs = site.shared.boards.runs().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let runs =
+        site.shared.boards.runs.recent().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let (mut page, mut slice) =
         (Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() }, TimeSlice::begin());
