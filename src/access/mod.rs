@@ -414,7 +414,7 @@ mod tests {
     fn who_shares_a_quota() {
         let access = Access::without_rules();
         access.follow(Rules::parse("[[limit]]\nwho = [\"anyone\"]\nsessions = 1\n").unwrap());
-        let root = UnixPeer { uid: 0, gid: 0, through_private_socket: false };
+        let root = identity::UnixPeer { uid: 0, gid: 0, through_private_socket: false };
         let root = Identity { origin: Origin::Unix(root), ..Identity::default() };
         let share = |who: &Identity, peer: &str| access.share(who, None, peer, false);
         let _place = share(&root, "unix:pid=1").unwrap();

@@ -185,7 +185,7 @@ mod tests {
         let settings = Settings::parse_from(["distrilockd", "-d", "/nowhere/at/all"]);
         let findings = examine(&settings, None);
         let last = findings.last().unwrap();
-        assert_eq!((last.check, last.level), ("directory", Level::Wrong));
+        assert_eq!((last.check, last.level), ("directory", finding::Level::Wrong));
         assert!(last.found.contains("install -d"), "{}", last.found);
     }
 }
