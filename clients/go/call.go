@@ -46,7 +46,7 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		a.replace = "" // A job never replaces itself.
 	}
 	k := &call{client: c, params: a, began: time.Now(), parent: parent, ctx: ctx, connection: c.main}
-	t := c.queues.join(a, FromContext(ctx) != nil, c.server.String())
+	t := c.queues.join(a, FromContext(ctx) != nil, c.main.daemon.Server)
 	var watch func()
 	watchAfter := grantedWithin
 	if a.wait == nil {
@@ -133,7 +133,7 @@ func (k *call) awaitTurn(limit context.Context, t *queueEntry) error {
 		select {
 		case <-k.ctx.Done():
 		case <-limit.Done():
-		case <-t.admitted.done:
+		case <-t.admitted.done():
 		case <-check.C:
 			if k.mayCloseCycle(t.params) {
 				k.client.queues.admitEarly(t)
@@ -237,10 +237,10 @@ func (k *call) requestOn(c *connection, t *queueEntry) (*Lock, error) {
 		return nil, err
 	}
 	k.use(c)
-	lock := newLock(k.parent, newHold(k.client, c))
+	lock := newLock(k.parent, &hold{client: k.client, connection: c})
 	c.with(func(s *session) {
-		lock.locks[lock] = true
-		lock.claim = s.acquire(t.params.after(time.Since(k.began)), lock.cancelAll)
+		lock.add(lock)
+		lock.claim = s.acquire(t.params.since(k.began), lock.cancelAll)
 		if t.params.isImmediate() && !t.params.sameConnection {
 			// After the answer, the next call is certainly the newer one at the daemon too.
 			s.ping(func() { k.client.queues.leave(t, nil, nil) })
@@ -254,10 +254,10 @@ func (k *call) requestOn(c *connection, t *queueEntry) (*Lock, error) {
 
 // releaseUnseen releases a lock that the program has not seen, without outlasting the wait.
 func (k *call) releaseUnseen(lock *Lock) {
-	released := newResult()
+	released := new(result)
 	go func() { released.settle(lock.Release()) }()
 	select {
-	case <-released.done:
+	case <-released.done():
 	case <-k.ctx.Done():
 	}
 }

@@ -29,31 +29,7 @@ type claim struct {
 	lost     error              // the first reason is kept
 	cancel   func(cause error)  // of the lock's context
 
-	acquired, released *result
-}
-
-// result is a future: goroutines wait for it, and only the first settle counts.
-type result struct {
-	done chan struct{}
-	err  error
-}
-
-func newResult() *result { return &result{done: make(chan struct{})} }
-
-func (r *result) settle(err error) {
-	if !r.settled() {
-		r.err = err
-		close(r.done)
-	}
-}
-
-func (r *result) settled() bool {
-	select {
-	case <-r.done:
-		return true
-	default:
-		return false
-	}
+	acquired, released result
 }
 
 func (c *claim) until() instant {
@@ -103,10 +79,7 @@ func (s *session) loseUnconfirmed(c *claim) {
 }
 
 func (s *session) acquire(a *acquireParams, cancel func(error)) *claim {
-	c := &claim{
-		params: a, cancel: cancel, proven: never,
-		acquired: newResult(), released: newResult(),
-	}
+	c := &claim{params: a, cancel: cancel, proven: never}
 	s.start(c)
 	return c
 }
@@ -146,12 +119,18 @@ func (s *session) start(c *claim) {
 		for _, name := range c.params.names {
 			s.names[name] = c
 		}
-		request := object{}
-		c.params.describe(request, s.timing.stopWithin)
-		c.request = s.send(request, func(reply *message, validUntil instant) {
-			s.decided(c, reply, validUntil)
-		})
+		c.request = s.sendAcquire(c)
 	}
+}
+
+func (s *session) sendAcquire(c *claim) uint64 {
+	answered := func(reply *message, validUntil instant) { s.decided(c, reply, validUntil) }
+	if c.params.isPlain && c.params.wait == nil { // lastTry adds a limit.
+		return s.sendAbout(c.params.names[0], plainAcquire, answered)
+	}
+	request := object{}
+	c.params.describe(request, s.timing.stopWithin)
+	return s.send(request, answered)
 }
 
 func (s *session) startQueued() {
@@ -236,24 +215,22 @@ func (s *session) release(c *claim) {
 	}
 }
 
-func (s *session) sendRelease(c *claim) {
-	var names []string
+// keptNames returns the names of a claim that the daemon may still keep.
+func (s *session) keptNames(c *claim) (names []string) {
+	if all := c.params.names; len(all) == 1 && s.names[all[0]] == c {
+		return all
+	}
 	for _, name := range c.params.names {
 		if s.names[name] == c {
 			names = append(names, name)
 		}
 	}
-	request := object{"op": "release"}
-	switch len(names) {
-	case 0:
-		c.released.settle(c.lost)
-		return
-	case 1:
-		request["lock"] = names[0]
-	default:
-		request["locks"] = names
-	}
-	s.send(request, func(reply *message, _ instant) {
+	return names
+}
+
+func (s *session) sendRelease(c *claim) {
+	names := s.keptNames(c)
+	answered := func(reply *message, _ instant) {
 		if reply == nil {
 			s.loseUnconfirmed(c)
 		}
@@ -274,7 +251,15 @@ func (s *session) sendRelease(c *claim) {
 		// One of them was lost meanwhile, so the daemon has released none.
 		for _, name := range names {
 			name := name
-			s.send(object{"op": "release", "lock": name}, func(*message, instant) { s.free(name) })
+			s.sendAbout(name, plainRelease, func(*message, instant) { s.free(name) })
 		}
-	})
+	}
+	switch len(names) {
+	case 0:
+		c.released.settle(c.lost)
+	case 1:
+		s.sendAbout(names[0], plainRelease, answered)
+	default:
+		s.send(object{"op": "release", "locks": names}, answered)
+	}
 }

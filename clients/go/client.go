@@ -78,7 +78,7 @@ func (c *Client) Daemon() Daemon { return c.main.daemon }
 
 // Done returns a channel that is closed when the client can acquire no more locks: its connection
 // has ended, or is revoked or closed.
-func (c *Client) Done() <-chan struct{} { return c.main.ended.done }
+func (c *Client) Done() <-chan struct{} { return c.main.ended.done() }
 
 // Err returns nil until Done is closed, and then the reason.
 func (c *Client) Err() (err error) {

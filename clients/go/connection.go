@@ -29,12 +29,18 @@ type connection struct {
 	socket    net.Conn // beneath TLS, whose own Close may block
 	stream    io.Writer
 	writeNow  func([]byte) int // writes what fits without blocking; nil where that is not possible
-	lines     *lineReader
-	loan      chan struct{} // whoever takes its element may read, and puts it back
-	wake      chan struct{} // there is something to write
-	ended     *result       // no more locks can be acquired
-	closed    *result       // nothing more is sent, and the socket is closed or about to be
-	unread    *result       // nothing more is read
+	loan      chan struct{}    // whoever takes its element may read, and puts it back
+	wake      chan struct{}    // there is something to write
+	ended     result           // no more locks can be acquired
+	closed    result           // nothing more is sent, and the socket is closed or about to be
+	unread    result           // nothing more is read
+
+	// These belong to the goroutine that may read.
+	lines              *lineReader
+	direct             io.Reader // what lines reads during a loan
+	received           message   // the latest; it points into lines
+	receivedAt, lentAt instant
+	loanTimer          *time.Timer
 
 	mutex     sync.Mutex
 	session   *session
@@ -48,13 +54,13 @@ type connection struct {
 
 func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon Daemon, t timing) *connection {
 	c := &connection{
-		daemon: daemon, socket: socket, wake: make(chan struct{}, 1), ended: newResult(), closed: newResult(),
-		stream: stream, unread: newResult(), session: newSession(daemon.Server, t), clock: newClock(),
+		daemon: daemon, socket: socket, wake: make(chan struct{}, 1),
+		stream: stream, session: newSession(daemon.Server, t), clock: newClock(),
 		lines: lines, loan: make(chan struct{}, 1),
 	}
 	c.opened = c.clock()
 	if stream == socket {
-		c.writeNow = immediateWriter(socket)
+		c.direct, c.writeNow = directAccess(socket)
 	}
 	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) { c.timerAt = never }) })
 	go c.read()
@@ -112,7 +118,7 @@ func (c *connection) sendBye() {
 	_, _ = c.stream.Write(encode(object{"op": "bye"})) // If it fails, the lock delay has its bound.
 	c.closed.settle(nil)
 	// Closing with unread bytes would reset the connection, which may overtake the bye.
-	<-c.unread.done
+	<-c.unread.done()
 }
 
 // awaitBye lets a last bye be written before the program goes on, and perhaps ends.
@@ -121,7 +127,7 @@ func (c *connection) awaitBye() {
 	isClosing := c.isClosing
 	c.mutex.Unlock()
 	if isClosing {
-		<-c.closed.done
+		<-c.closed.done()
 	}
 }
 
@@ -166,7 +172,7 @@ func (c *connection) fail(why error) {
 func (c *connection) write() {
 	for {
 		select {
-		case <-c.closed.done:
+		case <-c.closed.done():
 			return
 		case <-c.wake:
 		}
@@ -187,7 +193,7 @@ func ask[T any](ctx context.Context, c *connection, about *claim, request object
 	if err := ctx.Err(); err != nil {
 		return none, err
 	}
-	answer := newResult()
+	answer := new(result)
 	c.with(func(s *session) {
 		if about != nil && about.err() != nil {
 			answer.settle(about.err())
@@ -231,6 +237,6 @@ func closeAll(connections ...*connection) {
 	})
 	defer patience.Stop()
 	for _, c := range connections {
-		c.await(c.closed, nil)
+		c.await(&c.closed, nil)
 	}
 }

@@ -60,7 +60,7 @@ func refuseNested(ctx context.Context, daemon Daemon, a *acquireParams) error {
 		return nil
 	}
 	taken := map[string]int{}
-	for lock := FromContext(ctx); lock != nil; lock = FromContext(lock.ctx) {
+	for lock := FromContext(ctx); lock != nil; lock = FromContext(lock.parent) {
 		its := lock.connection.daemon
 		if its.DirectoryID != daemon.DirectoryID || its.DirectoryID == "" && its.Server != daemon.Server || lock.Err() != nil {
 			continue

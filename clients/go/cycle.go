@@ -24,7 +24,7 @@ func (k *call) falseDeadlock(err error) bool {
 		return false
 	}
 	var names []string
-	for lock := FromContext(k.ctx); lock != nil; lock = FromContext(lock.ctx) {
+	for lock := FromContext(k.ctx); lock != nil; lock = FromContext(lock.parent) {
 		names = append(names, lock.claim.params.names...)
 	}
 	return !k.isWaitedFor(names)

@@ -99,7 +99,7 @@ func (c *Client) openExtra(ctx context.Context) (*connection, error) {
 	}
 	c.extras[extra] = true
 	go func() {
-		<-extra.closed.done
+		<-extra.closed.done()
 		c.mutex.Lock()
 		defer c.mutex.Unlock()
 		delete(c.extras, extra)

@@ -11,17 +11,32 @@ type hold struct {
 	client     *Client
 	connection *connection
 	claim      *claim
-	locks      map[*Lock]bool // guarded by the connection
-	stamping   chan struct{}  // the daemon takes one request for a stamp at a time
+	locks      []*Lock       // guarded by the connection
+	stamping   chan struct{} // see stampSemaphore
 	retiring   sync.Once
 }
 
-func newHold(client *Client, c *connection) *hold {
-	return &hold{client: client, connection: c, locks: map[*Lock]bool{}, stamping: make(chan struct{}, 1)}
+func (h *hold) add(l *Lock) { l.index, h.locks = len(h.locks), append(h.locks, l) }
+
+func (h *hold) remove(l *Lock) {
+	last := len(h.locks) - 1
+	moved := h.locks[last]
+	h.locks[l.index], moved.index = moved, l.index
+	h.locks[last], h.locks = nil, h.locks[:last]
+}
+
+// stampSemaphore has room for one element: the daemon takes one request for a stamp at a time.
+func (h *hold) stampSemaphore() chan struct{} {
+	h.connection.with(func(*session) {
+		if h.stamping == nil {
+			h.stamping = make(chan struct{}, 1)
+		}
+	})
+	return h.stamping
 }
 
 func (h *hold) cancelAll(cause error) {
-	for lock := range h.locks {
+	for _, lock := range h.locks {
 		lock.cancel(cause)
 	}
 }
@@ -36,7 +51,7 @@ func (h *hold) join(parent context.Context) *Lock {
 	lock, joined := newLock(parent, h), false
 	h.connection.with(func(*session) {
 		if joined = h.claim.err() == nil; joined {
-			h.locks[lock] = true
+			h.add(lock)
 		}
 	})
 	if !joined {
@@ -57,8 +72,8 @@ func (h *hold) drop(s *session, l *Lock) {
 		s.release(h.claim)
 		return
 	}
-	delete(h.locks, l)
-	l.detached, l.detachedLost = newResult(), h.claim.lost
+	h.remove(l)
+	l.detached, l.detachedLost = new(result), h.claim.lost
 	l.cancel(errReleased)
 	if l.detachedLost != nil {
 		l.detached.settle(l.detachedLost)

@@ -31,6 +31,21 @@ func appendRequest(line []byte, id uint64, request object) []byte {
 	return append(line, "}\n"...)
 }
 
+// fixedMembers is a request in JSON, apart from its id and its lock.
+type fixedMembers string
+
+const (
+	plainAcquire fixedMembers = `"op":"acquire","wait_ms":null`
+	plainRelease fixedMembers = `"op":"release"`
+)
+
+// appendRequest appends a line. A valid name needs no escapes.
+func (members fixedMembers) appendRequest(line []byte, id uint64, name string) []byte {
+	line = strconv.AppendUint(append(line, `{"id":`...), id, 10)
+	line = append(append(append(line, ','), members...), `,"lock":"`...)
+	return append(append(line, name...), "\"}\n"...)
+}
+
 func appendValue(line []byte, value any) []byte {
 	switch value := value.(type) {
 	case nil:

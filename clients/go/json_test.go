@@ -55,3 +55,12 @@ func TestALineSurvivesATimeoutInItsMiddle(t *testing.T) {
 	is(t, errorOf(readMessage(lines)), iotest.ErrTimeout)
 	equal(t, must(readMessage(lines)).ok(), true)
 }
+
+func TestThePlainAcquireIsWhatItsObjectSays(t *testing.T) {
+	var fast, slow object
+	request := object{}
+	must(newAcquireParams([]Wanted{{Name: "a"}}, nil)).describe(request, 0)
+	check(json.Unmarshal(appendRequest(nil, 7, request), &slow))
+	check(json.Unmarshal(plainAcquire.appendRequest(nil, 7, "a"), &fast))
+	equal(t, fast, slow)
+}

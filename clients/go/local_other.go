@@ -2,7 +2,10 @@
 
 package distrilock
 
-import "net"
+import (
+	"io"
+	"net"
+)
 
 func localSocket() string { return "" }
 
@@ -10,4 +13,4 @@ func socketFileAddress(string) string { return "" }
 
 func resetOnClose(uintptr) {}
 
-func immediateWriter(net.Conn) func([]byte) int { return nil }
+func directAccess(socket net.Conn) (io.Reader, func([]byte) int) { return socket, nil }

@@ -74,24 +74,3 @@ func listens(path string) bool {
 func resetOnClose(socket uintptr) {
 	_ = syscall.SetsockoptLinger(int(socket), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
 }
-
-// immediateWriter returns a function that writes what fits into the socket, and says how much that
-// was. It leaves errors to an ordinary write, and is not for concurrent use.
-func immediateWriter(socket net.Conn) func([]byte) int {
-	raw, err := socket.(syscall.Conn).SyscallConn()
-	if err != nil {
-		return nil
-	}
-	var data []byte
-	var count int
-	write := func(descriptor uintptr) bool {
-		count, _ = syscall.Write(int(descriptor), data)
-		return true
-	}
-	return func(lines []byte) int {
-		if data = lines; raw.Write(write) != nil || count < 0 {
-			return 0
-		}
-		return count
-	}
-}

@@ -2,6 +2,7 @@ package distrilock
 
 import (
 	"context"
+	"sync"
 	"time"
 )
 
@@ -9,10 +10,15 @@ import (
 // released or lost, even if nothing refers to it any more.
 type Lock struct {
 	*hold
-	ctx    context.Context
-	cancel func(cause error)
-	unlink func()  // from the parent context, after a release and without the mutex
-	gone   *result // it is lost or released
+	parent      context.Context
+	contextOnce sync.Once
+	unlink      func() // from the parent context, after a release and without the mutex
+	gone        result // it is lost or released
+
+	// Guarded by the connection.
+	index         int             // in hold.locks
+	ctx           context.Context // made on demand, unless it has to end with its parent
+	cancelContext func(cause error)
 
 	// Set if it is released while other locks of its hold remain; guarded by the connection.
 	detached     *result
@@ -20,27 +26,29 @@ type Lock struct {
 }
 
 func newLock(parent context.Context, h *hold) *Lock {
-	// Cancelling a context calls into its parent, which may be the program's own type, under the
-	// connection's mutex. One of the standard library in between keeps that from happening.
-	between, unlink := parent, func() {}
+	l := &Lock{hold: h, parent: parent, unlink: func() {}}
 	if _, isOurs := parent.(valuesOnly); !isOurs {
-		between, unlink = context.WithCancel(parent)
-	}
-	held, cancel := withCancelCause(between)
-	l := &Lock{hold: h, ctx: held, unlink: unlink, gone: newResult()}
-	l.cancel = func(cause error) {
-		cancel(cause)
-		l.gone.settle(cause)
-		if cause != errReleased {
-			go unlink()
-		}
+		// Cancelling a context calls into its parent, which may be the program's own type, under the
+		// connection's mutex. One of the standard library in between keeps that from happening.
+		l.parent, l.unlink = context.WithCancel(parent)
+		l.ctx, l.cancelContext = withCancelCause(l.parent)
 	}
 	return l
 }
 
+func (l *Lock) cancel(cause error) {
+	if l.ctx != nil {
+		l.cancelContext(cause)
+	}
+	l.gone.settle(cause)
+	if cause != errReleased {
+		go l.unlink()
+	}
+}
+
 // await waits for the grant. After an error, nothing stays behind.
 func (l *Lock) await(ctx context.Context) (err error) {
-	if l.connection.await(l.claim.acquired, ctx.Done()) {
+	if l.connection.await(&l.claim.acquired, ctx.Done()) {
 		if err = l.claim.acquired.err; err == nil {
 			err = l.Err()
 		}
@@ -69,7 +77,18 @@ func (l *Lock) err() error {
 // Context returns a context that is cancelled when the lock is lost or released. It has the values
 // of the context with which the lock was acquired. [Lock.Err] returns the cause, and from Go 1.20
 // on, so does context.Cause.
-func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
+func (l *Lock) Context() context.Context {
+	l.contextOnce.Do(func() {
+		l.connection.mutex.Lock()
+		defer l.connection.mutex.Unlock()
+		if l.ctx == nil {
+			if l.ctx, l.cancelContext = withCancelCause(l.parent); l.gone.settled() {
+				l.cancelContext(l.gone.err)
+			}
+		}
+	})
+	return lockContext{l.ctx, l}
+}
 
 // Err returns nil while the lock can be relied on, a [*LostError] once it is lost, and [ErrNotHeld]
 // once it is released. It reads the clock, and sends no request.
@@ -100,7 +119,7 @@ func (l *Lock) Release() error {
 	})
 	l.unlink()
 	if released == nil {
-		released = l.claim.released
+		released = &l.claim.released
 		l.connection.await(released, nil)
 		l.retiring.Do(func() { l.client.retire(l.hold) })
 		l.connection.awaitBye()
@@ -147,7 +166,7 @@ func askAbout[T any](ctx context.Context, l *Lock, request object, decode func(*
 		var none T
 		return none, gone
 	}
-	ctx, cancel := withDone(ctx, l.gone.done)
+	ctx, cancel := withDone(ctx, l.gone.done())
 	defer cancel()
 	value, err := ask(ctx, l.connection, l.claim, request, decode)
 	if gone := l.Err(); gone != nil {

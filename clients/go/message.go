@@ -66,24 +66,44 @@ func (r *lineReader) next() ([]byte, error) {
 	return line, nil
 }
 
-// readMessage quotes nothing in its errors: a server may echo the token.
+// readMessage returns a message that stays valid.
 func readMessage(lines *lineReader) (*message, error) {
+	line, err := messageLine(lines)
+	if err != nil {
+		return nil, err
+	}
+	m := &message{}
+	return m, m.parse(append([]byte(nil), line...))
+}
+
+// read replaces the message with the next one, which is valid until lines is read again.
+func (m *message) read(lines *lineReader) error {
+	line, err := messageLine(lines)
+	if err != nil {
+		return err
+	}
+	return m.parse(line)
+}
+
+// messageLine returns the next line that is not blank.
+func messageLine(lines *lineReader) ([]byte, error) {
 	for {
-		line, err := lines.next()
-		switch {
+		switch line, err := lines.next(); {
 		case err == io.EOF:
 			return nil, failf(io.EOF, "the daemon closed the connection")
-		case err != nil:
-			return nil, err
-		case len(bytes.TrimSpace(line)) == 0:
-			continue
+		case err != nil || len(bytes.TrimSpace(line)) > 0:
+			return line, err
 		}
-		m := &message{flat: flatMembers(make([]flatMember, 0, 4), append([]byte(nil), line...))}
-		if m.flat == nil && json.Unmarshal(line, &m.members) != nil {
-			return nil, protocolError("a line is not a JSON object")
-		}
-		return m, nil
 	}
+}
+
+// parse quotes nothing in its error: a server may echo the token.
+func (m *message) parse(line []byte) error {
+	*m = message{flat: flatMembers(m.flat[:0], line)}
+	if m.flat == nil && json.Unmarshal(line, &m.members) != nil {
+		return protocolError("a line is not a JSON object")
+	}
+	return nil
 }
 
 func (m *message) raw(name string) []byte {
@@ -98,6 +118,12 @@ func (m *message) raw(name string) []byte {
 func (m *message) has(name string) bool {
 	raw := m.raw(name)
 	return len(raw) > 0 && string(raw) != "null"
+}
+
+// hasOnlyLock reports whether a reply has nothing but this lock beside its id and ok.
+func (m *message) hasOnlyLock(name string) bool {
+	raw := m.raw("lock")
+	return len(m.flat) == 3 && len(raw) > 0 && raw[0] == '"' && string(raw[1:len(raw)-1]) == name
 }
 
 // member returns a member, or the zero value if it is absent.
@@ -137,7 +163,7 @@ func within[T any](m *message, members map[string]json.RawMessage, decode func(*
 	return value
 }
 
-func (m *message) ok() bool                { return member[bool](m, "ok") }
+func (m *message) ok() bool                { return string(m.raw("ok")) == "true" || member[bool](m, "ok") }
 func (m *message) text(name string) string { return printable(member[string](m, name)) }
 
 func (m *message) texts(name string) []string {

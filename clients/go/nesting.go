@@ -79,7 +79,7 @@ func (peeks *ancestorPeeks) holding(ctx context.Context, c *Client, name string)
 	peeks.mutex.Lock()
 	peek := peeks.byName[name]
 	if peek == nil || peek.answered.settled() && time.Since(peek.sent) > peekInterval/2 {
-		peek = &ancestorPeek{sent: time.Now(), answered: newResult()}
+		peek = &ancestorPeek{sent: time.Now(), answered: new(result)}
 		peeks.byName[name] = peek
 		go func() {
 			info, err := c.Peek(context.Background(), name, Everywhere())
@@ -94,7 +94,7 @@ func (peeks *ancestorPeeks) holding(ctx context.Context, c *Client, name string)
 	}
 	peeks.mutex.Unlock()
 	select {
-	case <-peek.answered.done:
+	case <-peek.answered.done():
 		return peek.holders
 	case <-ctx.Done():
 		return nil

@@ -38,10 +38,16 @@ type acquireParams struct {
 	replace                       Replacing
 	shared, fence, sameConnection bool
 	ignoresWait                   bool
+	isPlain                       bool // one exclusive name, without options
+
+	// Room for one name saves two allocations.
+	firstWant [1]want
+	firstName [1]string
 }
 
 func newAcquireParams(wanted []Wanted, options []Option) (*acquireParams, error) {
-	a := &acquireParams{}
+	a := &acquireParams{isPlain: len(options) == 0 && len(wanted) == 1 && wanted[0] == Wanted{Name: wanted[0].Name}}
+	a.wanted, a.names = a.firstWant[:0], a.firstName[:0]
 	for _, option := range options {
 		if option != nil {
 			option(a)
@@ -77,6 +83,9 @@ func newAcquireParams(wanted []Wanted, options []Option) (*acquireParams, error)
 
 // hasSome reports whether these are names of the request, and leave at least one out.
 func (a *acquireParams) hasSome(names []string) bool {
+	if len(names) == 0 {
+		return true
+	}
 	distinct := map[string]bool{}
 	for _, name := range names {
 		if distinct[name] = true; !contains(a.names, name) {
@@ -146,13 +155,13 @@ func (a *acquireParams) isImmediate() bool { return a.replace != "" || a.noWait 
 // isRepeatable reports whether it does no harm if a daemon acts on a request that was given up.
 func (a *acquireParams) isRepeatable() bool { return a.replace == "" && a.sequence == nil }
 
-// after returns the same request with what is left of its wait.
-func (a *acquireParams) after(waited time.Duration) *acquireParams {
+// since returns the request with what is left of a wait that began then.
+func (a *acquireParams) since(began time.Time) *acquireParams {
 	if a.wait == nil || !a.waits() {
 		return a
 	}
 	again := *a
-	Wait(maxOf(*a.wait-waited, time.Millisecond))(&again)
+	Wait(maxOf(*a.wait-time.Since(began), time.Millisecond))(&again)
 	return &again
 }
 
@@ -240,6 +249,9 @@ func (a *acquireParams) explain(refused *RefusedError, reply *message) error {
 
 // granted reads a grant. If it is not what was asked for, reply.err says so.
 func (a *acquireParams) granted(reply *message) []grant {
+	if a.isPlain && reply.hasOnlyLock(a.names[0]) {
+		return []grant{{Grant: Grant{Name: a.names[0]}}}
+	}
 	var grants []grant
 	if len(a.wanted) == 1 {
 		grants = []grant{a.decodeGrant(reply)}

@@ -24,6 +24,7 @@ type queues struct {
 
 	mutex sync.Mutex
 	byKey map[queueKey]*callQueue
+	spare *callQueue // an empty one, since most queues last for only one call
 	calls uint64
 }
 
@@ -58,7 +59,7 @@ type queueEntry struct {
 
 	queue            *callQueue // nil once it has left
 	index            int        // in callQueue.behind
-	admitted         *result    // it may ask the daemon; an error is the answer that it would get
+	admitted         result     // it may ask the daemon; an error is the answer that it would get
 	callsAtAdmission uint64     // how many calls there were when it was admitted
 }
 
@@ -79,11 +80,14 @@ func (a *acquireParams) queueNames() (names string, last want) {
 		sorted = copied
 	}
 	for _, last = range sorted {
-		if names += last.Name + " "; last.exclusive() {
+		if names != "" {
+			names += " "
+		}
+		if names += last.Name; last.exclusive() {
 			break
 		}
 		if last.pool != nil {
-			names += last.pool.queueKey()
+			names += " " + last.pool.queueKey()
 		}
 	}
 	return names, last
@@ -92,7 +96,7 @@ func (a *acquireParams) queueNames() (names string, last want) {
 // join queues a call. A try behind a call that waits for a conflicting lock is refused as busy,
 // unless it has a sequence number: only the daemon knows whether that is outdated.
 func (qs *queues) join(a *acquireParams, nested bool, server string) *queueEntry {
-	t := &queueEntry{params: a, nested: nested, admitted: newResult()}
+	t := &queueEntry{params: a, nested: nested}
 	if a.sameConnection {
 		t.admitted.settle(nil)
 		return t
@@ -112,10 +116,7 @@ func (qs *queues) join(a *acquireParams, nested bool, server string) *queueEntry
 	case !a.waits():
 		key.kind, t.arrival = trying, 0
 	}
-	if qs.byKey[key] == nil {
-		qs.byKey[key] = &callQueue{key: key}
-	}
-	q := qs.byKey[key]
+	q := qs.queueOf(key)
 	t.queue = q
 	heap.Push(&q.behind, t)
 	if key.kind == waiting && q.mismatches(t) {
@@ -124,6 +125,17 @@ func (qs *queues) join(a *acquireParams, nested bool, server string) *queueEntry
 	qs.advance(q)
 	t.queued = !t.admitted.settled()
 	return t
+}
+
+func (qs *queues) queueOf(key queueKey) *callQueue {
+	q := qs.byKey[key]
+	if q == nil {
+		if q, qs.spare = qs.spare, nil; q == nil {
+			q = &callQueue{}
+		}
+		q.key, qs.byKey[key] = key, q
+	}
+	return q
 }
 
 func (q *callQueue) excludes(t *queueEntry) bool {
@@ -169,6 +181,7 @@ func (qs *queues) advance(q *callQueue) {
 	}
 	if len(q.asking) == 0 {
 		delete(qs.byKey, q.key)
+		qs.spare = q
 	}
 }
 
@@ -228,7 +241,7 @@ func (qs *queues) yield(t *queueEntry) bool {
 		return false
 	}
 	q.remove(t)
-	t.admitted = newResult()
+	t.admitted = result{}
 	heap.Push(&q.behind, t)
 	qs.advance(q)
 	return true

@@ -23,11 +23,29 @@ func (c *connection) read() {
 		}
 		// TLS may keep decrypted bytes, and may write while it reads.
 		if isQuiet && c.stream == c.socket && c.socket.SetReadDeadline(time.Now().Add(loanTime)) == nil {
-			c.loan <- struct{}{}
-			time.Sleep(loanTime)
-			<-c.loan
-			_ = c.socket.SetReadDeadline(time.Time{}) // It fails only if the next read does.
+			c.lend()
 		}
+	}
+}
+
+// lend lets callers read for a moment. Their reads do not wake the runtime's monitor thread, which
+// has to preempt work that computes. The timer here wakes it in time.
+func (c *connection) lend() {
+	c.lines.stream, c.loanTimer, c.lentAt = c.direct, time.NewTimer(loanTime), c.receivedAt
+	c.loan <- struct{}{}
+	<-c.loanTimer.C
+	<-c.loan
+	c.lines.stream = c.socket
+	_ = c.socket.SetReadDeadline(time.Time{}) // It fails only if the next read does.
+}
+
+// renewLoan restarts the loan once half of it is over, which spares a busy caller the hand-over
+// to the reader and back. The caller has just read all that was expected.
+func (c *connection) renewLoan() {
+	if c.receivedAt-c.lentAt >= loanTime/2 && c.loanTimer.Stop() {
+		c.lentAt = c.receivedAt
+		_ = c.socket.SetReadDeadline(time.Now().Add(loanTime)) // It fails only if the next read does.
+		c.loanTimer.Reset(loanTime)
 	}
 }
 
@@ -35,12 +53,13 @@ func (c *connection) read() {
 // are expected.
 func (c *connection) receive() (isQuiet bool, err error) {
 	for more := true; more; more = c.lines.hasLine() {
-		m, err := readMessage(c.lines)
-		if err != nil {
+		m := &c.received
+		if err := m.read(c.lines); err != nil {
 			return false, err
 		}
 		c.with(func(s *session) {
 			s.receive(m)
+			c.receivedAt = s.now
 			isQuiet = len(s.pending) == 0 && !m.has("event")
 		})
 	}
@@ -57,24 +76,27 @@ func (c *connection) await(r *result, cancelled <-chan struct{}) bool {
 	case <-c.loan: // The usual case is cheaper without the others.
 	default:
 		select {
-		case <-r.done:
+		case <-r.done():
 			return true
 		case <-cancelled:
 			return false
 		case <-c.loan:
 		}
 	}
+	var isQuiet bool
 	var err error
 	for err == nil && !r.settled() {
-		_, err = c.receive()
+		isQuiet, err = c.receive()
 	}
-	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+	if isQuiet {
+		c.renewLoan()
+	} else if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.fail(err)
 	}
 	c.loan <- struct{}{}
 	if !r.settled() {
 		select {
-		case <-r.done:
+		case <-r.done():
 		case <-cancelled:
 			return false
 		}

@@ -42,6 +42,7 @@ type session struct {
 type pending struct {
 	sent instant
 	// answered gets the reply and until when it guarantees the locks, or nil if the session ends.
+	// It must not keep the reply, whose memory is reused.
 	answered func(reply *message, validUntil instant)
 }
 
@@ -202,6 +203,15 @@ func (s *session) bye() {
 }
 
 func (s *session) send(request object, answered func(*message, instant)) uint64 {
+	return s.sendEncoded(func(id uint64) { s.outbox = appendRequest(s.outbox, id, request) }, answered)
+}
+
+// sendAbout sends one of the most frequent requests, without the cost of an object.
+func (s *session) sendAbout(name string, members fixedMembers, answered func(*message, instant)) uint64 {
+	return s.sendEncoded(func(id uint64) { s.outbox = members.appendRequest(s.outbox, id, name) }, answered)
+}
+
+func (s *session) sendEncoded(encode func(id uint64), answered func(*message, instant)) uint64 {
 	if s.unusable() != nil {
 		answered(nil, never)
 		return 0
@@ -210,7 +220,7 @@ func (s *session) send(request object, answered func(*message, instant)) uint64 
 		s.deadline, s.nextPing = s.now+s.timing.silenceMax, s.now+s.timing.heartbeat
 	}
 	s.lastID++
-	s.outbox = appendRequest(s.outbox, s.lastID, request)
+	encode(s.lastID)
 	s.pending[s.lastID] = pending{s.now, answered}
 	return s.lastID
 }
@@ -228,13 +238,13 @@ func (s *session) outcome(reply *message) error {
 
 // receive handles a message. An invalid one ends the session: it may have been a loss.
 func (s *session) receive(m *message) {
-	switch {
+	switch hasEvent, hasID, hasOK := m.has("event"), m.has("id"), m.has("ok"); {
 	case s.ended != nil:
-	case m.has("event") && !m.has("id") && !m.has("ok"):
+	case hasEvent && !hasID && !hasOK:
 		s.event(m)
-	case m.has("event") || !m.has("ok"):
+	case hasEvent || !hasOK:
 		m.err = protocolError("neither a reply nor an event")
-	case !m.ok() && !m.has("id"):
+	case !m.ok() && !hasID:
 		s.end(fmt.Errorf("the daemon closed the connection: %s", m.text("message")), 0)
 	default:
 		s.reply(m)

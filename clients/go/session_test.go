@@ -90,7 +90,7 @@ func (p player) compare(t *testing.T, step *message) {
 
 func standing(c *claim) string {
 	select {
-	case <-c.acquired.done:
+	case <-c.acquired.done():
 	default:
 		return "waits"
 	}

@@ -65,12 +65,12 @@ func (l *Lock) setStamp(ctx context.Context, age time.Duration, request object) 
 func (l *Lock) stamp(ctx context.Context, request object) (time.Duration, bool, error) {
 	request["op"], request["lock"] = "stamp", l.claim.params.firstOwnName()
 	var age *uint64
-	answer := newResult()
+	answer, semaphore := new(result), l.stampSemaphore()
 	// The semaphore is held until the daemon replies, even if the caller has stopped waiting.
 	go func() {
 		select {
-		case l.stamping <- struct{}{}:
-			defer func() { <-l.stamping }()
+		case semaphore <- struct{}{}:
+			defer func() { <-semaphore }()
 		case <-ctx.Done():
 		}
 		if ctx.Err() == nil {
@@ -80,7 +80,7 @@ func (l *Lock) stamp(ctx context.Context, request object) (time.Duration, bool, 
 		}
 	}()
 	select {
-	case <-answer.done:
+	case <-answer.done():
 	case <-ctx.Done():
 		if gone := l.Err(); gone != nil {
 			return 0, false, gone

@@ -105,14 +105,14 @@ func connected(t *testing.T, config Config) *Client {
 // later makes a call in the background, and returns what waits for its result.
 func later(call func() (*Lock, error)) func() (*Lock, error) {
 	var lock *Lock
-	outcome := newResult()
+	outcome := new(result)
 	go func() {
 		var err error
 		lock, err = call()
 		outcome.settle(err)
 	}()
 	return func() (*Lock, error) {
-		<-outcome.done
+		<-outcome.done()
 		return lock, outcome.err
 	}
 }

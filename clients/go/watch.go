@@ -37,7 +37,7 @@ func (c *Client) Watch(ctx context.Context, show func(Snapshot) error, scopes ..
 		select {
 		case <-ctx.Done():
 			err = ctx.Err()
-		case <-extra.ended.done:
+		case <-extra.ended.done():
 			err = extra.ended.err
 		case <-w.changed:
 			var snapshot *Snapshot
