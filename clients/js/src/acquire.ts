@@ -10,7 +10,7 @@ import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
 import type { Session } from "./session.js";
-import { prepareController } from "./signal.js";
+import { prepareControllers } from "./signal.js";
 import { checkFinished } from "./slips.js";
 import { isObject, messageOf } from "./wire.js";
 
@@ -63,7 +63,7 @@ async function obtain<T>(
     if (outerRuns && limit.waitMs === Infinity && !(connection.hasJobs && outerRuns.allHaveKeys)) {
       stops.push(watchOuterRuns(connection, params, outerRuns, abandon));
     }
-    prepareController();
+    prepareControllers();
     const grant = await connection.during(ticket.granted);
     // Other code has run since the grant. It may have aborted the wait, which releases the lock.
     connection.step();

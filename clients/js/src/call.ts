@@ -42,6 +42,24 @@ function keysOf({ servers, certificates, identity, options }: Route) {
   );
 }
 
+/** A string that is used again has its hash already. */
+const queueKeyOf = rememberLast((daemon: string, names: string) => daemon + names);
+
+/** A call that needs a busy or paused member must not hold up those that do not. */
+function appendKey(key: string, { name, pool, take = 1, where }: Wanted): string {
+  return (key && `${key},`) + (pool ? JSON.stringify([name, take, where]) : name);
+}
+
+/**
+ * The daemon acquires names in their order. So a request that is behind another one cannot get past
+ * the first name that either wants exclusively, whatever they want after that.
+ */
+function leadingOf(wanted: Wanted[]): Wanted[] {
+  if (wanted.length === 1) return wanted;
+  const sorted = [...wanted].sort((a, b) => (a.name < b.name ? -1 : 1));
+  return sorted.slice(0, sorted.findIndex(({ shared, slots, pool }) => !shared && !slots && !pool) + 1 || undefined);
+}
+
 export class Call {
   readonly params: AcquireParams;
   readonly limit: WaitLimit;
@@ -74,20 +92,10 @@ export class Call {
     this.params = new AcquireParams(names, options, 0);
     this.limit = new WaitLimit(options.waitMs);
     this.#rank = monotonic() - (options.priority ?? 0) * PRIORITY_MS;
-    // The daemon acquires names in their order. So a request that is behind another one cannot get
-    // past the first name that either wants exclusively, whatever they want after that.
-    const sorted = [...this.params.wanted].sort((a, b) => (a.name < b.name ? -1 : 1));
-    const leading = sorted.slice(
-      0,
-      sorted.findIndex(({ shared, slots, pool }) => !shared && !slots && !pool) + 1 || undefined,
-    );
-    this.common = leading.at(-1);
-    // A call that needs a busy or paused member must not hold up those that do not.
-    const wanted = leading.map((each) =>
-      each.pool ? JSON.stringify([each.name, each.take ?? 1, each.where]) : each.name,
-    );
+    const leading = leadingOf(this.params.wanted);
+    this.common = leading[leading.length - 1];
     const { daemon, settings, connection } = keysOf(route);
-    this.queueKey = daemon + wanted.join();
+    this.queueKey = queueKeyOf(daemon, leading.reduce(appendKey, ""));
     this.settings = settings;
     this.connectionKey = connection;
   }

@@ -56,12 +56,13 @@ export function takeIdle(fits: (pooled: Pooled) => boolean): Pooled | undefined 
 
 /** Closes the idle connections that fit, except for this many. */
 export function dropIdle(fits: (pooled: Pooled) => boolean, kept = 0): void {
+  if (!idle.some(fits)) return;
   for (const pooled of idle.filter(fits).slice(kept)) remove((each) => each === pooled)?.opened.connection.drop();
 }
 
 function remove(fits: (pooled: Pooled) => boolean): Pooled | undefined {
   for (let index = idle.length - 1; index >= 0; index--) {
-    if (fits(idle[index] as Pooled)) return idle.splice(index, 1)[0];
+    if (fits(idle[index] as Pooled)) return index === idle.length - 1 ? idle.pop() : idle.splice(index, 1)[0];
   }
   return undefined;
 }

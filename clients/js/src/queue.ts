@@ -81,7 +81,8 @@ class Queue {
     if (call.params.waits) {
       let place = this.#waiting.length;
       while (place > 0 && !this.#waiting[place - 1]?.isAheadOf(call)) place--;
-      this.#waiting.splice(place, 0, call);
+      if (place === this.#waiting.length) this.#waiting.push(call);
+      else this.#waiting.splice(place, 0, call);
     }
     // A call that is sent has its own listener, and the daemon enforces its limit.
     const stopListening = onAbort(call.options.signal, (reason) => call.sent || this.#refuse(call, reason));
@@ -100,7 +101,8 @@ class Queue {
 
   #unqueue(call: Call): void {
     const place = call.expired ? -1 : this.#waiting.indexOf(call);
-    if (place >= 0) this.#waiting.splice(place, 1);
+    if (place === 0) this.#waiting.shift();
+    else if (place > 0) this.#waiting.splice(place, 1);
     this.#urgent.delete(call);
     this.#triesOf(call).unsent.delete(call);
     this.#schedule();
@@ -147,6 +149,7 @@ class Queue {
   }
 
   #sendTry(tries: Tries): void {
+    if (tries.unsent.size === 0) return;
     for (const call of tries.unsent) {
       if (tries.asking) return;
       if (this.#refuseIfBlocked(call)) continue;
@@ -156,7 +159,7 @@ class Queue {
   }
 
   #sendWaiter(): void {
-    const [call = this.#waiting[0]] = this.#urgent;
+    const call = this.#urgent.size > 0 ? this.#urgent.values().next().value : this.#waiting[0];
     if (!call || call.sent) return;
     if ([this.#tries, this.#lastTries].some(({ asking }) => asking && asking.made < call.made)) return;
     const sending = this.#sending;
