@@ -3,8 +3,10 @@
 
 use std::future::poll_fn;
 use std::mem;
+use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use crate::alarm::Alarm;
 use crate::boottime::BootTime;
@@ -48,36 +50,68 @@ async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     }
 }
 
+/// Keeps its futures from one request to the next, since registering a waker takes locks.
 async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), DisconnectedError> {
-    let mut lines = Vec::new();
+    let mut buffers = Buffers::default();
+    let mut woken = pin!(shared.wake.notified());
+    let mut alarm_at = None;
     loop {
-        let next = shared.with(|session, now| {
-            session.tick(now);
-            mem::swap(&mut lines, &mut session.outbox);
-            session.ended().is_none().then(|| session.next_tick())
-        });
-        let Some(next) = next else { return Ok(()) };
-        let next = next.into_iter().chain(shared.ring_timers()).min();
-        shared.with_link(|link| link.push(&mut lines)).unwrap_or(Err(DisconnectedError::Dropped))?;
-        tokio::select! {
-            () = shared.wake.notified() => {}
-            rung = alarm.wait_until(next) => rung?,
-            turn = poll_fn(|context| poll_turn(shared, context)) => {
-                if turn? == LinkState::Closed {
-                    return Err(DisconnectedError::Closed);
-                }
+        let mut rung = pin!(alarm.wait_until(alarm_at));
+        let new_alarm = poll_fn(|context| {
+            // This comes first, so that no later change of the session is missed.
+            while woken.as_mut().poll(context).is_ready() {
+                woken.set(shared.wake.notified());
             }
-        }
+            let next = match exchange(shared, &mut buffers, context)? {
+                ControlFlow::Continue(next) => next,
+                ended => return Poll::Ready(Ok(ended)),
+            };
+            // Each request moves the next tick on. An alarm that is too early does no harm.
+            if next.is_some_and(|next| alarm_at.is_none_or(|at| next < at)) {
+                return Poll::Ready(Ok(ControlFlow::Continue(next)));
+            }
+            ready!(rung.as_mut().poll(context))?;
+            Poll::Ready(Ok::<_, DisconnectedError>(ControlFlow::Continue(None)))
+        });
+        let ControlFlow::Continue(next) = new_alarm.await? else { return Ok(()) };
+        alarm_at = next;
     }
 }
 
-/// Moves bytes in both directions. The session gets its messages when the link is unlocked again,
-/// since one of them may end the connection.
-fn poll_turn(shared: &Arc<Shared>, context: &mut Context<'_>) -> Poll<Result<LinkState, DisconnectedError>> {
-    let mut messages = Vec::new();
-    let turn = shared.with_link(|link| link.poll_turn(context, &mut |message| messages.push(message.to_vec())));
-    for message in messages {
-        shared.with(|session, now| session.receive(now, &message));
+/// Memory that [`exchange`] reuses.
+#[derive(Default)]
+struct Buffers {
+    requests: Vec<u8>,
+    messages: Vec<Vec<u8>>,
+}
+
+/// Moves bytes in both directions until the link would block, and returns the time of the next tick
+/// or timer. Breaks if the session has ended.
+fn exchange(
+    shared: &Arc<Shared>,
+    Buffers { requests, messages }: &mut Buffers,
+    context: &mut Context<'_>,
+) -> Result<ControlFlow<(), Option<BootTime>>, DisconnectedError> {
+    loop {
+        let times = shared.with(|session, now| {
+            session.tick(now);
+            mem::swap(requests, &mut session.outbox);
+            session.ended().is_none().then(|| (now, session.next_tick()))
+        });
+        let Some((now, next_tick)) = times else { return Ok(ControlFlow::Break(())) };
+        let next_timer = shared.ring_timers(now);
+        let turn = shared.with_link(|link| {
+            link.push(requests)?;
+            link.poll_turn(context, &mut |message| messages.push(message.to_vec()))
+        });
+        // A message may end the connection, so the link has to be unlocked by now.
+        for message in messages.drain(..) {
+            shared.with(|session, now| session.receive(now, &message));
+        }
+        match turn.ok_or(DisconnectedError::Dropped)?? {
+            Poll::Ready(LinkState::Open) => {}
+            Poll::Ready(LinkState::Closed) => return Err(DisconnectedError::Closed),
+            Poll::Pending => return Ok(ControlFlow::Continue(next_tick.into_iter().chain(next_timer).min())),
+        }
     }
-    turn.unwrap_or(Poll::Ready(Ok(LinkState::Closed)))
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::error::shown;
+use crate::plain;
 use crate::wanted::{Asked, Wanted};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
@@ -44,6 +45,11 @@ pub struct HeldLock {
 /// # Errors
 /// What is wrong with it.
 pub(crate) fn read(text: &[u8], asked: &Asked) -> Result<Vec<HeldLock>, String> {
+    if let Some(name) = asked.plain_lock()
+        && plain::read_reply(text).is_some_and(|(_, lock)| lock == name.as_str().as_bytes())
+    {
+        return Ok(vec![HeldLock { name: name.clone(), slots: Vec::new(), fence: None, share: None }]);
+    }
     let wanted = asked.locks();
     let grants = if let [_] = wanted {
         serde_json::from_slice::<v1::Grant<'_>>(text).map(|grant| vec![grant])

@@ -79,6 +79,7 @@ pub mod own_socket;
 pub mod pem;
 #[cfg(feature = "tls")]
 mod pem_comments;
+mod plain;
 #[doc(hidden)]
 pub mod readiness;
 mod redial;

@@ -34,7 +34,8 @@ pub(crate) fn holds_any<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
 /// Whether a run around this program has no key, so that no daemon knows that it encloses others.
 pub(crate) fn lacks_key() -> bool {
     let runs = usize::from(own_variable("DISTRILOCK_HELD") == "1");
-    job::runs_with_key() < runs + own_variable("DISTRILOCK_OUTER").split_whitespace().count()
+    let runs = runs + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
+    runs > 0 && job::runs_with_key() < runs
 }
 
 fn own_variable(name: &str) -> String {

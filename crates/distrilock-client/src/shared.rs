@@ -116,8 +116,8 @@ impl Shared {
     }
 
     /// Ends the sleeps that are over, and says when to do that again.
-    pub(crate) fn ring_timers(&self) -> Option<BootTime> {
-        let (due, next) = locked(&self.timers).take_due(BootTime::now());
+    pub(crate) fn ring_timers(&self, now: BootTime) -> Option<BootTime> {
+        let (due, next) = locked(&self.timers).take_due(now);
         for to in due {
             let _ = to.send(());
         }

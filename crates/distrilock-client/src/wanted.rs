@@ -1,8 +1,10 @@
 //! What an acquire asks for.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::AcquireError;
+use crate::plain;
 use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX, SEQUENCE_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -153,7 +155,7 @@ impl<T: Into<String>> From<T> for Wanted {
 /// A valid acquire.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
-    locks: Vec<(LockName, Wanted)>,
+    locks: Arc<[(LockName, Wanted)]>,
     wait: Wait,
     fence: bool,
     priority: i8,
@@ -190,7 +192,7 @@ impl Asked {
             locks.push((name, wanted.clone()));
         }
         let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
-        Ok(Self { locks, wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
+        Ok(Self { locks: locks.into(), wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
     }
 
     /// Adds what it asks of the queue.
@@ -287,6 +289,25 @@ impl Asked {
         one.request() == other.request()
     }
 
+    /// Returns the name if this asks for one exclusive lock without a fence.
+    pub(crate) fn plain_lock(&self) -> Option<&LockName> {
+        match &self.locks[..] {
+            [(name, Wanted { shared: false, slots: None, take: None, pool: None, .. })] if !self.fence => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Appends the line of [`request`](Self::request).
+    pub(crate) fn append_line(&self, id: u64, out: &mut Vec<u8>) {
+        let Self { locks: _, fence: _, wait, priority, replacing, sequence, is_pipelined } = self;
+        let has_options = *priority != 0 || replacing.is_some() || sequence.is_some() || *is_pipelined;
+        match (self.plain_lock().filter(|_| !has_options), wait) {
+            (Some(lock), Wait::No) => plain::append_request(out, id, "acquire", lock, ""),
+            (Some(lock), Wait::NoLimit) => plain::append_request(out, id, "acquire", lock, r#","wait_ms":null"#),
+            _ => self.request().append_line(id, out),
+        }
+    }
+
     pub(crate) fn request(&self) -> RequestObject<'_> {
         let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
         let request =
@@ -301,6 +322,41 @@ impl Asked {
                     LockObject { resource: self.marks(wanted).then_some(true), ..wanted.object(name) }.entry()
                 });
                 RequestObject { locks: Some(entries.collect()), ..request }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With each option, the line is that which serde writes.
+    #[test]
+    fn no_option_is_left_out_of_a_line() {
+        let one = || Wanted::new("a");
+        let modes = [
+            one(),
+            Wanted { shared: true, ..one() },
+            Wanted { slots: Some(2), ..one() },
+            Wanted { pool: Some(1), ..one() },
+        ];
+        for (wanted, wait) in
+            modes.iter().flat_map(|wanted| [Wait::No, Wait::NoLimit, Wait::Millis(5)].map(|wait| (wanted, wait)))
+        {
+            let base = || Asked::new(std::slice::from_ref(wanted), wait, false).unwrap();
+            let replacing = Some(Replacing { whom: distrilock_protocol::v1::Replace::All, stop_ms: 1 });
+            for asked in [
+                base(),
+                Asked { fence: true, ..base() },
+                Asked { priority: 1, ..base() },
+                Asked { replacing, ..base() },
+                Asked { sequence: Some(1), ..base() },
+                Asked { is_pipelined: true, ..base() },
+            ] {
+                let mut line = Vec::new();
+                asked.append_line(7, &mut line);
+                assert_eq!(line, asked.request().line(7));
             }
         }
     }

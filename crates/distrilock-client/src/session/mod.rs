@@ -14,7 +14,7 @@ mod scripts;
 mod tests;
 mod watched;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use tokio::sync::{oneshot, watch};
 use crate::boottime::BootTime;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
 use crate::grant::{GrantGuard, HeldLock};
+use crate::plain;
 use crate::timing::Timing;
 use crate::wanted::Asked;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
@@ -149,12 +150,12 @@ pub(crate) enum StartError {
 pub(crate) struct ClientSession {
     timing: Timing,
     last: u64,
-    pending: HashMap<u64, Pending>,
-    held: HashMap<u64, HeldGrant>,
+    pending: BTreeMap<u64, Pending>,
+    held: BTreeMap<u64, HeldGrant>,
     /// No held lock ends for the storage's silence before this, so until then nothing has to look
     /// at each of them. After a release it may be earlier than necessary.
     due: Option<BootTime>,
-    names: HashMap<LockName, Use>,
+    names: BTreeMap<LockName, Use>,
     /// Lines to be sent.
     pub(crate) outbox: Vec<u8>,
     /// When the last answered request was sent, or when the session stopped being idle.
@@ -189,10 +190,10 @@ impl ClientSession {
         Self {
             timing,
             last: 0,
-            pending: HashMap::new(),
-            held: HashMap::new(),
+            pending: BTreeMap::new(),
+            held: BTreeMap::new(),
             due: None,
-            names: HashMap::new(),
+            names: BTreeMap::new(),
             outbox: Vec::new(),
             proof: now,
             pinging: false,
@@ -434,6 +435,13 @@ impl ClientSession {
 
     /// Writes a request. The caller has checked its length.
     fn send(&mut self, now: BootTime, request: &RequestObject<'_>, kind: Kind) -> u64 {
+        let id = self.expect_reply(now, kind);
+        request.append_line(id, &mut self.outbox);
+        id
+    }
+
+    /// Records a request that the caller appends to the outbox, and returns its id.
+    fn expect_reply(&mut self, now: BootTime, kind: Kind) -> u64 {
         if !self.is_busy() {
             // Nothing was at stake, so no heartbeat was sent. From now on, something is.
             self.proof = now;
@@ -441,7 +449,6 @@ impl ClientSession {
         }
         self.last += 1;
         let id = self.last;
-        request.append_line(id, &mut self.outbox);
         self.pending.insert(id, Pending { sent: now, kind });
         id
     }
@@ -487,8 +494,9 @@ impl ClientSession {
             self.send(now, &RequestObject::from(&timing), Kind::Timing);
             self.lock_delay = LockDelay::Asked;
         }
-        let kind = Kind::Acquire { asked: asked.clone(), to };
-        Ok(self.send(now, &asked.request(), kind))
+        let id = self.expect_reply(now, Kind::Acquire { asked: asked.clone(), to });
+        asked.append_line(id, &mut self.outbox);
+        Ok(id)
     }
 
     /// Whether a name was granted to an acquire that was abandoned before the grant was confirmed.
@@ -538,13 +546,14 @@ impl ClientSession {
 
     fn send_release(&mut self, now: BootTime, names: &[LockName], to: Option<oneshot::Sender<ReplyResult>>) {
         self.names.extend(names.iter().map(|name| (name.clone(), Use::Leaving)));
-        let op = match names {
-            [lock] => Op::Release(lock.clone()),
-            locks => Op::ReleaseAll(locks.to_vec()),
-        };
+        let id = self.expect_reply(now, Kind::Release { names: names.to_vec(), to });
+        if let [lock] = names {
+            return plain::append_request(&mut self.outbox, id, "release", lock, "");
+        }
+        let op = Op::ReleaseAll(names.to_vec());
         let request = RequestObject::from(&op);
         debug_assert!(request.line(0).len() < FRAME_BYTES_MAX, "a release names no more locks than an acquire did");
-        self.send(now, &request, Kind::Release { names: names.to_vec(), to });
+        request.append_line(id, &mut self.outbox);
     }
 
     /// Asks whether everything that was granted under `key` is still real, name by name. Each

@@ -13,8 +13,8 @@ use super::watched::Watched;
 use super::{ClientSession, Effect, GrantSender, Kind, LockDelay, Pending, ReplyResult, Revocation};
 use crate::boottime::BootTime;
 use crate::error::{AcquireError, DisconnectedError, Excerpt, LostError, Refused, RequestError, shown};
-use crate::grant;
 use crate::wanted::Asked;
+use crate::{grant, plain};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
     ChangesWithDelays, ErrorWord, Event, Head, HelloReply, Id, JOB_WAITS_FOR_ITSELF, Op, Refusal, RequestObject,
@@ -37,7 +37,10 @@ impl ClientSession {
 
     fn understand(&mut self, now: BootTime, text: &[u8]) -> Result<(), serde_json::Error> {
         let refusal = || serde_json::from_slice::<Refusal<'_>>(text).map(Refused::from);
-        let head: Head = serde_json::from_slice(text)?;
+        let head = match plain::read_reply(text) {
+            Some((id, _)) => Head { event: None, id: Some(Id::Number(id)), ok: Some(true), valid_ms: None },
+            None => serde_json::from_slice(text)?,
+        };
         match (head.event, head.id, head.ok) {
             (Some(_), None, None) => self.event(now, serde_json::from_slice(text)?),
             (None, Some(id), Some(ok)) => {
