@@ -15,6 +15,7 @@ pub mod name_pattern;
 pub mod omit;
 pub mod origin;
 pub mod pem;
+pub mod session_label;
 pub mod shortage;
 pub mod sync;
 pub(crate) mod time_namespace;

@@ -1,9 +1,10 @@
-//! [`Event`]: an event of the history, as journalctl prints it. Anybody may write to the journal,
-//! so nothing is taken for granted: a value may be a text, a list of bytes, a list of values, or
-//! `null` if it is long.
+//! [`JournalEntry`]: parses a line of journalctl. Anybody may write to the journal, so nothing is
+//! taken for granted: a value may be a text, a list of bytes, a list of values, or `null` if it is
+//! long.
 
 use serde_json::{Map, Value};
 
+use super::row::Row;
 use crate::systemd::ids;
 
 /// The fields that are read, besides the time, which is always there.
@@ -26,73 +27,46 @@ pub(super) const FIELDS: [&str; 13] = [
 /// The ids of the events.
 pub(super) const IDS: [&str; 4] = [ids::LOCK_GRANTED, ids::LOCK_ENDED, ids::WAIT_ENDED, ids::HISTORY_GAP];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Granted,
-    Ended,
-    GaveUp,
-    Gap,
+pub(super) enum JournalEntry {
+    /// A grant, or the end of a hold or a wait.
+    Row(Box<Row>),
+    /// A unit has dropped this many events.
+    Gap { unit: String, missed: u64 },
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Event {
-    pub(super) kind: Kind,
-    /// When it happened, in microseconds since 1970.
-    pub(super) at_us: i64,
-    /// Whether a later process has logged it, since its own could not.
-    pub(super) is_late: bool,
-    pub(super) lock: String,
-    pub(super) session: String,
-    pub(super) holder: String,
-    pub(super) peer: Option<String>,
-    pub(super) mode: Option<String>,
-    /// journald's word for who logged it.
-    pub(super) unit: String,
-    pub(super) host: Option<String>,
-    pub(super) held_ms: Option<u64>,
-    pub(super) waited_ms: Option<u64>,
-    pub(super) ended: Option<String>,
-    pub(super) missed: u64,
-}
-
-impl Event {
-    /// A line of journalctl, if it is such an event.
+impl JournalEntry {
+    /// Returns `None` if the line is no event of the history.
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let Ok(Value::Object(entry)) = serde_json::from_slice(line) else { return None };
-        let kind = match text(&entry, "MESSAGE_ID")?.as_str() {
-            ids::LOCK_GRANTED => Kind::Granted,
-            ids::LOCK_ENDED => Kind::Ended,
-            ids::WAIT_ENDED => Kind::GaveUp,
-            ids::HISTORY_GAP => Kind::Gap,
+        let (logged_us, ago_ms) = (number(&entry, "__REALTIME_TIMESTAMP")?, number(&entry, "ENDED_AGO_MS"));
+        let at_us: i64 = logged_us.saturating_sub(ago_ms.unwrap_or(0).saturating_mul(1000)).try_into().ok()?;
+        let (unit, held_ms) = (text(&entry, "_SYSTEMD_UNIT").unwrap_or_default(), number(&entry, "HELD_MS"));
+        let began_us = held_ms.and_then(|held_ms| at_us.checked_sub(held_ms.checked_mul(1000)?.try_into().ok()?));
+        let (is_hold, from_us, to_us) = match text(&entry, "MESSAGE_ID")?.as_str() {
+            ids::LOCK_GRANTED => (true, Some(at_us), None),
+            ids::LOCK_ENDED => (true, began_us, Some(at_us)),
+            ids::WAIT_ENDED => (false, None, Some(at_us)),
+            ids::HISTORY_GAP => return Some(Self::Gap { unit, missed: number(&entry, "MISSED").unwrap_or(0) }),
             _ => return None,
         };
-        let (lock, session) = (text(&entry, "LOCK"), text(&entry, "SESSION"));
-        if kind != Kind::Gap && (lock.is_none() || session.is_none()) {
-            return None;
-        }
-        let (logged_us, ago_ms) = (number(&entry, "__REALTIME_TIMESTAMP")?, number(&entry, "ENDED_AGO_MS"));
-        Some(Self {
-            kind,
-            at_us: logged_us.saturating_sub(ago_ms.unwrap_or(0).saturating_mul(1000)).try_into().ok()?,
-            is_late: ago_ms.is_some(),
-            lock: lock.unwrap_or_default(),
-            holder: text(&entry, "HOLDER").or_else(|| session.clone()).unwrap_or_default(),
-            session: session.unwrap_or_default(),
+        Some(Self::Row(Box::new(Row {
+            lock: text(&entry, "LOCK")?,
+            session: text(&entry, "SESSION")?,
+            holder: text(&entry, "HOLDER").or_else(|| text(&entry, "SESSION"))?,
             peer: text(&entry, "PEER"),
             mode: text(&entry, "MODE"),
-            unit: text(&entry, "_SYSTEMD_UNIT").unwrap_or_default(),
+            unit,
             host: text(&entry, "_HOSTNAME"),
-            held_ms: number(&entry, "HELD_MS"),
+            is_hold,
+            from_us,
+            to_us,
+            at_us,
+            held_ms,
             waited_ms: number(&entry, "WAITED_MS"),
             ended: text(&entry, "ENDED"),
-            missed: number(&entry, "MISSED").unwrap_or(0),
-        })
-    }
-
-    /// When the hold that ends with this event began.
-    pub(super) fn began_us(&self) -> Option<i64> {
-        let held_us = i64::try_from(self.held_ms?.checked_mul(1000)?).ok()?;
-        self.at_us.checked_sub(held_us)
+            is_late: ago_ms.is_some(),
+            recorded: None,
+        })))
     }
 }
 
@@ -123,6 +97,11 @@ fn of_bytes(values: &[Value]) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn row(line: &[u8]) -> Option<Row> {
+        let JournalEntry::Row(row) = JournalEntry::parse(line)? else { return None };
+        Some(*row)
+    }
+
     /// Values as journalctl prints them: bytes, several values, none, and lines that are no events.
     #[test]
     fn values_of_any_kind() {
@@ -130,16 +109,16 @@ mod tests {
             let id = ids::LOCK_ENDED;
             format!(r#"{{"MESSAGE_ID":"{id}","__REALTIME_TIMESTAMP":"1000000","SESSION":"s",{fields}}}"#)
         };
-        let event = Event::parse(line(r#""LOCK":[97,255],"HELD_MS":["500","9"],"HOLDER":[[98,99],"d"]"#).as_bytes());
+        let event = row(line(r#""LOCK":[97,255],"HELD_MS":["500","9"],"HOLDER":[[98,99],"d"]"#).as_bytes());
         let event = event.unwrap();
         assert_eq!((event.lock.as_str(), event.holder.as_str(), event.held_ms), ("a\u{fffd}", "bc", Some(500)));
-        assert_eq!(event.began_us(), Some(500_000));
-        let long = Event::parse(line(r#""LOCK":"a","HOLDER":null,"HELD_MS":"-1","ENDED":{}"#).as_bytes()).unwrap();
-        assert_eq!((long.holder.as_str(), long.held_ms, long.began_us(), long.ended), ("s", None, None, None));
-        let endless = Event::parse(line(r#""LOCK":"a","HELD_MS":"18446744073709551615""#).as_bytes()).unwrap();
-        assert_eq!(endless.began_us(), None);
+        assert_eq!(event.from_us, Some(500_000));
+        let long = row(line(r#""LOCK":"a","HOLDER":null,"HELD_MS":"-1","ENDED":{}"#).as_bytes()).unwrap();
+        assert_eq!((long.holder.as_str(), long.held_ms, long.from_us, long.ended), ("s", None, None, None));
+        let endless = row(line(r#""LOCK":"a","HELD_MS":"18446744073709551615""#).as_bytes()).unwrap();
+        assert_eq!(endless.from_us, None);
         for strange in ["", "-- No entries --", "[]", "{}", "null", r#"{"MESSAGE_ID":[]}"#, &line(r#""LOCK":[300]"#)] {
-            assert!(Event::parse(strange.as_bytes()).is_none(), "{strange}");
+            assert!(JournalEntry::parse(strange.as_bytes()).is_none(), "{strange}");
         }
     }
 }

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::directory::Fetched;
-use super::event::{Event, Kind};
-use super::rows::{FoundRows, ROWS_MAX, Row};
+use super::row::Row;
+use super::rows::{FoundRows, ROWS_MAX};
+use crate::base::session_label::label_parts;
 use crate::limits::HISTORY_FROM_MS;
 use distrilock_client::HistoryEvent;
 
@@ -20,7 +21,7 @@ const COMPARED_MAX: usize = 64;
 type Who = (String, String, String);
 
 fn who(row: &Row) -> Who {
-    let Event { lock, session, host, .. } = &row.event;
+    let Row { lock, session, host, .. } = row;
     // journald has only the first part of a name that was set with its domain.
     let host = host.as_deref().unwrap_or_default().split('.').next().unwrap_or_default();
     (lock.clone(), session.clone(), host.to_owned())
@@ -28,8 +29,8 @@ fn who(row: &Row) -> Who {
 
 /// When the request came, and when the hold or the wait began.
 fn began_us(row: &Row) -> (i64, i64) {
-    let waited_us = i64::try_from(row.event.waited_ms.unwrap_or(0)).unwrap_or(i64::MAX).saturating_mul(1000);
-    let asked_us = row.from_us.unwrap_or(row.event.at_us).saturating_sub(waited_us);
+    let waited_us = i64::try_from(row.waited_ms.unwrap_or(0)).unwrap_or(i64::MAX).saturating_mul(1000);
+    let asked_us = row.from_us.unwrap_or(row.at_us).saturating_sub(waited_us);
     (asked_us, row.from_us.unwrap_or(asked_us))
 }
 
@@ -56,7 +57,7 @@ pub(super) fn merge(found: &mut FoundRows, mut fetched: Fetched) {
     }
     // Both have the very same durations of what has ended in the usual way.
     for row in &mut found.rows {
-        let durations = |row: &Row| (row.to_us.is_some(), row.event.held_ms, row.event.waited_ms);
+        let durations = |row: &Row| (row.to_us.is_some(), row.held_ms, row.waited_ms);
         let same = unmatched.take(row, began_us(row).1, |other| durations(other) == durations(row));
         row.recorded = same.and_then(|same| same.recorded);
     }
@@ -64,11 +65,10 @@ pub(super) fn merge(found: &mut FoundRows, mut fetched: Fetched) {
         let (asked_us, from_us) = began_us(row);
         match unmatched.take(row, from_us, |other| row.is_hold && other.is_hold) {
             Some(same) if row.to_us.is_some() => row.recorded = same.recorded,
-            Some(same) => *row = Row { event: Event { unit: row.event.unit.clone(), ..same.event }, ..same },
+            Some(same) => *row = Row { unit: row.unit.clone(), ..same },
             // The directory was read first, and the wait has ended since.
-            None if row.event.waited_ms >= Some(HISTORY_FROM_MS) => {
-                let waits_on =
-                    |other: &Row| !other.is_hold && other.to_us.is_none() && other.event.at_us <= row.event.at_us;
+            None if row.waited_ms >= Some(HISTORY_FROM_MS) => {
+                let waits_on = |other: &Row| !other.is_hold && other.to_us.is_none() && other.at_us <= row.at_us;
                 unmatched.take(row, asked_us, waits_on);
             }
             None => {}
@@ -83,19 +83,23 @@ pub(super) fn merge(found: &mut FoundRows, mut fetched: Fetched) {
 
 /// Whether the directory may have a row of the journal, where short holds are as well.
 fn may_be_recorded(row: &Row) -> bool {
-    row.to_us.is_none() || row.event.is_late || row.event.held_ms.max(row.event.waited_ms) >= Some(HISTORY_FROM_MS)
+    row.to_us.is_none() || row.is_late || row.held_ms.max(row.waited_ms) >= Some(HISTORY_FROM_MS)
 }
 
 fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
     let HistoryEvent { asked_at_ms, granted_at_ms, ended_at_ms, .. } = recorded;
     let until_ms = ended_at_ms.unwrap_or(fetched.all.now_ms);
-    let event = Event {
-        kind: if granted_at_ms.is_some() { Kind::Ended } else { Kind::GaveUp },
+    let mut holder = label_parts(&recorded.introduction, recorded.peer.as_ref().unwrap_or(&recorded.session));
+    holder.retain(|part| !part.is_empty());
+    Row {
+        is_hold: granted_at_ms.is_some(),
+        from_us: granted_at_ms.map(|at_ms| fetched.here_us(at_ms)),
+        to_us: ended_at_ms.map(|at_ms| fetched.here_us(at_ms)),
         at_us: fetched.here_us(until_ms),
         is_late: false,
         lock: recorded.lock.clone(),
         session: recorded.session.clone(),
-        holder: holder_of(&recorded),
+        holder: holder.join(", "),
         peer: recorded.peer.clone(),
         mode: Some(match recorded.slots.filter(|_| recorded.mode == "slots") {
             Some(of) => format!("slots of {of}"),
@@ -106,21 +110,6 @@ fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
         held_ms: granted_at_ms.map(|granted_at_ms| until_ms.saturating_sub(granted_at_ms)),
         waited_ms: Some(granted_at_ms.unwrap_or(until_ms).saturating_sub(asked_at_ms)),
         ended: recorded.ended.clone(),
-        missed: 0,
-    };
-    let [from_us, to_us] = [granted_at_ms, ended_at_ms].map(|at_ms| at_ms.map(|at_ms| fetched.here_us(at_ms)));
-    Row { is_hold: granted_at_ms.is_some(), from_us, to_us, event, recorded: Some(Box::new(recorded)) }
-}
-
-/// A session as the daemon's log describes it.
-fn holder_of(event: &HistoryEvent) -> String {
-    let said = &event.introduction;
-    let name = match (&said.name, &said.user, &said.host) {
-        (Some(name), ..) => name.clone(),
-        (None, Some(user), Some(host)) => format!("{user}@{host}"),
-        (None, Some(one), None) | (None, None, Some(one)) => one.clone(),
-        (None, None, None) => event.peer.clone().unwrap_or_else(|| event.session.clone()),
-    };
-    let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.command.clone(), said.note.clone()];
-    Vec::from_iter(parts.into_iter().flatten().filter(|part| !part.is_empty())).join(", ")
+        recorded: Some(Box::new(recorded)),
+    }
 }

@@ -8,6 +8,7 @@ mod directory;
 mod event;
 mod merge;
 mod moment;
+mod row;
 mod rows;
 mod summary;
 
@@ -29,9 +30,10 @@ use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, message, print};
 use crate::cli::text::table::columns;
 use directory::{Fetched, fetch, period};
-use event::{Event, FIELDS, IDS};
+use event::{FIELDS, IDS, JournalEntry};
 use moment::{FORMS, exact, for_journal, local};
-use rows::{FoundRows, ROWS_MAX, Row, Rows};
+use row::Row;
+use rows::{FoundRows, ROWS_MAX, Rows};
 
 /// Bytes of a line of journalctl. It replaces a field beyond 4096 bytes by `null`, so that a line
 /// with all our fields is shorter.
@@ -111,7 +113,7 @@ fn of_both(options: &HistoryOptions, mut fetched: Fetched, other_log: Option<Oth
         message("the history in the lock directory has nothing that matches; it omits holds of less than a second");
         message(&log.to_text());
     }
-    if !found.rows.iter().any(|row| is_time(&row.event.lock)) {
+    if !found.rows.iter().any(|row| is_time(&row.lock)) {
         warn_of_time_as_name(options);
     }
     show(options, &found)?;
@@ -169,8 +171,8 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
         match stdout.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
             Ok(0) => break Ok(()),
             Ok(_) => {
-                if let Some(event) = Event::parse(&line) {
-                    rows.add(event);
+                if let Some(entry) = JournalEntry::parse(&line) {
+                    rows.add(entry);
                 }
             }
             Err(error) => break Err(CommandError::system("read from journalctl")(error)),
@@ -228,7 +230,7 @@ fn journalctl(options: &HistoryOptions) -> Command {
 
 fn to_json(rows: &VecDeque<Row>) -> String {
     let objects = rows.iter().map(|row| {
-        let Event { lock, holder, peer, session, mode, unit, host, held_ms, waited_ms, ended, .. } = &row.event;
+        let Row { lock, holder, peer, session, mode, unit, host, held_ms, waited_ms, ended, .. } = row;
         let kind = if row.is_hold { "held" } else { "waited" };
         let mut object = json!({
             "lock": lock, "what": kind, "holder": holder, "peer": peer, "session": session, "mode": mode, "unit": unit,
@@ -251,12 +253,12 @@ fn table(rows: &VecDeque<Row>, zone: &TimeZone) -> String {
     let span = |ms: &Option<u64>| ms.map_or("-".to_owned(), duration);
     let mut lines = vec![HEADINGS.map(str::to_owned)];
     // A path through a link is held under two names.
-    let hold = |lock: &str, row: &Row| (lock.to_owned(), row.event.session.clone(), row.event.host.clone());
-    let holds: HashSet<_> = rows.iter().filter(|row| row.is_hold).map(|row| hold(&row.event.lock, row)).collect();
+    let hold = |lock: &str, row: &Row| (lock.to_owned(), row.session.clone(), row.host.clone());
+    let holds: HashSet<_> = rows.iter().filter(|row| row.is_hold).map(|row| hold(&row.lock, row)).collect();
     let repeats =
-        |row: &Row| row.is_hold && usual_present(&row.event.lock).is_some_and(|lock| holds.contains(&hold(&lock, row)));
+        |row: &Row| row.is_hold && usual_present(&row.lock).is_some_and(|lock| holds.contains(&hold(&lock, row)));
     lines.extend(rows.iter().filter(|row| !repeats(row)).map(|row| {
-        let Event { lock, holder, held_ms, waited_ms, ended, .. } = &row.event;
+        let Row { lock, holder, held_ms, waited_ms, ended, .. } = row;
         let ended = match (ended, row.is_hold) {
             (Some(ended), true) => match row.recorded.as_ref().and_then(|recorded| recorded.status) {
                 Some(status @ 1..) => format!("{} (exit status {status})", escaped(ended)),
@@ -287,8 +289,8 @@ mod tests {
     fn what_is_printed() {
         let mut rows = Rows::new(&[], &[]);
         for line in include_str!("../../../../tests/cli/history.json").lines() {
-            if let Some(event) = Event::parse(line.as_bytes()) {
-                rows.add(event);
+            if let Some(entry) = JournalEntry::parse(line.as_bytes()) {
+                rows.add(entry);
             }
         }
         let found = rows.finish();

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use super::event::{Event, Kind};
+use super::event::JournalEntry;
+use super::row::Row;
 use crate::cli::options::names::{NamePattern, is_chosen};
 use crate::limits::HISTORY_PER_MINUTE_MAX;
-use distrilock_client::HistoryEvent;
 
 /// As many rows as are kept; then the oldest goes. With the longest texts, they take some 100 MB.
 pub(super) const ROWS_MAX: usize = 100_000;
@@ -28,18 +28,6 @@ const SAME_HOLD_US_MAX: u64 = 500_000;
 const UNIT: &str = "distrilock.service";
 const NODES: &str = "distrilock@";
 
-/// A hold, or a wait without a grant.
-#[derive(Clone, Debug)]
-pub(super) struct Row {
-    pub(super) is_hold: bool,
-    pub(super) from_us: Option<i64>,
-    pub(super) to_us: Option<i64>,
-    /// What was said of it last.
-    pub(super) event: Event,
-    /// What the lock directory has of it.
-    pub(super) recorded: Option<Box<HistoryEvent>>,
-}
-
 /// Which lock was granted, and to whom.
 type Key = (String, String, String, Option<String>);
 
@@ -48,12 +36,12 @@ pub(super) struct Rows<'a> {
     names: &'a [NamePattern],
     units: &'a [String],
     /// The grants that have not ended, numbered as they came.
-    granted: BTreeMap<u64, Event>,
+    granted: BTreeMap<u64, Row>,
     numbers: HashMap<Key, u64>,
     found: FoundRows,
 }
 
-/// What there is.
+/// The rows, and what was left out.
 #[derive(Debug, Default)]
 pub(super) struct FoundRows {
     pub(super) rows: VecDeque<Row>,
@@ -71,75 +59,73 @@ impl<'a> Rows<'a> {
         Self { names, units, granted: BTreeMap::new(), numbers: HashMap::new(), found: FoundRows::default() }
     }
 
-    /// The next event of the journal.
-    pub(super) fn add(&mut self, event: Event) {
-        if !self.is_trusted(&event.unit) {
-            self.found.strangers += 1;
-            self.found.stranger.get_or_insert(event.unit);
-            return;
-        }
-        if event.kind == Kind::Gap {
-            self.found.missed = self.found.missed.saturating_add(event.missed);
-            return;
-        }
-        if !is_chosen(self.names, &event.lock) {
-            return;
-        }
-        match event.kind {
-            Kind::Granted => {
-                // An earlier grant of the same session has no end: a daemon was killed in between.
-                if let Some(before) = self.take_grant(&event) {
-                    self.push(Row::of_grant(before));
-                }
-                let number = self.granted.last_key_value().map_or(0, |(last, _)| last + 1);
-                self.numbers.insert(key(&event), number);
-                self.granted.insert(number, event);
-                if self.granted.len() > ROWS_MAX
-                    && let Some((_, oldest)) = self.granted.pop_first()
-                {
-                    self.numbers.remove(&key(&oldest));
-                    self.found.too_many += 1;
-                }
-            }
-            Kind::Ended if event.is_late && self.has_ended(&event) => {}
-            Kind::Ended => self.add_end(event),
-            Kind::GaveUp => self.push(Row::of_wait(event)),
-            Kind::Gap => {}
+    /// Adds the journal's next entry.
+    pub(super) fn add(&mut self, entry: JournalEntry) {
+        match entry {
+            JournalEntry::Gap { unit, .. } if !self.is_trusted(&unit) => self.add_stranger(unit),
+            JournalEntry::Gap { missed, .. } => self.found.missed = self.found.missed.saturating_add(missed),
+            JournalEntry::Row(row) if !self.is_trusted(&row.unit) => self.add_stranger(row.unit),
+            JournalEntry::Row(row) if !is_chosen(self.names, &row.lock) => {}
+            JournalEntry::Row(row) if !row.is_hold => self.push(*row),
+            JournalEntry::Row(row) if row.to_us.is_none() => self.add_grant(*row),
+            JournalEntry::Row(row) if row.is_late && self.has_ended(&row) => {}
+            JournalEntry::Row(row) => self.add_end(*row),
         }
     }
 
-    fn add_end(&mut self, mut end: Event) {
-        let began_us = end.began_us().unwrap_or(end.at_us);
+    fn add_stranger(&mut self, unit: String) {
+        self.found.strangers += 1;
+        self.found.stranger.get_or_insert(unit);
+    }
+
+    fn add_grant(&mut self, row: Row) {
+        // An earlier grant of the same session has no end: a daemon was killed in between.
+        if let Some(before) = self.take_grant(&row) {
+            self.push(before);
+        }
+        let number = self.granted.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.numbers.insert(key(&row), number);
+        self.granted.insert(number, row);
+        if self.granted.len() > ROWS_MAX
+            && let Some((_, oldest)) = self.granted.pop_first()
+        {
+            self.numbers.remove(&key(&oldest));
+            self.found.too_many += 1;
+        }
+    }
+
+    fn add_end(&mut self, mut end: Row) {
+        let began_us = end.from_us.unwrap_or(end.at_us);
         match self.take_grant(&end) {
-            Some(grant) if grant.at_us.abs_diff(began_us) > SAME_US_MAX => self.push(Row::of_grant(grant)),
+            Some(grant) if grant.at_us.abs_diff(began_us) > SAME_US_MAX => self.push(grant),
             // A later process does not know all of it.
             Some(grant) => (end.waited_ms, end.peer) = (end.waited_ms.or(grant.waited_ms), end.peer.or(grant.peer)),
             None => {}
         }
-        self.push(Row::of_end(end));
+        self.push(end);
     }
 
     /// Whether a hold has a row already: a daemon's board lags, and may have shown it at the death.
-    fn has_ended(&self, end: &Event) -> bool {
-        let Some(began_us) = end.began_us() else { return false };
+    fn has_ended(&self, end: &Row) -> bool {
+        let Some(began_us) = end.from_us else { return false };
         let is_same = |row: &Row| {
-            (&row.event.lock, &row.event.session, &row.event.host) == (&end.lock, &end.session, &end.host)
+            (&row.lock, &row.session, &row.host) == (&end.lock, &end.session, &end.host)
                 && row.from_us.is_some_and(|from_us| from_us.abs_diff(began_us) < SAME_HOLD_US_MAX)
         };
         self.found.rows.iter().rev().take(RECENT_ROWS).any(is_same)
     }
 
     /// Takes the grant of the same lock to the same session, if it has not ended.
-    fn take_grant(&mut self, event: &Event) -> Option<Event> {
-        let number = self.numbers.remove(&key(event))?;
+    fn take_grant(&mut self, row: &Row) -> Option<Row> {
+        let number = self.numbers.remove(&key(row))?;
         self.granted.remove(&number)
     }
 
-    /// What there is: those without an end come last.
+    /// Returns the rows. Those without an end come last.
     pub(super) fn finish(mut self) -> FoundRows {
-        let mut endless: Vec<Event> = std::mem::take(&mut self.granted).into_values().collect();
+        let mut endless: Vec<Row> = std::mem::take(&mut self.granted).into_values().collect();
         endless.sort_by(|one, other| (one.at_us, &one.lock).cmp(&(other.at_us, &other.lock)));
-        endless.into_iter().for_each(|grant| self.push(Row::of_grant(grant)));
+        endless.into_iter().for_each(|grant| self.push(grant));
         self.found
     }
 
@@ -159,49 +145,33 @@ impl<'a> Rows<'a> {
     }
 }
 
-fn key(event: &Event) -> Key {
-    (event.lock.clone(), event.session.clone(), event.unit.clone(), event.host.clone())
-}
-
-impl Row {
-    fn of_end(event: Event) -> Self {
-        Self { is_hold: true, from_us: event.began_us(), to_us: Some(event.at_us), event, recorded: None }
-    }
-
-    fn of_grant(event: Event) -> Self {
-        Self { is_hold: true, from_us: Some(event.at_us), to_us: None, event, recorded: None }
-    }
-
-    fn of_wait(event: Event) -> Self {
-        Self { is_hold: false, from_us: None, to_us: Some(event.at_us), event, recorded: None }
-    }
+fn key(row: &Row) -> Key {
+    (row.lock.clone(), row.session.clone(), row.unit.clone(), row.host.clone())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn event(kind: Kind, session: &str, at_s: i64, held_ms: Option<u64>) -> Event {
-        let text = |text: &str| text.to_owned();
-        let (lock, session, holder, unit) = (text("a"), text(session), text("h"), text(UNIT));
-        let (peer, mode, host, ended, missed) = (None, None, None, None, 0);
-        let (at_us, waited_ms) = (at_s * 1_000_000, Some(2000));
-        Event {
-            kind,
+    /// A grant, or with `held_ms` the end of a hold.
+    fn row(session: &str, at_s: i64, held_ms: Option<u64>) -> Row {
+        let at_us = at_s * 1_000_000;
+        Row {
+            lock: "a".to_owned(),
+            session: session.to_owned(),
+            unit: UNIT.to_owned(),
+            is_hold: true,
+            from_us: Some(at_us - held_ms.unwrap_or(0).cast_signed() * 1000),
+            to_us: held_ms.map(|_| at_us),
             at_us,
-            is_late: false,
-            lock,
-            session,
-            holder,
-            peer,
-            mode,
-            unit,
-            host,
             held_ms,
-            waited_ms,
-            ended,
-            missed,
+            waited_ms: Some(2000),
+            ..Row::default()
         }
+    }
+
+    fn entry(row: Row) -> JournalEntry {
+        JournalEntry::Row(Box::new(row))
     }
 
     /// A grant and its end are one row; a grant whose daemon was killed is one of its own, although
@@ -209,12 +179,12 @@ mod tests {
     #[test]
     fn grants_and_their_ends() {
         let mut rows = Rows::new(&[], &[]);
-        rows.add(event(Kind::Granted, "1", 100, None));
-        rows.add(event(Kind::Ended, "1", 160, Some(60_000)));
-        rows.add(event(Kind::Granted, "1", 200, None));
-        rows.add(event(Kind::Ended, "1", 900, Some(5000)));
-        rows.add(event(Kind::Granted, "2", 950, None));
-        rows.add(event(Kind::Granted, "2", 990, None));
+        rows.add(entry(row("1", 100, None)));
+        rows.add(entry(row("1", 160, Some(60_000))));
+        rows.add(entry(row("1", 200, None)));
+        rows.add(entry(row("1", 900, Some(5000))));
+        rows.add(entry(row("2", 950, None)));
+        rows.add(entry(row("2", 990, None)));
         let found = rows.finish();
         let times = |row: &Row| (row.from_us.map(|us| us / 1_000_000), row.to_us.map(|us| us / 1_000_000));
         let times: Vec<_> = found.rows.iter().map(times).collect();
@@ -226,14 +196,14 @@ mod tests {
     /// wait of its grant; one that ended just before the death is not shown twice.
     #[test]
     fn holds_of_a_dead_daemon() {
-        let late = |session| Event { is_late: true, waited_ms: None, ..event(Kind::Ended, session, 161, Some(61_000)) };
+        let late = |session| Row { is_late: true, waited_ms: None, ..row(session, 161, Some(61_000)) };
         let mut rows = Rows::new(&[], &[]);
-        rows.add(event(Kind::Granted, "1", 100, None));
-        rows.add(event(Kind::Ended, "2", 160, Some(60_000)));
-        rows.add(late("1"));
-        rows.add(late("2"));
+        rows.add(entry(row("1", 100, None)));
+        rows.add(entry(row("2", 160, Some(60_000))));
+        rows.add(entry(late("1")));
+        rows.add(entry(late("2")));
         let found = rows.finish();
-        let rows: Vec<_> = found.rows.iter().map(|row| (&*row.event.session, row.to_us, row.event.waited_ms)).collect();
+        let rows: Vec<_> = found.rows.iter().map(|row| (&*row.session, row.to_us, row.waited_ms)).collect();
         assert_eq!(rows, [("2", Some(160_000_000), Some(2000)), ("1", Some(161_000_000), Some(2000))]);
     }
 
@@ -242,11 +212,11 @@ mod tests {
     fn too_many_grants() {
         let mut rows = Rows::new(&[], &[]);
         for n in 0..3 * ROWS_MAX {
-            rows.add(event(Kind::Granted, &n.to_string(), i64::try_from(n).unwrap(), None));
+            rows.add(entry(row(&n.to_string(), i64::try_from(n).unwrap(), None)));
         }
         let found = rows.finish();
         assert_eq!((found.rows.len(), found.too_many), (ROWS_MAX, 2 * ROWS_MAX as u64));
-        assert_eq!(found.rows[0].event.session, (2 * ROWS_MAX).to_string());
+        assert_eq!(found.rows[0].session, (2 * ROWS_MAX).to_string());
     }
 
     /// Who logs as another unit is left out, and may be asked for.
