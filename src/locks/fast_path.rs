@@ -87,8 +87,7 @@ impl Locks {
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
         let begun = self.shards.lock(shard).begin_release(name, session, now_ms());
         let Some((past, holder, op, file)) = begun else { return false };
-        self.record_past(name, past, || holder);
-        self.count_and_log(name, session, past);
+        self.record_and_log(name, past, || holder);
         let done = self.complete(Task { shard, name: name.clone(), op, file });
         self.submit_to_shard(shard, done, Source::Daemon);
         true
@@ -118,22 +117,18 @@ impl Locks {
         drop(engine);
         self.shards.changed(shard);
         let (past, result) = decided?;
-        if let Past::Ended { held_ms, waited_ms, .. } = past {
-            let since_ms = now_ms.saturating_sub(held_ms);
-            self.record_past(name, past, || Claim {
-                waited_ms,
-                ..Claim::new(session, Mode::Exclusive.into(), since_ms)
-            });
-        }
-        self.count_and_log(name, session, past);
+        self.record_and_log(name, past, || {
+            let claim = Claim::new(session, Mode::Exclusive.into(), now_ms);
+            let Past::Ended { held_ms, waited_ms, .. } = past else { return claim };
+            Claim { since_ms: now_ms.saturating_sub(held_ms), waited_ms, ..claim }
+        });
         Some(result)
     }
 
+    /// Counts, records and logs a grant or a release. The shard must not be locked.
     #[inline]
-    fn count_and_log(&self, name: &LockName, session: SessionId, past: Past) {
-        self.telemetry.counts.past(&past);
-        let who = || self.mailboxes.known(session);
-        if let Some(event) = self.telemetry.history.event(name, session, (Mode::Exclusive, past), who) {
+    fn record_and_log(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) {
+        if let Some(event) = self.record_past(name, past, claim) {
             let goes_on = self.telemetry.history.log(vec![event]);
             debug_assert!(!goes_on, "one event is not many");
         }

@@ -14,7 +14,7 @@ use crate::access::Identity;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::limits::{MAKE_ROOM_EVERY_MS, UNUSED_AFTER_MS, UNUSED_AT_ONCE};
-use crate::telemetry::description::{Aliases, ClientTiming, Delay, Describe, Description, Revocation};
+use crate::telemetry::description::{Aliases, ClientTiming, Delay, Description, Revocation};
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::{Answer, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
@@ -252,12 +252,6 @@ impl Mailbox {
     }
 }
 
-impl Describe for Mailbox {
-    fn describe(&self) -> Description {
-        self.description()
-    }
-}
-
 /// The mailboxes of all sessions.
 #[derive(Debug)]
 pub struct Mailboxes {
@@ -483,11 +477,6 @@ impl Mailboxes {
     /// A session's mailbox, if the session lives.
     pub(super) fn find(&self, session: SessionId) -> Option<Arc<Mailbox>> {
         self.shard(session).get(&session.0).cloned()
-    }
-
-    /// Who a session is, for what is told of it later.
-    pub(super) fn known(&self, session: SessionId) -> Option<Arc<dyn Describe>> {
-        self.find(session).map(|mailbox| mailbox as Arc<dyn Describe>)
     }
 
     fn shard(&self, session: SessionId) -> MutexGuard<'_, BTreeMap<u64, Arc<Mailbox>>> {

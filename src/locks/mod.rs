@@ -54,7 +54,7 @@ use crate::settings::Settings;
 use crate::storage::keeper_file::KeeperFile;
 use crate::storage::{OpenFile, Performed, Runner};
 use crate::telemetry::Telemetry;
-use crate::telemetry::backlog::{Backlog, Ending};
+use crate::telemetry::history::Admitted;
 use current_settings::CurrentSettings;
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::{
@@ -435,15 +435,14 @@ impl Locks {
         }
     }
 
-    /// Keeps the end of a hold or a wait for the history in the lock directory, if it was long.
+    /// Counts a grant or an end, and adds it to the history. Returns the event to log, if any.
     #[inline]
-    fn record_past(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) {
-        if Backlog::wants(&past) {
-            self.telemetry.history.backlog.add(|| {
-                let claim = claim();
-                Ending::Claim { name: name.clone(), who: self.mailboxes.description(claim.session), claim, past }
-            });
-        }
+    fn record_past(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) -> Option<Admitted> {
+        self.telemetry.counts.past(&past);
+        self.telemetry.history.record(name, past, || {
+            let claim = claim();
+            (self.mailboxes.description(claim.session), claim)
+        })
     }
 
     /// Keeps how a run goes, and whose it is. The stamp alone keeps a job from running twice, so a
@@ -488,15 +487,10 @@ impl Locks {
                 }
                 Effect::Doubt { name, session, valid_ms } => post(session, Notice::Doubt { name, valid_ms }),
                 Effect::Past { name, claim, past: what } => {
-                    let (session, mode) = (claim.session, claim.mode());
                     if matches!(what, Past::Ended { .. }) {
                         self.member_queues.released(&name, &claim.slots);
                     }
-                    self.record_past(&name, what, || claim);
-                    self.telemetry.counts.past(&what);
-                    past.extend(
-                        self.telemetry.history.event(&name, session, (mode, what), || self.mailboxes.known(session)),
-                    );
+                    past.extend(self.record_past(&name, what, || claim));
                 }
                 Effect::QueueHead(name, head) => self.peers.head_changed(name, head),
                 Effect::MemberHead(pool, place, head) => {
@@ -509,7 +503,7 @@ impl Locks {
         self.shards.changed(shard);
         wakers.into_iter().for_each(Waker::wake);
         if !past.is_empty() && self.telemetry.history.log(past) {
-            self.on_main_thread(|locks| locks.telemetry.history.go_on());
+            self.on_main_thread(|locks| locks.telemetry.history.log_deferred());
         }
     }
 

@@ -1,48 +1,25 @@
 //! [`Backlog`]: what has ended, and is still to be written to the history in the lock directory
-//! (decision 42). What was short costs a comparison.
+//! (decision 42).
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use super::description::Description;
+use super::history_event::HistoryEvent;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
-use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_FROM_MS, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
-use distrilock_engine::{Claim, HoldEnd, Past, SessionId, Want};
+use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
+use distrilock_engine::{Claim, SessionId, Want};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::Introduction;
+use distrilock_protocol::v1;
 
 /// Something that has ended.
 #[derive(Debug)]
 pub(crate) enum Ending {
     /// A hold, or a wait without a grant.
-    Claim { name: LockName, claim: Claim, past: Past, who: Description },
-    /// A request from a host that the lock's settings do not list.
-    Skipped { name: LockName, claim: Claim, who: Description },
+    Event(Arc<HistoryEvent>),
     /// The job of a holder, with this exit status.
     Job { name: LockName, session: SessionId, status: u8, at_ms: u64 },
-    /// A hold of another process, which could not record that.
-    Orphaned(LockName, Box<OrphanedHold>),
-}
-
-/// A hold that ended with its daemon's process, and that another process records.
-#[derive(Clone, Debug)]
-pub(crate) struct OrphanedHold {
-    /// Its times are on that process's clock.
-    pub(crate) claim: Claim,
-    /// That process's host, if it may be another one.
-    pub(crate) node: Option<String>,
-    /// Whether it is known to be the second name of another hold.
-    pub(crate) is_alias: bool,
-    pub(crate) introduction: Introduction,
-    pub(crate) identity: Option<String>,
-    pub(crate) held_ms: u64,
-    /// `None`: that is not known.
-    pub(crate) waited_ms: Option<u64>,
-    /// How long ago it ended.
-    pub(crate) ago_ms: u64,
-    /// How it ended.
-    pub(crate) ended: &'static str,
 }
 
 #[derive(Debug, Default)]
@@ -61,22 +38,11 @@ pub(crate) struct Endings {
 }
 
 impl Backlog {
-    /// Whether it belongs in the history. A loss does, however short the hold was.
-    #[inline]
-    pub(crate) fn wants(past: &Past) -> bool {
-        match *past {
-            Past::Granted { .. } => false,
-            Past::Ended { end: HoldEnd::Lost(_), .. } => true,
-            Past::Ended { held_ms, waited_ms, .. } => held_ms.max(waited_ms) >= HISTORY_FROM_MS,
-            Past::GaveUp { waited_ms, .. } => waited_ms >= HISTORY_FROM_MS,
-        }
-    }
-
-    /// Adds what `ending` returns, if there is room for it.
-    pub(crate) fn add(&self, ending: impl FnOnce() -> Ending) {
+    /// Adds an event that has ended. Calls `event` only if there is room.
+    pub(super) fn add(&self, event: impl FnOnce() -> Arc<HistoryEvent>) {
         let mut endings = locked(&self.endings);
         if endings.list.len() < HISTORY_BACKLOG_MAX {
-            endings.list.push(ending());
+            endings.list.push(Ending::Event(event()));
         } else {
             endings.missed += 1;
         }
@@ -103,7 +69,9 @@ impl Backlog {
         skips.retain(|_, at_ms| is_recent(at_ms));
         if skips.len() < HISTORY_SKIPS_MAX {
             skips.insert(key, now_ms);
-            self.add(|| Ending::Skipped { name: name.clone(), claim: Claim::new(session, Want::PLAIN, now_ms), who });
+            let event = HistoryEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, now_ms), false, who);
+            let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
+            self.add(|| Arc::new(HistoryEvent { ended, is_alias: false, ..event }));
         }
     }
 

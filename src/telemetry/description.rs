@@ -1,7 +1,6 @@
 //! `Description`: what is known of a session, for logs and lists.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 pub use super::revocation::{Cause, ClientTiming, Delay, DelayCause, Revocation};
@@ -26,13 +25,13 @@ pub(crate) struct Description {
 pub(crate) type Aliases = BTreeMap<LockName, LockName>;
 
 impl Description {
+    /// Returns who the session verifiably is, if more than its address is known.
+    pub(crate) fn known_identity(&self) -> Option<String> {
+        self.identity.as_ref().filter(|identity| identity.is_known()).map(ToString::to_string)
+    }
+
     /// The lock of which the session takes this one only as a second name.
     pub(crate) fn alias_of(&self, lock: &LockName) -> Option<&LockName> {
         self.aliases.as_ref()?.get(lock)
     }
-}
-
-/// Knows a session. Whatever is told of the session later is described only then.
-pub(crate) trait Describe: fmt::Debug + Send + Sync {
-    fn describe(&self) -> Description;
 }

@@ -1,36 +1,42 @@
-//! [`History`]: who held which lock, from when to when, as events of the log (decision 25). The
-//! engine tells everything that is past; what took long enough is logged, and `distrilock history`
-//! reads it from the journal.
+//! [`History`]: who held which lock, from when to when (decisions 25 and 42). The engine reports
+//! every grant and end. One that took long enough becomes a [`HistoryEvent`], for three sinks:
+//!
+//! ```text
+//! HistoryEvent -+- --audit, rate limit -+-> the journal
+//!               |                       '-> Recent: memory, for HTTP
+//!               '-> Backlog -> peers::history -> the lock directory
+//! ```
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use super::backlog::{Backlog, Ending, OrphanedHold};
-use super::description::{Cause, Describe, Description, Revocation};
-use super::recent::{End, Recent};
+use super::backlog::Backlog;
+use super::description::{Description, Revocation};
+use super::history_event::HistoryEvent;
+use super::recent::Recent;
 use super::throttle::Throttle;
-use crate::base::clock::now_ms;
+use crate::base::session_label::label_parts;
 use crate::base::sync::locked;
-use crate::limits::HISTORY_PER_MINUTE_MAX;
+use crate::limits::{HISTORY_FROM_MS, HISTORY_PER_MINUTE_MAX};
 use crate::settings::Audit;
 use crate::systemd::ids;
 use crate::systemd::journal::HISTORY_TARGET;
-use distrilock_engine::{HoldEnd, Mode, Past, SessionId, WaitEnd};
+use distrilock_engine::{Claim, HoldEnd, Past, SessionId};
 use distrilock_protocol::name::LockName;
 
-/// Logs the history, each kind of event within a budget of its own, so that none hides another, and
-/// remembers the latest of it.
+/// Passes events to the sinks. Each kind has its own rate limit, so that none hides another.
 #[derive(Debug)]
 pub(crate) struct History {
-    /// How long a lock has to be held or waited for, in milliseconds; `u64::MAX`: nothing is told.
+    /// The shortest hold or wait that is logged; `u64::MAX` turns logging off.
     from_ms: u64,
     granted: Throttle,
     ended: Throttle,
     gave_up: Throttle,
     sessions: Throttle,
     revocations: Throttle,
-    later: Mutex<Later>,
+    deferred: Mutex<Deferred>,
     pub(crate) recent: Recent,
     /// What is still to be written to the lock directory.
     pub(crate) backlog: Backlog,
@@ -39,13 +45,16 @@ pub(crate) struct History {
 /// Events that the main thread logs: one release can end thousands of waits, and others should not
 /// wait until all of these are written.
 #[derive(Debug, Default)]
-struct Later {
-    events: VecDeque<Event>,
+struct Deferred {
+    events: VecDeque<Admitted>,
     /// Whether the main thread is logging some. Until it is done, new ones wait behind them.
     is_busy: bool,
 }
 
-/// So many events are logged at once.
+/// An event that has passed the rate limit, and how many before it have not.
+pub(crate) type Admitted = (Arc<HistoryEvent>, u64);
+
+/// How many events are logged without yielding.
 const AT_ONCE: usize = 16;
 
 impl History {
@@ -58,161 +67,90 @@ impl History {
             gave_up: budget(),
             sessions: budget(),
             revocations: budget(),
-            later: Mutex::default(),
+            deferred: Mutex::default(),
             recent: Recent::default(),
             backlog: Backlog::default(),
         }
     }
-}
 
-/// Something that has happened to a lock and a session, and is to be logged.
-#[derive(Debug)]
-pub(crate) struct Event {
-    name: LockName,
-    session: SessionId,
-    mode: Mode,
-    past: Past,
-    /// Who the session is.
-    who: Option<Arc<dyn Describe>>,
-    /// How many events before this one are not logged.
-    missed: u64,
-}
-
-impl History {
-    /// Whether it took long enough to be told. A grant that is told always gets an end, and so does
-    /// a loss, however short.
-    fn has(&self, past: &Past) -> bool {
-        match *past {
-            Past::Granted { waited_ms } | Past::GaveUp { waited_ms, .. } => waited_ms >= self.from_ms,
-            Past::Ended { end: HoldEnd::Lost(_), .. } => self.from_ms != u64::MAX,
-            Past::Ended { held_ms, waited_ms, .. } => held_ms.max(waited_ms) >= self.from_ms,
-        }
-    }
-
-    /// What is to be logged of something that has happened, if it took long enough and there were
-    /// not too many. `who` finds the session.
-    pub(crate) fn event(
+    /// Records a grant or an end. Returns the event if the caller must [log](Self::log) it, after
+    /// unlocking its shard. `describe` is called only if a sink takes the event.
+    #[inline]
+    pub(crate) fn record(
         &self,
         name: &LockName,
-        session: SessionId,
-        (mode, past): (Mode, Past),
-        who: impl FnOnce() -> Option<Arc<dyn Describe>>,
-    ) -> Option<Event> {
-        if !self.has(&past) {
+        past: Past,
+        describe: impl FnOnce() -> (Description, Claim),
+    ) -> Option<Admitted> {
+        if !reaches(&past, self.from_ms.min(HISTORY_FROM_MS)) {
             return None;
         }
-        let throttle = match past {
-            Past::Granted { .. } => &self.granted,
-            Past::Ended { .. } => &self.ended,
-            Past::GaveUp { .. } => &self.gave_up,
+        let event = LazyCell::new(|| {
+            let (who, claim) = describe();
+            Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who))
+        });
+        let (throttle, is_end) = match past {
+            Past::Granted { .. } => (&self.granted, false),
+            Past::Ended { .. } => (&self.ended, true),
+            Past::GaveUp { .. } => (&self.gave_up, true),
         };
-        let Some(missed) = throttle.pass() else {
-            if !matches!(past, Past::Granted { .. }) {
-                self.recent.miss();
-            }
-            return None;
-        };
-        Some(Event { name: name.clone(), session, mode, past, who: who(), missed })
+        if is_end && reaches(&past, HISTORY_FROM_MS) {
+            self.backlog.add(|| Arc::clone(&event));
+        }
+        let missed = reaches(&past, self.from_ms).then(|| throttle.pass())?;
+        if is_end && missed.is_none() {
+            self.recent.miss();
+        }
+        missed.map(|missed| (Arc::clone(&event), missed))
     }
 
-    /// Logs events, or keeps them for the main thread if they are many. Returns whether it has to
-    /// [go on](Self::go_on) with them now.
+    /// Records and logs a hold of another process. Like a loss, it counts however short it was.
+    pub(crate) fn record_orphan(&self, event: HistoryEvent) {
+        let event = Arc::new(event);
+        self.backlog.add(|| Arc::clone(&event));
+        if self.from_ms != u64::MAX {
+            let Some(missed) = self.ended.pass() else { return self.recent.miss() };
+            self.write((event, missed));
+        }
+    }
+
+    /// Logs events, or defers them if they are many. Returns whether the caller must have the main
+    /// thread call [`log_deferred`](Self::log_deferred).
     #[must_use]
-    pub(crate) fn log(&self, events: Vec<Event>) -> bool {
-        let mut later = locked(&self.later);
-        let is_busy = later.is_busy;
+    pub(crate) fn log(&self, events: Vec<Admitted>) -> bool {
+        let mut deferred = locked(&self.deferred);
+        let is_busy = deferred.is_busy;
         if is_busy || events.len() > AT_ONCE {
-            later.events.extend(events);
-            later.is_busy = true;
+            deferred.events.extend(events);
+            deferred.is_busy = true;
             return !is_busy;
         }
-        drop(later);
+        drop(deferred);
         events.into_iter().for_each(|event| self.write(event));
         false
     }
 
-    /// Logs some of the events that were kept. Returns whether there are more.
-    pub(crate) fn go_on(&self) -> bool {
-        let mut later = locked(&self.later);
-        let count = later.events.len().min(AT_ONCE);
-        let some: Vec<Event> = later.events.drain(..count).collect();
+    /// Logs some deferred events. Returns whether there are more.
+    pub(crate) fn log_deferred(&self) -> bool {
+        let mut deferred = locked(&self.deferred);
+        let count = deferred.events.len().min(AT_ONCE);
+        let some: Vec<Admitted> = deferred.events.drain(..count).collect();
         let is_busy = !some.is_empty();
-        later.is_busy = is_busy;
-        drop(later);
+        deferred.is_busy = is_busy;
+        drop(deferred);
         some.into_iter().for_each(|event| self.write(event));
         is_busy
     }
 
-    fn write(&self, Event { name, session, mode, past, who, missed }: Event) {
+    fn write(&self, (event, missed): Admitted) {
         gap(missed);
-        let description = who.map(|who| who.describe()).unwrap_or_default();
-        let peer = description.peer.as_deref().unwrap_or_default();
-        let (holder, mode, identity) = (&SessionLabel(&description), &ModeText(mode), &Verified(&description));
-        let (held_ms, waited_ms, ended) = match past {
-            Past::Granted { waited_ms } => {
-                tracing::info!(
-                    target: HISTORY_TARGET,
-                    MESSAGE_ID = ids::LOCK_GRANTED, LOCK = %name, SESSION = %session, HOLDER = %holder, PEER = peer,
-                    IDENTITY = %identity, MODE = %mode, WAITED_MS = waited_ms,
-                    "session {session} ({holder}) was granted the lock {name} after {waited_ms} ms"
-                );
-                return;
-            }
-            Past::Ended { held_ms, waited_ms, end } => {
-                let ended = &EndText(end, description.revocation.as_deref());
-                tracing::info!(
-                    target: HISTORY_TARGET,
-                    MESSAGE_ID = ids::LOCK_ENDED, LOCK = %name, SESSION = %session, HOLDER = %holder, PEER = peer,
-                    IDENTITY = %identity, MODE = %mode, HELD_MS = held_ms, WAITED_MS = waited_ms, ENDED = %ended,
-                    "session {session} ({holder}) held the lock {name} for {held_ms} ms: {ended}"
-                );
-                (Some(held_ms), waited_ms, ended.to_string())
-            }
-            Past::GaveUp { waited_ms, why } => {
-                let ended = wait_end_text(why);
-                tracing::info!(
-                    target: HISTORY_TARGET,
-                    MESSAGE_ID = ids::WAIT_ENDED, LOCK = %name, SESSION = %session, HOLDER = %holder, PEER = peer,
-                    IDENTITY = %identity, MODE = %mode, WAITED_MS = waited_ms, ENDED = ended,
-                    "session {session} ({holder}) waited {waited_ms} ms for the lock {name}, in vain: {ended}"
-                );
-                (None, waited_ms, ended.to_owned())
-            }
-        };
-        let mode = mode.to_string();
-        let introduction = description.introduction.map(|introduction| *introduction).unwrap_or_default();
-        let identity = description.identity.filter(|identity| identity.is_known()).map(|identity| identity.to_string());
-        let end = End { session, introduction, identity, mode, at_ms: now_ms(), ago_ms: 0, held_ms, waited_ms, ended };
-        self.recent.add(&name, end);
-    }
-
-    /// Logs a hold of another process. Like a loss, it is logged however short it was.
-    pub(crate) fn orphaned(&self, name: &LockName, hold: OrphanedHold) {
-        self.backlog.add(|| Ending::Orphaned(name.clone(), Box::new(hold.clone())));
-        if self.from_ms == u64::MAX {
-            return;
+        log_event(&event);
+        if event.ended.is_some() {
+            self.recent.add(Arc::unwrap_or_clone(event));
         }
-        let Some(missed) = self.ended.pass() else { return self.recent.miss() };
-        gap(missed);
-        let OrphanedHold { claim, introduction, identity, held_ms, waited_ms, ago_ms, ended, .. } = hold;
-        let (session, mode) = (claim.session, claim.mode());
-        let (said, peer) = (Some(introduction.clone().into()), Some(session.to_string().into()));
-        let description = Description { introduction: said, peer, ..Description::default() };
-        let (holder, mode) = (&SessionLabel(&description), ModeText(mode).to_string());
-        tracing::info!(
-            target: HISTORY_TARGET,
-            MESSAGE_ID = ids::LOCK_ENDED, LOCK = %name, SESSION = %session, HOLDER = %holder,
-            IDENTITY = identity.as_deref(), MODE = mode, HELD_MS = held_ms, WAITED_MS = waited_ms, ENDED = ended,
-            ENDED_AGO_MS = ago_ms,
-            "session {session} ({holder}) of an earlier process held the lock {name} for {held_ms} ms, until \
-             {ago_ms} ms ago: {ended}"
-        );
-        let (held_ms, waited_ms, ended) = (Some(held_ms), waited_ms.unwrap_or(0), ended.to_owned());
-        let end = End { session, introduction, identity, mode, at_ms: now_ms(), ago_ms, held_ms, waited_ms, ended };
-        self.recent.add(name, end);
     }
 
-    /// A session has ended, which is told only with `--audit all`.
+    /// Logs the end of a session, for `--audit all`.
     pub(crate) fn session_ended(
         &self,
         session: SessionId,
@@ -222,8 +160,7 @@ impl History {
     ) {
         let Some(missed) = self.sessions.pass() else { return };
         gap(missed);
-        let peer = description.peer.as_deref().unwrap_or_default();
-        let (holder, identity) = (&SessionLabel(description), &Verified(description));
+        let (holder, peer, identity) = session_fields(description);
         tracing::info!(
             target: HISTORY_TARGET,
             MESSAGE_ID = ids::SESSION_ENDED, SESSION = %session, HOLDER = %holder, PEER = peer, IDENTITY = %identity,
@@ -231,13 +168,12 @@ impl History {
         );
     }
 
-    /// Somebody ends a session.
+    /// Logs that a session is revoked.
     pub(crate) fn revoked(&self, session: SessionId, description: &Description, revocation: &Revocation) {
         let Some(missed) = self.revocations.pass() else { return };
         gap(missed);
-        let peer = description.peer.as_deref().unwrap_or_default();
-        let (holder, identity, Revocation { by, reason, .. }) =
-            (&SessionLabel(description), &Verified(description), revocation);
+        let (holder, peer, identity) = session_fields(description);
+        let Revocation { by, reason, .. } = revocation;
         let after_ms = revocation.left_ms();
         tracing::warn!(
             target: HISTORY_TARGET,
@@ -259,26 +195,45 @@ impl History {
     }
 }
 
-/// How a hold or a wait has ended, in the words of the log.
-pub(crate) fn how_it_ended(past: Past, who: &Description) -> String {
-    match past {
-        Past::Granted { .. } => "granted".to_owned(),
-        Past::Ended { end, .. } => EndText(end, who.revocation.as_deref()).to_string(),
-        Past::GaveUp { why, .. } => wait_end_text(why).to_owned(),
+/// Whether a hold or a wait took at least `from_ms`. If a grant did, so does its end. A loss counts
+/// however short the hold was.
+#[inline]
+fn reaches(past: &Past, from_ms: u64) -> bool {
+    match *past {
+        Past::Granted { waited_ms } | Past::GaveUp { waited_ms, .. } => waited_ms >= from_ms,
+        Past::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
+        Past::Ended { held_ms, waited_ms, .. } => held_ms.max(waited_ms) >= from_ms,
     }
 }
 
-fn wait_end_text(why: WaitEnd) -> &'static str {
-    match why {
-        WaitEnd::TimedOut => "timed out",
-        WaitEnd::Cancelled => "cancelled",
-        WaitEnd::Deadlock => "deadlock",
-        WaitEnd::SessionEnded => "session ended",
-        WaitEnd::Closing => "the daemon grants nothing new",
-    }
+/// Writes an event to the journal, without the fields that are `None`.
+fn log_event(event: &HistoryEvent) {
+    let HistoryEvent { name, introduction, held_ms, waited_ms, ended, orphan, .. } = event;
+    let (session, peer, identity) = (event.claim.session.to_string(), event.peer.as_deref(), event.identity.as_deref());
+    let (fallback, peer, identity) = match orphan {
+        Some(_) => (session.as_str(), None, identity),
+        None => (peer.unwrap_or("unknown"), peer.or(Some("")), identity.or(Some("anyone"))),
+    };
+    let holder = label_parts(introduction, fallback).join(", ");
+    let (ms, ago_ms) = (waited_ms.unwrap_or(0), orphan.as_ref().map(|orphan| orphan.ago_ms));
+    let (id, what) = match (ended, held_ms, ago_ms) {
+        (None, ..) => (ids::LOCK_GRANTED, format!("was granted the lock {name} after {ms} ms")),
+        (Some(how), None, _) => (ids::WAIT_ENDED, format!("waited {ms} ms for the lock {name}, in vain: {how}")),
+        (Some(how), Some(ms), None) => (ids::LOCK_ENDED, format!("held the lock {name} for {ms} ms: {how}")),
+        (Some(how), Some(ms), Some(ago_ms)) => (
+            ids::LOCK_ENDED,
+            format!("of an earlier process held the lock {name} for {ms} ms, until {ago_ms} ms ago: {how}"),
+        ),
+    };
+    tracing::info!(
+        target: HISTORY_TARGET,
+        MESSAGE_ID = id, LOCK = %name, SESSION = session, HOLDER = holder, PEER = peer, IDENTITY = identity,
+        MODE = event.mode_text(), HELD_MS = held_ms.filter(|_| ended.is_some()), WAITED_MS = waited_ms, ENDED = ended,
+        ENDED_AGO_MS = ago_ms, "session {session} ({holder}) {what}"
+    );
 }
 
-/// So many events are missing here.
+/// Logs how many events the rate limit has dropped, if any.
 fn gap(missed: u64) {
     if missed > 0 {
         tracing::info!(
@@ -288,76 +243,50 @@ fn gap(missed: u64) {
     }
 }
 
-/// A session's name and what else it says of itself; where it connected from if it says nothing.
-struct SessionLabel<'a>(&'a Description);
-
-impl fmt::Display for SessionLabel<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Description { introduction, peer, .. } = self.0;
-        let peer = peer.as_deref().unwrap_or("unknown");
-        let Some(said) = introduction else { return f.write_str(peer) };
-        match (&said.name, &said.user, &said.host) {
-            (Some(name), ..) => f.write_str(name)?,
-            (None, Some(user), Some(host)) => write!(f, "{user}@{host}")?,
-            (None, Some(one), None) | (None, None, Some(one)) => f.write_str(one)?,
-            (None, None, None) => f.write_str(peer)?,
-        }
-        let pid = said.pid.map(|pid| format!("pid {pid}"));
-        for detail in [pid.as_ref(), said.command.as_ref(), said.note.as_ref().filter(|note| !note.is_empty())]
-            .into_iter()
-            .flatten()
-        {
-            write!(f, ", {detail}")?;
-        }
-        Ok(())
-    }
-}
-
-/// Who a session verifiably is.
-struct Verified<'a>(&'a Description);
-
-impl fmt::Display for Verified<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.identity {
-            Some(identity) => identity.fmt(f),
-            None => f.write_str("anyone"),
-        }
-    }
-}
-
-struct ModeText(Mode);
-
-impl fmt::Display for ModeText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Mode::Exclusive => f.write_str("exclusive"),
-            Mode::Shared => f.write_str("shared"),
-            Mode::POOL => f.write_str("pool"),
-            Mode::Slots(of) => write!(f, "slots of {of}"),
-        }
-    }
-}
-
-/// How a hold ended, and who has ended the session, if somebody has.
-struct EndText<'a>(HoldEnd, Option<&'a Revocation>);
-
-impl fmt::Display for EndText<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.0, self.1) {
-            (HoldEnd::Lost(reason), _) => write!(f, "lost: {reason}"),
-            (_, Some(revocation)) if revocation.cause != Cause::Connection => revocation.fmt(f),
-            (HoldEnd::SessionEnded, Some(revocation)) if revocation.stop_ms() > 0 => {
-                f.write_str("its connection broke; freed after a lock delay")
-            }
-            (HoldEnd::Released, _) => f.write_str("released"),
-            (HoldEnd::SessionEnded, _) => f.write_str("session ended"),
-        }
-    }
+/// Returns the journal's `HOLDER`, `PEER` and `IDENTITY` of a session.
+fn session_fields(who: &Description) -> (String, &str, String) {
+    let peer = who.peer.as_deref();
+    let holder = label_parts(&who.introduction.clone().unwrap_or_default(), peer.unwrap_or("unknown")).join(", ");
+    (holder, peer.unwrap_or_default(), who.known_identity().unwrap_or_else(|| "anyone".to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::HISTORY_BACKLOG_MAX;
+    use distrilock_engine::{WaitEnd, Want};
+
+    fn name() -> LockName {
+        LockName::parse(b"n").unwrap()
+    }
+
+    fn record(history: &History, past: Past) -> Option<Admitted> {
+        history.record(&name(), past, || (Description::default(), Claim::new(SessionId(1), Want::PLAIN, 0)))
+    }
+
+    /// A grant, a short hold and a long one: `--audit` selects for the journal and the memory, and
+    /// the lock directory gets the long hold in any case.
+    #[test]
+    fn each_sink_gets_its_events() {
+        let released = |held_ms| Past::Ended { held_ms, waited_ms: 0, end: HoldEnd::Released };
+        for (audit, logged, remembered) in [(Audit::Off, 0, 0), (Audit::Locks, 2, 1), (Audit::All, 3, 2)] {
+            let history = History::new(audit);
+            let pasts = [Past::Granted { waited_ms: 1000 }, released(1), released(1000)];
+            let events = Vec::from_iter(pasts.into_iter().filter_map(|past| record(&history, past)));
+            assert_eq!(events.len(), logged);
+            assert!(!history.log(events));
+            assert_eq!((history.recent.ends(&name()).len(), history.backlog.take().list.len()), (remembered, 1));
+        }
+    }
+
+    /// In a flood, an event that no sink has room for is counted, but not created.
+    #[test]
+    fn dropped_events_are_not_created() {
+        let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited_ms: 1000, why: WaitEnd::TimedOut });
+        assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
+        assert!(history.record(&name(), past, || unreachable!()).is_none());
+        assert_eq!(history.backlog.take().missed, 1);
+    }
 
     /// What took a second is told: a grant after a wait, with its end however short, a long hold,
     /// and a wait without a grant. What is short is not, except a loss.
@@ -371,8 +300,8 @@ mod tests {
         let lost = ended(0, 0, HoldEnd::Lost("silent"));
         let told = |audit: Audit| {
             let history = History::new(audit);
-            let has = |some: &[Past]| some.iter().filter(|past| history.has(past)).count();
-            (has(&long), has(&short), history.has(&lost))
+            let has = |some: &[Past]| some.iter().filter(|past| record(&history, **past).is_some()).count();
+            (has(&long), has(&short), record(&history, lost).is_some())
         };
         assert_eq!(told(Audit::Off), (0, 0, false));
         assert_eq!(told(Audit::Locks), (4, 0, true));
@@ -384,17 +313,15 @@ mod tests {
     #[test]
     fn many_events_are_kept() {
         let history = History::new(Audit::All);
-        let (name, past) = (LockName::parse(b"n").unwrap(), Past::Granted { waited_ms: 1000 });
-        let events = |count: usize| -> Vec<Event> {
-            (0..count).filter_map(|_| history.event(&name, SessionId(1), (Mode::Shared, past), || None)).collect()
-        };
+        let past = Past::Granted { waited_ms: 1000 };
+        let events = |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, past)).collect() };
         assert!(!history.log(events(AT_ONCE)));
         assert!(history.log(events(AT_ONCE + 1)));
         assert!(!history.log(events(1)));
-        assert_eq!(locked(&history.later).events.len(), AT_ONCE + 2);
-        while history.go_on() {}
+        assert_eq!(locked(&history.deferred).events.len(), AT_ONCE + 2);
+        while history.log_deferred() {}
         assert!(!history.log(events(1)));
-        assert!(locked(&history.later).events.is_empty());
+        assert!(locked(&history.deferred).events.is_empty());
     }
 
     /// Clients cause as many events of each kind as they can, at the end of one minute and at the

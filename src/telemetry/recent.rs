@@ -7,31 +7,11 @@ use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::history_event::HistoryEvent;
 use crate::base::sync::locked;
 use crate::limits::{RECENT_ENDS_MAX, RECENT_ENDS_PER_LOCK_MAX};
-use distrilock_engine::SessionId;
+use distrilock_engine::Taken;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::Introduction;
-
-/// The end of a hold, or of a wait without a grant.
-#[derive(Clone, Debug)]
-pub(crate) struct End {
-    pub(crate) session: SessionId,
-    pub(crate) introduction: Introduction,
-    /// Who it verifiably is, if more than its address is known.
-    pub(crate) identity: Option<String>,
-    /// How it held the lock or wanted to.
-    pub(crate) mode: String,
-    /// When it was logged, in milliseconds.
-    pub(crate) at_ms: u64,
-    /// How long before that it ended, which may be before this host started.
-    pub(crate) ago_ms: u64,
-    /// How long it held the lock, if it did.
-    pub(crate) held_ms: Option<u64>,
-    pub(crate) waited_ms: u64,
-    /// How it ended.
-    pub(crate) ended: String,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
@@ -42,7 +22,7 @@ pub(crate) struct Recent {
 /// The ends, numbered as they came.
 #[derive(Debug, Default)]
 struct Ends {
-    by_lock: BTreeMap<(LockName, u64), End>,
+    by_lock: BTreeMap<(LockName, u64), HistoryEvent>,
     locks: BTreeMap<u64, LockName>,
 }
 
@@ -54,7 +34,10 @@ fn of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
 impl Recent {
     /// Adds an end. The oldest one goes: of this lock if it has many, so that a busy lock does not
     /// take the place of all others, or of all locks.
-    pub(super) fn add(&self, lock: &LockName, end: End) {
+    pub(super) fn add(&self, mut end: HistoryEvent) {
+        // A share of a pool can be large, and is not shown.
+        end.claim.slots = Taken::default();
+        let lock = &end.name.clone();
         let mut ends = locked(&self.ends);
         let Ends { by_lock, locks } = &mut *ends;
         let number = locks.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -81,7 +64,7 @@ impl Recent {
     }
 
     /// What is known of a lock, the latest first.
-    pub(crate) fn ends(&self, lock: &LockName) -> Vec<End> {
+    pub(crate) fn ends(&self, lock: &LockName) -> Vec<HistoryEvent> {
         locked(&self.ends).by_lock.range(of(lock)).rev().map(|(_, end)| end.clone()).collect()
     }
 }
@@ -89,11 +72,12 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::description::Description;
+    use distrilock_engine::{Claim, SessionId, Want};
 
-    fn end(at_ms: u64) -> End {
-        let (session, introduction, mode, ended) =
-            (SessionId(1), Introduction::default(), String::new(), String::new());
-        End { session, introduction, identity: None, mode, at_ms, ago_ms: 0, held_ms: None, waited_ms: 0, ended }
+    fn end(name: LockName, at_ms: u64) -> HistoryEvent {
+        let claim = Claim::new(SessionId(1), Want::PLAIN, 0);
+        HistoryEvent { at_ms, ..HistoryEvent::ongoing(name, claim, true, Description::default()) }
     }
 
     /// A busy lock forgets only its own past; beyond the limit of all locks, the oldest end goes.
@@ -101,17 +85,17 @@ mod tests {
     fn what_is_forgotten() {
         let (recent, name) = (Recent::default(), |name: &str| LockName::parse(name.as_bytes()).unwrap());
         let times = |lock: &str| recent.ends(&name(lock)).iter().map(|end| end.at_ms).collect::<Vec<_>>();
-        recent.add(&name("nightly"), end(1));
-        recent.add(&name("nightly"), end(2));
+        recent.add(end(name("nightly"), 1));
+        recent.add(end(name("nightly"), 2));
         for at_ms in 0..3 * RECENT_ENDS_MAX as u64 {
-            recent.add(&name("busy"), end(at_ms));
+            recent.add(end(name("busy"), at_ms));
         }
         let latest = 3 * RECENT_ENDS_MAX as u64 - 1;
         assert_eq!((times("busy").len(), times("busy")[0]), (RECENT_ENDS_PER_LOCK_MAX, latest));
         assert_eq!(times("nightly"), [2, 1]);
         assert!(times("night").is_empty());
         for number in 0..RECENT_ENDS_MAX - RECENT_ENDS_PER_LOCK_MAX - 1 {
-            recent.add(&name(&format!("job-{number}")), end(0));
+            recent.add(end(name(&format!("job-{number}")), 0));
         }
         assert_eq!(times("nightly"), [2], "only the oldest one has gone");
         assert_eq!(locked(&recent.ends).by_lock.len(), RECENT_ENDS_MAX);

@@ -19,8 +19,9 @@ use crate::settings::Settings;
 use crate::systemd::ids;
 use crate::systemd::store::{Contents, Store};
 use crate::telemetry::Telemetry;
-use crate::telemetry::backlog::OrphanedHold;
 use crate::telemetry::description::ClientTiming;
+use crate::telemetry::description::Description;
+use crate::telemetry::history_event::{HistoryEvent, Orphan};
 use distrilock_engine::Handed;
 
 /// When a hand-over is given up, and its locks are free. Moments are on this host's clock.
@@ -181,18 +182,14 @@ pub(super) fn report(telemetry: &Telemetry, state: State) {
     for Handed { name, holders, .. } in state.locks.into_iter().map(Handed::from) {
         for holder in holders {
             let (introduction, identity) = sessions.get(&holder.session).cloned().unwrap_or_default();
-            let hold = OrphanedHold {
-                node: None,
-                is_alias: false,
+            telemetry.history.record_orphan(HistoryEvent {
                 introduction,
                 identity,
-                held_ms: now_ms().saturating_sub(holder.since_ms),
-                waited_ms: Some(holder.waited_ms),
-                ago_ms: 0,
-                ended: "the restart of its daemon failed",
-                claim: holder,
-            };
-            telemetry.history.orphaned(&name, hold);
+                held_ms: Some(now_ms().saturating_sub(holder.since_ms)),
+                ended: Some("the restart of its daemon failed".to_owned()),
+                orphan: Some(Orphan { node: None, ago_ms: 0 }),
+                ..HistoryEvent::ongoing(name.clone(), holder, true, Description::default())
+            });
         }
     }
 }

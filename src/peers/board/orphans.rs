@@ -5,7 +5,8 @@ use super::Boards;
 use super::content::Board;
 use crate::account::{Claimant, LockView, PoolShare};
 use crate::storage::board_file::OrphanedBoard;
-use crate::telemetry::backlog::OrphanedHold;
+use crate::telemetry::description::Description;
+use crate::telemetry::history_event::{HistoryEvent, Orphan};
 use distrilock_engine::{Claim, Extent, Mode, Taken};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Member, Share};
@@ -17,15 +18,14 @@ pub(super) fn report(boards: &Boards) {
     let is_of_this_host = |board: &Board| files.network().is_none() || board.node == boards.node;
     for orphaned in files.claim_orphaned_boards(is_of_this_host) {
         for lock in &orphaned.board.locks {
-            let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
             for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
-                boards.telemetry.history.orphaned(&name, hold);
+                boards.telemetry.history.record_orphan(hold);
             }
         }
     }
 }
 
-fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<OrphanedHold> {
+fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<HistoryEvent> {
     let (ago_ms, ended) = match orphaned.died_ago_ms {
         Some(ago_ms) => (ago_ms, "its daemon died"),
         None => (orphaned.age_ms, "its daemon died, at this time or later"),
@@ -38,15 +38,14 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
         share.members = members.iter().map(|name| Member::new(name.clone(), Labels::new())).collect();
         (claim.extent, claim.slots) = (Extent::new(Mode::POOL, *take), Taken::Pool(share.into()));
     }
-    Some(OrphanedHold {
-        claim,
+    Some(HistoryEvent {
         is_alias: lock.alias_of.is_some(),
-        node: Some(orphaned.board.node.clone()),
+        orphan: Some(Orphan { node: Some(orphaned.board.node.clone()), ago_ms }),
         introduction: holder.introduction.clone(),
         identity: holder.identity.clone(),
-        held_ms: holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms)),
+        held_ms: Some(holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms))),
         waited_ms: None,
-        ago_ms,
-        ended,
+        ended: Some(ended.to_owned()),
+        ..HistoryEvent::ongoing(LockName::parse(lock.lock.as_bytes()).ok()?, claim, true, Description::default())
     })
 }

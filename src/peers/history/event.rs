@@ -1,16 +1,14 @@
-//! From what the engine and a session know to the events of the history.
+//! Converts a [`HistoryEvent`] to the form in which the lock directory stores it.
 
 use sha2::{Digest, Sha256};
 
 use crate::locks::settings_table::SettingsTable;
-use crate::telemetry::backlog::OrphanedHold;
-use crate::telemetry::description::Description;
-use crate::telemetry::history::how_it_ended;
-use distrilock_engine::{Claim, Extent, Past};
+use crate::telemetry::history_event::HistoryEvent;
+use distrilock_engine::{Claim, Extent};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::HistoryEvent;
+use distrilock_protocol::v1;
 
-/// What tells a hold or a wait from all others. It is made of what a hand-over keeps and a board
+/// Returns the id of a hold or a wait. It is made of what a hand-over keeps and a board
 /// shows, so that a later process arrives at the same number.
 pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -> u64 {
     let Claim { session, since_ms, .. } = claim;
@@ -19,8 +17,8 @@ pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -
     digest[..6].iter().fold(0, |id, byte| id << 8 | u64::from(*byte))
 }
 
-/// Makes the events of a daemon.
-pub(super) struct Events<'a> {
+/// Adds what readers on other hosts need to an event: its host, a common clock, its pool's size.
+pub(super) struct Encoder<'a> {
     pub(super) node: &'a str,
     /// How far the clock that stamps files is ahead of this process's.
     pub(super) ahead_ms: i64,
@@ -28,54 +26,37 @@ pub(super) struct Events<'a> {
     pub(super) settings: &'a SettingsTable,
 }
 
-impl Events<'_> {
+impl Encoder<'_> {
     /// A time of this process on the clock that stamps files.
     pub(super) fn at(&self, here_ms: u64) -> u64 {
         here_ms.saturating_add_signed(self.ahead_ms)
     }
 
-    /// A hold or a wait that goes on.
-    pub(super) fn open(&self, name: &LockName, claim: &Claim, is_held: bool, who: Description) -> HistoryEvent {
-        let mut event = HistoryEvent::default();
-        (event.lock, event.session, event.node) = (name.to_string(), claim.session.to_string(), self.node.to_owned());
-        event.introduction = who.introduction.map(|introduction| *introduction).unwrap_or_default();
-        event.identity = who.identity.filter(|identity| identity.is_known()).map(|identity| identity.to_string());
-        event.peer = who.peer.as_deref().map(str::to_owned);
-        event.asked_at_ms = self.at(claim.since_ms).saturating_sub(claim.waited_ms);
-        event.granted_at_ms = is_held.then(|| self.at(claim.since_ms));
-        extent_of(claim, &mut event);
-        if let Some(pool) = self.settings.get(name.as_str()).filter(|_| event.mode == "pool") {
-            event.slots = pool.size.or(u32::try_from(pool.members.len()).ok()).filter(|size| *size > 0);
-        }
-        event
-    }
-
-    pub(super) fn ended(&self, name: &LockName, claim: &Claim, past: Past, who: Description) -> HistoryEvent {
-        let (is_held, took_ms) = match past {
-            Past::Ended { held_ms, .. } => (true, held_ms),
-            Past::GaveUp { waited_ms, .. } | Past::Granted { waited_ms } => (false, waited_ms),
+    pub(super) fn encode(&self, event: &HistoryEvent) -> v1::HistoryEvent {
+        let HistoryEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
+        let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
+        let since_ms = match orphan {
+            Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
+            None => self.at(claim.since_ms),
         };
-        let ended = how_it_ended(past, &who);
-        let mut event = self.open(name, claim, is_held, who);
-        (event.ended_at_ms, event.ended) = (Some(self.at(claim.since_ms).saturating_add(took_ms)), Some(ended));
-        event
-    }
-
-    pub(super) fn orphaned(&self, name: &LockName, hold: OrphanedHold, now_ms: u64) -> HistoryEvent {
-        let mut event = self.open(name, &hold.claim, true, Description::default());
-        let ended_at_ms = self.at(now_ms).saturating_sub(hold.ago_ms);
-        let granted_at_ms = ended_at_ms.saturating_sub(hold.held_ms);
-        event.node = hold.node.unwrap_or(event.node);
-        (event.introduction, event.identity) = (hold.introduction, hold.identity);
-        event.asked_at_ms = granted_at_ms.saturating_sub(hold.waited_ms.unwrap_or(0));
-        (event.granted_at_ms, event.ended_at_ms) = (Some(granted_at_ms), Some(ended_at_ms));
-        event.ended = Some(hold.ended.to_owned());
-        event
+        let mut stored = v1::HistoryEvent::default();
+        (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
+        stored.node = orphan.as_ref().and_then(|orphan| orphan.node.as_deref()).unwrap_or(self.node).to_owned();
+        (stored.introduction, stored.identity) = (event.introduction.clone(), event.identity.clone());
+        (stored.peer, stored.ended) = (event.peer.as_deref().map(str::to_owned), event.ended.clone());
+        stored.asked_at_ms = since_ms.saturating_sub(claim.waited_ms);
+        stored.granted_at_ms = held_ms.map(|_| since_ms);
+        stored.ended_at_ms = event.ended.as_ref().map(|_| since_ms.saturating_add(took_ms));
+        extent_of(claim, &mut stored);
+        if let Some(pool) = self.settings.get(name.as_str()).filter(|_| stored.mode == "pool") {
+            stored.slots = pool.size.or(u32::try_from(pool.members.len()).ok()).filter(|size| *size > 0);
+        }
+        stored
     }
 }
 
 /// Adds how much of the lock a claim has or wants.
-fn extent_of(claim: &Claim, event: &mut HistoryEvent) {
+fn extent_of(claim: &Claim, event: &mut v1::HistoryEvent) {
     event.mode = claim.mode().into();
     match claim.extent {
         Extent::Exclusive | Extent::Shared => {}

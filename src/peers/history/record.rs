@@ -20,7 +20,7 @@ pub(super) enum Record {
     Over(u64),
     /// All of a hold, or of a wait without a grant.
     End(u64, HistoryEvent),
-    /// The same as far as a later process could find out. An `End` knows better.
+    /// A hold as a later process reconstructed it. An `End` takes precedence.
     Late(u64, HistoryEvent),
     /// Something is missing in this period.
     Gap(Gap),

@@ -8,7 +8,7 @@ use std::io;
 
 use super::appender::{Appender, Batch};
 use super::earlier;
-use super::event::{Events, id_of};
+use super::event::{Encoder, id_of};
 use super::prune::Bound;
 use super::record::{Closing, Gap, GapCause, Record};
 use crate::base::clock::now_ms;
@@ -17,10 +17,9 @@ use crate::locks::{Locks, Shards};
 use crate::peers::state::PeerState;
 use crate::storage::board_file::ReadBoards;
 use crate::telemetry::backlog::{Backlog, Ending, Endings};
-use crate::telemetry::description::Description;
-use distrilock_engine::{Claim, SessionId};
+use crate::telemetry::history_event::HistoryEvent;
+use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::HistoryEvent;
 
 /// How a hold ends whose end did not get into the backlog.
 pub(super) const NO_END: &str = "no end recorded";
@@ -36,24 +35,15 @@ pub(super) struct Sources<'a> {
     pub(super) started_ms: u64,
 }
 
-/// A hold or a wait that goes on. Its event would take three times the memory.
+/// A hold or a wait that has not ended.
 struct Open {
-    name: LockName,
-    claim: Claim,
-    is_held: bool,
-    who: Description,
+    event: HistoryEvent,
     /// The length of its line.
     bytes: u32,
     /// Whether the current segment has it.
     is_written: bool,
     /// It was gone at the last look. Its end may be on its way to the backlog.
     is_gone: bool,
-}
-
-impl Open {
-    fn event(&self, events: &Events<'_>) -> HistoryEvent {
-        events.open(&self.name, &self.claim, self.is_held, self.who.clone())
-    }
 }
 
 /// The holds and waits that have lasted long enough, by their numbers; `None` for known ones.
@@ -130,19 +120,19 @@ impl<'a> Writer<'a> {
         }
         let ahead_ms = peers.server_clock.rough_ahead_ms(files).inspect_err(|_| self.changes = None)?;
         let settings = locks.name_settings.current();
-        let events = Events { node, ahead_ms, settings: &settings };
-        let ended = self.add_endings(&events, backlog.take(), now_ms);
+        let encoder = Encoder { node, ahead_ms, settings: &settings };
+        let ended = self.add_endings(&encoder, backlog.take());
         if let Some((lasting, is_all)) = lasting {
-            let has_all = self.follow(&events, lasting, is_all, &ended) && is_all;
-            let from_ms = events.at(self.looked_ms.saturating_sub(HISTORY_FROM_MS));
+            let has_all = self.follow(&encoder, lasting, is_all, &ended) && is_all;
+            let from_ms = encoder.at(self.looked_ms.saturating_sub(HISTORY_FROM_MS));
             self.unlisted_ms = self.unlisted_ms.or(Some(from_ms)).filter(|_| !has_all);
         }
         self.looked_ms = now_ms;
         if !is_due && !self.is_behind() && self.open.values().all(|open| open.is_written) {
             return Ok(false);
         }
-        let lines = if self.is_off { Vec::new() } else { self.all_lines(&events, now_ms) };
-        let batch = Batch { lines: &lines, started_ms: events.at(started_ms), now_ms: events.at(now_ms), closing };
+        let lines = if self.is_off { Vec::new() } else { self.all_lines(&encoder, now_ms) };
+        let batch = Batch { lines: &lines, started_ms: encoder.at(started_ms), now_ms: encoder.at(now_ms), closing };
         self.appender.append(files, &batch)?;
         self.open.values_mut().for_each(|open| open.is_written = true);
         (self.lines, self.missed_from_ms, self.written_unlisted_ms) = (Vec::new(), None, self.unlisted_ms);
@@ -173,8 +163,9 @@ impl<'a> Writer<'a> {
                     continue;
                 }
                 let who = self.sources.locks.mailboxes.description(claim.session);
-                if who.alias_of(&name).is_none() {
-                    let open = Open { name, claim, is_held, who, bytes: 0, is_written: false, is_gone: false };
+                let event = HistoryEvent::ongoing(name, claim, is_held, who);
+                if !event.is_alias {
+                    let open = Open { event, bytes: 0, is_written: false, is_gone: false };
                     lasting.insert(id, Some(open.into()));
                 }
             }
@@ -183,7 +174,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the numbers of what has ended.
-    fn add_endings(&mut self, events: &Events<'_>, endings: Endings, now_ms: u64) -> HashSet<u64> {
+    fn add_endings(&mut self, encoder: &Encoder<'_>, endings: Endings) -> HashSet<u64> {
         let mut ended = HashSet::new();
         if endings.missed > 0 {
             self.miss();
@@ -194,28 +185,20 @@ impl<'a> Writer<'a> {
                     self.statuses.insert((name, session), (status, at_ms));
                 }
                 // A path through a link is held under two names, and counts under one.
-                Ending::Claim { name, who, .. } if who.alias_of(&name).is_some() => {}
-                Ending::Claim { name, claim, past, who } => {
-                    let mut event = events.ended(&name, &claim, past, who);
-                    let id = id_of(events.node, &name, &claim, event.granted_at_ms.is_some());
-                    if event.granted_at_ms.is_some() {
-                        let status = self.statuses.remove(&(name, claim.session));
-                        event.status = status.filter(|(_, at_ms)| *at_ms >= claim.since_ms).map(|(status, _)| status);
+                Ending::Event(event) if event.is_alias => {}
+                Ending::Event(event) => {
+                    let HistoryEvent { name, claim, held_ms, .. } = &*event;
+                    let mut stored = encoder.encode(&event);
+                    let id = id_of(&stored.node, name, claim, held_ms.is_some());
+                    if event.orphan.is_some() {
+                        self.add(&Record::Late(id, stored));
+                        continue;
                     }
+                    let status = held_ms.and_then(|_| self.statuses.remove(&(name.clone(), claim.session)));
+                    stored.status = status.filter(|(_, at_ms)| *at_ms >= claim.since_ms).map(|(status, _)| status);
                     ended.insert(id);
                     self.open.remove(&id);
-                    self.add(&Record::End(id, event));
-                }
-                Ending::Skipped { name, claim, who } => {
-                    let mut event = events.open(&name, &claim, false, who);
-                    (event.ended_at_ms, event.ended) =
-                        (Some(event.asked_at_ms), Some(HistoryEvent::SKIPPED.to_owned()));
-                    self.add(&Record::End(id_of(events.node, &name, &claim, false), event));
-                }
-                Ending::Orphaned(_, hold) if hold.is_alias => {}
-                Ending::Orphaned(name, hold) => {
-                    let id = id_of(hold.node.as_deref().unwrap_or(events.node), &name, &hold.claim, true);
-                    self.add(&Record::Late(id, events.orphaned(&name, *hold, now_ms)));
+                    self.add(&Record::End(id, stored));
                 }
             }
         }
@@ -227,21 +210,21 @@ impl<'a> Writer<'a> {
     }
 
     /// Brings what goes on up to date. Returns whether there was room for all of it.
-    fn follow(&mut self, events: &Events<'_>, lasting: Lasting, is_all: bool, ended: &HashSet<u64>) -> bool {
-        let mut gone: Vec<(u64, HistoryEvent)> = Vec::new();
+    fn follow(&mut self, encoder: &Encoder<'_>, lasting: Lasting, is_all: bool, ended: &HashSet<u64>) -> bool {
+        let mut gone = Vec::new();
         let mut is_unsure = false;
         self.open.retain(|id, open| {
             // Beyond the limit, a hold that was not seen may well go on.
-            if lasting.contains_key(id) || open.is_held && !is_all {
+            if lasting.contains_key(id) || open.event.held_ms.is_some() && !is_all {
                 return true;
             }
-            let stays = open.is_held && !std::mem::replace(&mut open.is_gone, true);
+            let stays = open.event.held_ms.is_some() && !std::mem::replace(&mut open.is_gone, true);
             is_unsure |= stays;
-            gone.extend((!stays).then(|| (*id, open.event(events))));
+            gone.extend((!stays).then(|| (*id, encoder.encode(&open.event))));
             stays
         });
         for (id, mut event) in gone {
-            (event.ended_at_ms, event.ended) = (Some(events.at(self.looked_ms)), Some(NO_END.to_owned()));
+            (event.ended_at_ms, event.ended) = (Some(encoder.at(self.looked_ms)), Some(NO_END.to_owned()));
             self.add(&if event.granted_at_ms.is_some() { Record::Late(id, event) } else { Record::Over(id) });
         }
         self.changes.take_if(|_| is_unsure);
@@ -251,7 +234,7 @@ impl<'a> Writer<'a> {
             if bytes >= self.bound.write_bytes() {
                 return false;
             }
-            let line_bytes = Record::Open(id, open.event(events)).line().len();
+            let line_bytes = Record::Open(id, encoder.encode(&open.event)).line().len();
             bytes += line_bytes;
             open.bytes = u32::try_from(line_bytes).unwrap_or(u32::MAX);
             self.open.insert(id, open);
@@ -272,7 +255,7 @@ impl<'a> Writer<'a> {
     }
 
     /// All that the segment lacks.
-    fn all_lines(&mut self, events: &Events<'_>, now_ms: u64) -> Vec<u8> {
+    fn all_lines(&mut self, encoder: &Encoder<'_>, now_ms: u64) -> Vec<u8> {
         let files = &self.sources.locks.storage.files;
         let mut lines = self.lines.clone();
         if !self.appender.continues(files, true) {
@@ -283,14 +266,14 @@ impl<'a> Writer<'a> {
             lines.extend(Record::Unlisted(self.unlisted_ms).line());
         }
         for (id, open) in self.open.iter().filter(|(_, open)| !open.is_written) {
-            lines.extend(Record::Open(*id, open.event(events)).line());
+            lines.extend(Record::Open(*id, encoder.encode(&open.event)).line());
         }
-        let (node, until_ms) = (events.node.to_owned(), events.at(now_ms));
-        let missed = |from_ms| Gap { from_ms: events.at(from_ms), until_ms, cause: GapCause::Missed, node };
+        let (node, until_ms) = (encoder.node.to_owned(), encoder.at(now_ms));
+        let missed = |from_ms| Gap { from_ms: encoder.at(from_ms), until_ms, cause: GapCause::Missed, node };
         let mut gaps = Vec::from_iter(self.missed_from_ms.map(missed));
         // Readers see such daemons only while their boards are there.
         if self.releases_ms.is_none_or(|looked_ms| now_ms - looked_ms >= HISTORY_RELEASES_EVERY_MS) {
-            let from_ms = events.at(self.releases_ms.replace(now_ms).unwrap_or(self.sources.started_ms));
+            let from_ms = encoder.at(self.releases_ms.replace(now_ms).unwrap_or(self.sources.started_ms));
             gaps.extend(earlier::gaps(files, &mut ReadBoards::default(), from_ms, until_ms).unwrap_or_default());
         }
         lines.extend(gaps.into_iter().flat_map(|gap| Record::Gap(gap).line()));

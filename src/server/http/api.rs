@@ -184,8 +184,8 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
         let (known, (dialect, transport)) = (mailbox.description(), mailbox.facts.kind());
         SessionEntry {
             session: session.to_string(),
+            identity: known.known_identity(),
             introduction: known.introduction.map(|introduction| *introduction).unwrap_or_default(),
-            identity: known.identity.filter(|identity| identity.is_known()).map(|identity| identity.to_string()),
             peer: known.peer.as_deref().unwrap_or_default().to_owned(),
             transport: transport.word(),
             dialect: dialect.word(),
@@ -229,14 +229,14 @@ pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<
     let (now_ms, recent) = (now_ms(), &shared.telemetry.history.recent);
     let ends = recent.ends(&lock).into_iter().map(|end| HistoryEntry {
         what: if end.held_ms.is_some() { "held" } else { "waited" },
-        session: end.session.to_string(),
+        session: end.claim.session.to_string(),
+        mode: end.mode_text(),
         introduction: end.introduction,
         identity: end.identity,
-        mode: end.mode,
-        age_ms: now_ms.saturating_sub(end.at_ms).saturating_add(end.ago_ms),
+        age_ms: now_ms.saturating_sub(end.at_ms).saturating_add(end.orphan.map_or(0, |orphan| orphan.ago_ms)),
         held_ms: end.held_ms,
-        waited_ms: end.waited_ms,
-        ended: end.ended,
+        waited_ms: end.waited_ms.unwrap_or(0),
+        ended: end.ended.unwrap_or_default(),
     });
     let history = HistoryBody {
         ends: ends.collect(),
