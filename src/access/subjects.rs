@@ -20,7 +20,7 @@ pub(super) struct Subjects {
     /// The subjects of each pattern.
     certificates: Vec<u32>,
     patterns: Globs,
-    /// The same in lower case, for names of hosts, in which letter case means nothing (RFC 4343).
+    /// `patterns` in lower case, for host names, which are case-insensitive (RFC 4343).
     patterns_of_hosts: Globs,
 }
 

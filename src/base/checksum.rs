@@ -6,7 +6,7 @@ pub fn fnv1a(bytes: &[u8]) -> u32 {
     fnv1a_after(0x811c_9dc5, bytes)
 }
 
-/// The same for a text that continues one with this checksum.
+/// Extends the checksum `before` over more bytes.
 #[must_use]
 pub fn fnv1a_after(before: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(before, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))

@@ -212,10 +212,7 @@ impl Listeners {
 
     fn note(&mut self, address: Address) -> Result<(), StartError> {
         if let Address::Unix(path) = &address {
-            match MadeSocket::at(path) {
-                Ok(made) => self.made.push(made),
-                Err(error) => return Err(StartError::Listen { address, error }),
-            }
+            self.made.push(MadeSocket::at(path).map_err(|error| StartError::Listen { address, error })?);
         }
         Ok(())
     }

@@ -376,6 +376,13 @@ impl Daemon {
         self.tasks.push(tokio::spawn(report::report(Arc::clone(shared), Arc::clone(notifier))));
     }
 
+    fn end_tasks(&self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        self.wake_ups.iter().for_each(|wake_ups| wake_ups.leave());
+        self.shared.deadlocks.end();
+        self.shared.boards.end();
+    }
+
     /// Serves until a signal ends the daemon.
     async fn serve(mut self, mut signals: Signals, hang_up: Signal, mut keeper: Keeper) -> Result<(), StartError> {
         let path = self.shared.locks.storage.files.directory().display().to_string();
@@ -438,10 +445,8 @@ impl Daemon {
 
     /// Hands all sessions to the next process. Returns whether it could.
     async fn hand_over(&self, store: &Store) -> bool {
-        self.accepting.iter().chain(&self.tasks).for_each(JoinHandle::abort);
-        self.wake_ups.iter().for_each(|wake_ups| wake_ups.leave());
-        self.shared.deadlocks.end();
-        self.shared.boards.end();
+        self.accepting.iter().for_each(JoinHandle::abort);
+        self.end_tasks();
         match hand_over::hand_over(&self.shared, &self.threads, store, self.directory_id).await {
             Ok(count) => {
                 tracing::info!(
@@ -480,10 +485,7 @@ impl Daemon {
         self.made.clear();
         self.end_sessions().await;
         lease_watch::let_holders_stop(&self.shared.locks, &self.notifier).await;
-        self.tasks.iter().for_each(JoinHandle::abort);
-        self.wake_ups.iter().for_each(|wake_ups| wake_ups.leave());
-        self.shared.deadlocks.end();
-        self.shared.boards.end();
+        self.end_tasks();
         let _ = timeout(STORAGE_REST, self.shared.locks.effects_done()).await;
         self.shared.history.close(Closing::Stop).await;
         // Several daemons may stop at the same time, and be in each other's way.

@@ -39,7 +39,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The same for HTTP: a health check may have to wait for two pauses, and has little patience.
+/// The longest pause for HTTP: a health check may have to wait for two, and times out soon.
 const HTTP_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A listener, and what its connections begin with.

@@ -48,7 +48,6 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// Bytes that the socket has not taken yet.
     output: Vec<u8>,
-    outbox_bytes_max: usize,
     /// Some of the output has not been offered to the socket yet.
     unsent: bool,
     /// What the session waits for since its last turn.
@@ -106,9 +105,8 @@ impl Connection {
         let Opened { stream, peer, codec, first, mailbox: OpenedMailbox { id, mailbox } } = opened;
         tracing::debug!(SESSION = %id, PEER = peer, "session {id} from {peer}");
         mailbox.facts.has_socket(stream.as_fd().as_raw_fd(), shared.settings.default_delay_ms());
-        let outbox_bytes_max = shared.settings.outbox_bytes;
         let session = Session::new(id, shared, Arc::clone(&mailbox), codec);
-        Self::new(stream, peer, session, mailbox, first, Vec::new(), outbox_bytes_max)
+        Self::new(stream, peer, session, mailbox, first, Vec::new())
     }
 
     /// Continues a connection of the previous process. Returns `None` if its socket cannot be
@@ -116,7 +114,7 @@ impl Connection {
     pub(super) async fn resume(shared: Arc<Shared>, parts: Parts) -> Option<Self> {
         let Parts { accepted, peer, mut session, mailbox, input, output } = parts;
         match Stream::new(accepted, shared.settings.dead_after) {
-            Ok(stream) => Some(Self::new(stream, peer, session, mailbox, input, output, shared.settings.outbox_bytes)),
+            Ok(stream) => Some(Self::new(stream, peer, session, mailbox, input, output)),
             Err(error) => {
                 tracing::debug!(PEER = peer, "session {} of {peer} ended: {error}", session.id());
                 while !session.leave(&mut TimeSlice::begin()) {
@@ -134,7 +132,6 @@ impl Connection {
         mailbox: Arc<Mailbox>,
         input: Vec<u8>,
         output: Vec<u8>,
-        outbox_bytes_max: usize,
     ) -> Self {
         mailbox.connected_from(peer.into());
         // The socket does not know the token that the client showed to the previous process.
@@ -158,7 +155,6 @@ impl Connection {
             unsent: !output.is_empty(),
             input,
             output,
-            outbox_bytes_max,
             batch: Wait::Over,
             left: None,
             timer: None,
@@ -423,20 +419,13 @@ impl Connection {
     /// for room, checks from time to time whether the client is gone.
     fn set_timer(&mut self) {
         let check = self.is_held_up().then(|| Instant::now() + Duration::from_millis(HANG_UP_CHECK_MS));
-        let deadline = match (self.waits_for.deadline, check) {
-            (None, None) => {
-                self.timer = None;
-                return;
-            }
-            (deadline, None) => deadline,
-            (_, Some(check)) => {
-                if self.timer.as_ref().is_some_and(|timer| timer.deadline().into_std() <= check) {
-                    return;
-                }
-                Some(check)
-            }
+        if self.timer.as_ref().zip(check).is_some_and(|(timer, check)| timer.deadline().into_std() <= check) {
+            return;
+        }
+        let Some(deadline) = check.or(self.waits_for.deadline).map(tokio::time::Instant::from_std) else {
+            self.timer = None;
+            return;
         };
-        let Some(deadline) = deadline.map(tokio::time::Instant::from_std) else { return };
         if self.timer.as_ref().is_none_or(|timer| timer.deadline() != deadline) {
             self.timer = Some(Box::pin(tokio::time::sleep_until(deadline)));
         }
@@ -521,7 +510,7 @@ impl Connection {
         self.charge();
         // Its part is what it may have, or less than what is left for others.
         let has_room = self.charged == 0 || self.buffers().admits(self.charged as usize, 0);
-        let most = if has_room { self.outbox_bytes_max } else { BUFFER_BYTES_ALWAYS };
+        let most = if has_room { self.session.shared().settings.outbox_bytes } else { BUFFER_BYTES_ALWAYS };
         if self.output.len() > most {
             self.session.give_up(self.output.len(), most);
             self.output = Vec::new();

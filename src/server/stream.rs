@@ -86,7 +86,7 @@ pub(super) enum Accepted {
 }
 
 impl Accepted {
-    /// The same connection, by the lowest descriptor that is free.
+    /// Duplicates the socket to the lowest free descriptor.
     pub(super) fn copy(&self) -> io::Result<Self> {
         match self {
             Self::Tcp(stream) => stream.try_clone().map(Self::Tcp),
@@ -124,7 +124,7 @@ pub(super) fn peer_of(accepted: &Accepted) -> String {
 pub enum Stream {
     /// TCP over IPv4 or IPv6.
     Tcp(TcpStream),
-    /// The same with TLS.
+    /// A TCP socket with TLS.
     Tls(TcpStream, Box<Layer>),
     /// A Unix stream socket.
     Unix(UnixStream),

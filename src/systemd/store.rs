@@ -116,7 +116,7 @@ impl Store {
         pair(stored).map(|ends| Some(Self::with(ends))).ok_or(names)
     }
 
-    /// The same for a process that only looks at it; `None` if it is not exactly one pair.
+    /// Opens the store only to inspect it; `None` if `stored` is not exactly one pair.
     #[must_use]
     pub fn to_look_at(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
         Some(Self { ends: pair(stored)?, memory: Mutex::default() })

@@ -99,7 +99,7 @@ impl Revocation {
         Self::new(cause, "the daemon".into(), reason.into(), after_ms)
     }
 
-    /// The same for a client with these times: it may not be reached, and then works until its own
+    /// Extends the times for a client, which may not be reached, and then works until its own
     /// deadline. That is waited for up to `delay_max_ms`.
     #[must_use]
     pub fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
@@ -113,7 +113,7 @@ impl Revocation {
         fitted
     }
 
-    /// The same once the client has said that it is stopping.
+    /// Returns the revocation as it stands once the client has said that it is stopping.
     #[must_use]
     pub fn acknowledged(&self) -> Self {
         Self { stopped_ms: self.stopped_ms.min(now_ms() + self.stop_ms), ..self.clone() }
@@ -137,7 +137,7 @@ impl Revocation {
         self.until_ms.max(self.stopped_ms)
     }
 
-    /// The same. Each call may return another moment, up to a millisecond apart.
+    /// When the session ends, as an `Instant`. Calls may differ by up to a millisecond.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.end_ms().saturating_sub(now_ms()))

@@ -7,7 +7,12 @@ use rustls::pki_types::CertificateDer;
 use x509_cert::der::Decode;
 use x509_cert::time::{self, Time};
 
-use crate::base::pem::Elements;
+use crate::base::pem::{Element, Elements};
+
+/// Returns the `tbsCertificate` or `tbsCertList`, which has the fields (RFC 5280, 4.1 and 5.1).
+pub(super) fn signed_part(der: &[u8]) -> Option<Element<'_>> {
+    Elements(der).next()?.elements().next()
+}
 
 /// How long a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +25,7 @@ impl Validity {
     /// Reads it from a certificate. Returns `None` if that is none.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let fields = Elements(certificate).next()?.elements().next()?;
+        let fields = signed_part(certificate)?;
         let validity = fields.elements().find_map(|field| time::Validity::from_der(field.whole).ok())?;
         Some(Self { begins: validity.not_before, ends: validity.not_after })
     }

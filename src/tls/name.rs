@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 
-use crate::base::pem::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
+use super::certificate::signed_part;
+use crate::base::pem::{Element, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
 
 /// The longest name that counts: as long as a DNS name can be.
 const NAME_BYTES_MAX: usize = 255;
@@ -37,7 +38,7 @@ pub struct OwnerName {
 /// `None` if it has none of these, or one that no list or log can show.
 #[must_use]
 pub fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
-    let fields = Elements(certificate).next()?.elements().next()?;
+    let fields = signed_part(certificate)?;
     let names: Vec<Element<'_>> = alternative_names(fields).unwrap_or_default();
     let first = |tag| names.iter().find(|name| name.tag == tag).map(|name| name.content);
     // IA5String: ASCII.
@@ -53,27 +54,26 @@ pub fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
 
 /// The host names, in lower case, and the IP addresses for which a certificate is valid.
 pub(crate) fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
-    let names = || alternative_names(Elements(certificate).next()?.elements().next()?);
     let text = |name: Element<'_>| match (name.tag, name.content) {
         (DNS, host) => Some(String::from_utf8_lossy(host).to_ascii_lowercase()),
         (IP_ADDRESS, &[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
         (IP_ADDRESS, bytes) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
         _ => None,
     };
-    names().into_iter().flatten().filter_map(text).collect()
+    signed_part(certificate).and_then(alternative_names).into_iter().flatten().filter_map(text).collect()
 }
 
 /// The subject of a certificate: the fifth field, after a version that may be absent.
 pub(super) fn subject_of<'a>(certificate: &'a CertificateDer<'_>) -> Option<Element<'a>> {
-    let fields = Elements(certificate).next()?.elements().next()?;
+    let fields = signed_part(certificate)?;
     fields.elements().filter(|field| field.tag != VERSION).nth(4).filter(|field| field.tag == SEQUENCE)
 }
 
 /// Whether a certificate names itself as its authority: the third field is its issuer. Nobody else
 /// can revoke such a certificate.
 pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
-    let fields = || Elements(certificate).next()?.elements().next();
-    let issuer = fields().and_then(|fields| fields.elements().filter(|field| field.tag != VERSION).nth(2));
+    let issuer =
+        signed_part(certificate).and_then(|fields| fields.elements().filter(|field| field.tag != VERSION).nth(2));
     issuer.is_some_and(|issuer| subject_of(certificate).is_some_and(|subject| subject.whole == issuer.whole))
 }
 
@@ -145,6 +145,7 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 
     use super::*;
+    use crate::base::pem::Elements;
 
     fn certificate(names: Vec<SanType>, common_name: &str) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();

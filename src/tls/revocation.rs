@@ -7,8 +7,9 @@ use x509_cert::crl::{CertificateList, RevokedCert};
 use x509_cert::der::Decode;
 use x509_cert::time::Time;
 
+use super::certificate::signed_part;
 use super::name::{common_name, subject_of};
-use crate::base::pem::{Element, Elements};
+use crate::base::pem::Element;
 
 const INTEGER: u8 = 0x02;
 
@@ -26,7 +27,7 @@ pub(super) struct CrlInfo {
 
 impl CrlInfo {
     pub(super) fn of(list: &CertificateRevocationListDer<'_>) -> Option<Self> {
-        let fields = Elements(list).next()?.elements().next()?;
+        let fields = signed_part(list)?;
         // The version may be absent.
         let mut fields = fields.elements().filter(|field| field.tag != INTEGER).skip(1);
         let issuer = fields.next()?;
@@ -49,7 +50,7 @@ fn shown(subject: Element<'_>) -> String {
 /// The serial number of a certificate, by which its authority revokes it.
 #[must_use]
 pub fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let fields = Elements(certificate).next()?.elements().next()?;
+    let fields = signed_part(certificate)?;
     fields.elements().find(|field| field.tag == INTEGER).map(|serial| serial.content.to_vec())
 }
 

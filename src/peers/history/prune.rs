@@ -32,7 +32,7 @@ impl Bound {
         self.0 - self.0 / 8
     }
 
-    /// The same where the history has `used` bytes and so many are free. It stops growing before it
+    /// The target size, given the `used` and `free` bytes. The history stops growing before it
     /// has more than is left, since fences and stamps need room on the same file system.
     fn target_bytes_beside(self, used: u64, free: Option<u64>) -> u64 {
         let room = |free: u64| (used.saturating_add(free) / 2).max(used.saturating_sub(self.unchecked_bytes()));

@@ -27,7 +27,7 @@ pub(super) struct Reading {
     pub(super) pruned_ms: u64,
     pub(super) entries: Vec<Arc<Entry>>,
     pub(super) gaps: Vec<Gap>,
-    /// The same entries by name, once a summary needs that.
+    /// `entries` sorted by name, once a summary needs that.
     by_name: OnceCell<Vec<Arc<Entry>>>,
 }
 

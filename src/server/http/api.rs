@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::query::Query;
 use super::response::{Refusal, Response, json};
 use super::site::Site;
-use crate::access::{Demand, Identity, Right};
+use crate::access::Identity;
 use crate::base::clock::now_ms;
 use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
@@ -137,22 +137,16 @@ struct StorageBody {
     server: Option<Server>,
 }
 
-/// The name of a lock that a parameter has.
-fn name(query: &Query<'_>, parameter: &str) -> Result<Option<LockName>, Refusal> {
-    let name = query.get(parameter).map(|name| LockName::parse(name.as_bytes())).transpose();
-    name.map_err(|error| (StatusCode::BAD_REQUEST, format!("{parameter}: {error}")))
-}
-
 /// A page of locks, as the protocol's `list` has it; or one name, even if nobody uses it.
 pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
-    let after = name(query, "after")?;
+    let after = query.lock_name("after")?;
     let all = query.get("here").is_none();
     if all {
         site.shared.boards.read_soon().await;
     }
     // Thousands may ask at the same time.
     let _turn = site.pages.acquire().await.expect("it is never closed");
-    let mut page = match name(query, "lock")? {
+    let mut page = match query.lock_name("lock")? {
         Some(lock) => PartialListing::even_idle(lock, all),
         None => PartialListing::after(after, all),
     };
@@ -198,7 +192,7 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
 
 /// A page of the last runs of jobs, through any daemon of the directory.
 pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
-    let after = name(query, "after")?;
+    let after = query.lock_name("after")?;
     let runs =
         site.shared.boards.runs.recent().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let _turn = site.pages.acquire().await.expect("it is never closed");
@@ -222,10 +216,9 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
 
 /// How the last holds of a lock ended, and the last waits in vain.
 pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
-    let lock = name(query, "lock")?.ok_or((StatusCode::BAD_REQUEST, "say which lock: ?lock=NAME".to_owned()))?;
+    let lock = query.lock_name("lock")?.ok_or((StatusCode::BAD_REQUEST, "say which lock: ?lock=NAME".to_owned()))?;
     let shared = &site.shared;
-    let demand = Demand { right: Right::Look, lock: Some(&lock), want: None };
-    shared.access.check(who, None, demand).map_err(|why| (StatusCode::FORBIDDEN, why))?;
+    site.may_look(who, Some(&lock))?;
     let (now_ms, recent) = (now_ms(), &shared.telemetry.history.recent);
     let ends = recent.ends(&lock).into_iter().map(|end| HistoryEntry {
         what: if end.held_ms.is_some() { "held" } else { "waited" },

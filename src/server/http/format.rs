@@ -8,7 +8,7 @@ use prometheus_client::encoding::prometheus_text;
 pub(super) enum Format {
     /// The one that every reader knows, among them promtool and Telegraf.
     Prometheus,
-    /// The same for a reader that names no format, as scripts do. They look series up by their
+    /// Prometheus text for a reader that names no format. Scripts look series up by their
     /// text, so a bucket has both spellings of its bound: `le="60"` and `le="60.0"`. A reader that
     /// names a format must not get both: `histogram_quantile` adds up buckets of equal bounds
     /// (`coalesceBuckets` in Prometheus's promql/quantile.go).

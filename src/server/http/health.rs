@@ -7,7 +7,7 @@ use hyper::StatusCode;
 
 use super::response::{Refusal, Response, text};
 use super::site::Site;
-use crate::access::{Demand, Identity, Right};
+use crate::access::Identity;
 use crate::health::Diagnosis;
 use crate::server::handshake_slots::DescriptorPool;
 use crate::telemetry::problem::Problem;
@@ -24,8 +24,7 @@ pub(super) fn alive(pool: DescriptorPool) -> Response {
 pub(super) async fn ready(site: &Site, who: &Identity, pool: DescriptorPool) -> Result<Response, Refusal> {
     let (shared, is_short) = (&site.shared, pool == DescriptorPool::Reserve);
     let checkup = if is_short { shared.health_check.latest() } else { shared.health_check.health().await };
-    let may_look = shared.access.check(who, None, Demand { right: Right::Look, lock: None, want: None }).is_ok();
-    let report = Diagnosis::of(shared, &checkup, is_short).report(may_look);
+    let report = Diagnosis::of(shared, &checkup, is_short).report(site.may_look(who, None).is_ok());
     let lines = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     match report.ready {
         true if lines.is_empty() => Ok(text(StatusCode::OK, "ok")),

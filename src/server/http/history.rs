@@ -5,11 +5,10 @@ use hyper::StatusCode;
 use super::query::Query;
 use super::response::{Refusal, Response, json};
 use super::site::Site;
-use crate::access::{Demand, Identity, Right};
+use crate::access::Identity;
 use crate::limits::HISTORY_HTTP_PAGE_BYTES;
 use crate::peers::history::HistoryQuestion;
 use crate::server::write_batch::ended;
-use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::HistoryQuery;
 
 /// A page of events, or of summaries.
@@ -20,16 +19,12 @@ pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, summary
         time.map_err(|_| bad(format!("{parameter}: it must be a number of milliseconds")))
     };
     let mut query = HistoryQuery::default();
-    let lock = given.get("lock").map(|name| LockName::parse(name.as_bytes())).transpose();
-    query.lock = lock.map_err(|error| bad(format!("lock: {error}")))?;
+    query.lock = given.lock_name("lock")?;
     (query.since_ms, query.age_ms, query.until_ms) = (time("since_ms")?, time("age_ms")?, time("until_ms")?);
     (query.after, query.summary) = (given.get("after").map(str::to_owned), summary);
     query.check().map_err(|why| bad(why.to_owned()))?;
     let access = &site.shared.access;
-    if let Some(lock) = &query.lock {
-        let demand = Demand { right: Right::Look, lock: Some(lock), want: None };
-        access.check(who, None, demand).map_err(|why| (StatusCode::FORBIDDEN, why))?;
-    }
+    query.lock.iter().try_for_each(|lock| site.may_look(who, Some(lock)))?;
     let question = HistoryQuestion { query, allowed: access.allowed(who, None), bytes: HISTORY_HTTP_PAGE_BYTES };
     let page = site.shared.history.ask(question).await;
     let page = page.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;

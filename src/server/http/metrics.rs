@@ -45,7 +45,7 @@ type Labels = Vec<(&'static str, String)>;
 enum Samples {
     /// What can rise and fall.
     Gauges(Vec<(Labels, f64)>),
-    /// The same in seconds, if it is known.
+    /// A gauge in seconds, if it is known.
     Seconds(Option<f64>),
     /// What only rises while the daemon lives.
     Counters(Vec<(Labels, u64)>),
@@ -181,11 +181,7 @@ async fn sessions(site: &Site) -> Vec<Family> {
         (vec![("dialect", dialect.to_owned()), ("transport", transport.word().to_owned())], float(count))
     });
     vec![
-        Family {
-            name: "sessions",
-            help: "Sessions, by what they speak and how they are connected",
-            samples: Samples::Gauges(labelled.collect()),
-        },
+        Family::gauges("sessions", "Sessions, by what they speak and how they are connected", labelled.collect()),
         Family::number("sessions_max", "Limit of sessions (--sessions)", site.shared.settings.sessions),
         Family::number("locks", "Locks that sessions hold, each holder counted", totals.held),
         Family::seconds(
@@ -270,7 +266,7 @@ fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
     let server = shared.locks.storage.server();
     let millis =
         |ms: fn(&crate::locks::storage::Server) -> u64| server.as_ref().map(|server| Duration::from_millis(ms(server)));
-    let ready = if health.storage.is_ok() { 1.0 } else { 0.0 };
+    let ready = f64::from(health.storage.is_ok());
     vec![
         Family::gauge("storage_ready", "1 if a file can be created in the lock directory, 0 if not", Some(ready)),
         Family::seconds(
@@ -342,7 +338,7 @@ fn troubles(shared: &Shared) -> Vec<Family> {
 fn daemon(site: &Site, health: &Health) -> Vec<Family> {
     let (shared, uptime_ms) = (&site.shared, now_ms().saturating_sub(site.began_ms));
     let descriptors_max = descriptors_max().and_then(|most| usize::try_from(most).ok());
-    let draining = if shared.locks.is_draining() { 1.0 } else { 0.0 };
+    let draining = f64::from(shared.locks.is_draining());
     let build =
         vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("directory", shared.locks.storage.kind().to_owned())];
     vec![
@@ -357,7 +353,7 @@ fn daemon(site: &Site, health: &Health) -> Vec<Family> {
         Family::gauge(
             "tls_by_kernel",
             "1 if the kernel encrypts new TLS connections, which then survive a restart, 0 if the daemon does",
-            is_by_kernel().map(|is| if is { 1.0 } else { 0.0 }),
+            is_by_kernel().map(f64::from),
         ),
         Family::counter("hand_overs", "Times that sessions were handed to the next process", shared.hand_overs()),
         Family::seconds("uptime", "Since when this process serves", Some(Duration::from_millis(uptime_ms))),

@@ -3,6 +3,7 @@
 use hyper::{StatusCode, Uri};
 
 use super::response::Refusal;
+use distrilock_protocol::name::LockName;
 
 /// The parameters of a request. Their values are names and numbers, which need no escapes (RFC
 /// 3986, section 2.3).
@@ -31,5 +32,11 @@ impl<'a> Query<'a> {
     /// The value of a parameter, if it is there.
     pub(super) fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
+    }
+
+    /// Parses a parameter as a lock name.
+    pub(super) fn lock_name(&self, parameter: &str) -> Result<Option<LockName>, Refusal> {
+        let name = self.get(parameter).map(|name| LockName::parse(name.as_bytes())).transpose();
+        name.map_err(|error| (StatusCode::BAD_REQUEST, format!("{parameter}: {error}")))
     }
 }

@@ -8,6 +8,7 @@ use hyper::{Request, StatusCode};
 use super::response::Refusal;
 use super::site::{Route, Site};
 use crate::access::{Demand, Identity, Right};
+use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Token;
 
 const BEARER: &str = "the Authorization must be: Bearer TOKEN";
@@ -31,6 +32,12 @@ pub(super) fn asker(headers: &HeaderMap, peer: &Arc<Identity>) -> Arc<Identity> 
 }
 
 impl Site {
+    /// Checks that `who` may look at a lock, or at all locks if it is `None`.
+    pub(super) fn may_look(&self, who: &Identity, lock: Option<&LockName>) -> Result<(), Refusal> {
+        let demand = Demand { right: Right::Look, lock, want: None };
+        self.shared.access.check(who, None, demand).map_err(|why| (StatusCode::FORBIDDEN, why))
+    }
+
     /// Who asks for a page: whom the connection proves, or the token of the request (RFC 6750,
     /// section 2.1). Other credentials are for a proxy in front of the daemon.
     pub(super) fn identify<B>(
@@ -65,12 +72,11 @@ impl Site {
             | Route::Summary
             | Route::History => Ok(()),
             Route::Metrics | Route::Sessions | Route::Daemons | Route::Node => {
-                let demand = Demand { right: Right::Look, lock: None, want: None };
-                self.shared.access.check(who, None, demand).map_err(|why| match bearer(request.headers()) {
+                self.may_look(who, None).map_err(|(status, why)| match bearer(request.headers()) {
                     Ok(None) if request.headers().contains_key(AUTHORIZATION) => {
                         (StatusCode::UNAUTHORIZED, format!("{why}; {BEARER}"))
                     }
-                    _ => (StatusCode::FORBIDDEN, why),
+                    _ => (status, why),
                 })
             }
         }

@@ -20,7 +20,7 @@ pub(in crate::server) struct Site {
     pub(super) admission: Admission,
     /// For connections whose request has not been answered.
     pub(super) slots: Arc<HandshakeSlots>,
-    /// The same, for connections that have a descriptor of the reserve.
+    /// Slots for connections that have a descriptor of the reserve.
     pub(in crate::server) slots_in_reserve: Arc<HandshakeSlots>,
     /// Each thread makes one page of locks at a time, and serves others before the next one.
     pub(super) pages: Semaphore,

@@ -6,7 +6,6 @@
 //! protocol gives each value a length, so a value may hold anything; `stderr` escapes what is not
 //! printable.
 
-mod history_target;
 mod queue;
 mod stderr;
 
@@ -19,9 +18,11 @@ use tracing::{Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 
-pub use history_target::HISTORY_TARGET;
 use queue::Queue;
 use stderr::Lines;
+
+/// The target of the history's events, which are logged whatever the log's level is.
+pub const HISTORY_TARGET: &str = "distrilock_history";
 
 /// Where journald reads messages with fields (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
 const SOCKET: &str = "/run/systemd/journal/socket";
