@@ -1,5 +1,5 @@
 //! `peers`, `views` and `monitors` must not revoke, resize or free a lock, not even through
-//! functions of `locks`. This follows calls by their names, so it errs on the side of failing.
+//! functions of `locks`. This follows calls by their names, not by types.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,10 @@ const ENGINE_METHODS: [&str; 4] = ["grant_at_once", "hand_over", "release_at_onc
 
 /// These pass any input to the engine, so a call is judged by the input that its caller builds.
 const SUBMITTERS: [&str; 3] = ["submit", "submit_to_all", "submit_to_shard"];
+
+/// Files and collections have methods of these names too, so the receiver decides.
+const COMMON_NAMES: [&str; 2] = ["drain", "open"];
+const RECEIVERS: [&str; 2] = ["locks.", "mailboxes."];
 
 /// The calls that are meant to end a hold. CONTRIBUTING.md lists their files for review.
 const REVIEWED: [&str; 2] = ["src/monitors/hold_limits.rs: revoke", "src/peers/queue/supersede.rs: replace_older"];
@@ -58,9 +62,9 @@ fn calls(line: &str, name: &str) -> bool {
     line.match_indices(name).any(|(at, _)| {
         let (before, after) = (&line[..at], &line[at + name.len()..]);
         let is_word = !before.ends_with(is_in_identifier) && !after.starts_with(is_in_identifier);
-        // With a range, it is a collection's `drain`.
-        let is_call = after.starts_with('(') && !after.starts_with("(..") && !before.ends_with("fn ");
-        is_word && (is_call || before.ends_with("Locks::") || before.ends_with("Self::"))
+        let is_ours = !COMMON_NAMES.contains(&name) || RECEIVERS.iter().any(|receiver| before.ends_with(*receiver));
+        let is_call = is_ours && after.starts_with('(') && !before.ends_with("fn ");
+        is_word && (is_call || before.ends_with("Locks::") || is_ours && before.ends_with("Self::"))
     })
 }
 
@@ -69,7 +73,9 @@ fn hazard<'a>(line: &'a str, functions: &BTreeSet<&'a str>) -> Option<&'a str> {
     let variants = |prefix| line.split(prefix).skip(1).map(identifier);
     let input = variants("Input::").find(|it| !ADVISORY_INPUTS.contains(it) && !HARMLESS_INPUTS.contains(it));
     let notice = variants("Notice::").find(|it| !HARMLESS_NOTICES.contains(it));
-    input.or(notice).or_else(|| functions.iter().copied().find(|name| calls(line, name)))
+    input
+        .or(notice)
+        .or_else(|| line.split(|c| !is_in_identifier(c)).find(|word| functions.contains(word) && calls(line, word)))
 }
 
 /// The hazards in restricted modules, as `FILE: NAME`.
@@ -112,7 +118,8 @@ fn calls_through_wrappers_are_found() {
         locks.submit(&name, Input::Hint(name), source);
         locks.release_at_once(&name, session, false);
         locks.drain();
-        names.drain(..);
+        names.drain();
+        File::open(path);
         all.for_each(Locks::tidy_up);
         locks.mailboxes.post(session, Notice::Revoked(why));";
     let names = ["set_name_settings", "set_pools", "release_at_once", "drain", "tidy_up", "Revoked"];
