@@ -26,12 +26,12 @@ pub(super) enum Full {
 impl Session {
     /// How many locks it holds or is acquiring.
     fn locks(&self) -> usize {
-        self.held.len() + self.asking.acquiring()
+        self.held.len() + self.requests.acquiring()
     }
 
     /// Brings its part of the daemon's budgets up to date.
     pub(super) fn charge(&mut self) {
-        let (locks, waits, asked) = (self.locks(), self.asking.waits(), self.asking.len());
+        let (locks, waits, asked) = (self.locks(), self.requests.waits(), self.requests.len());
         let beyond = |count: usize, always| u32::try_from(count.saturating_sub(always)).unwrap_or(u32::MAX);
         if let Some(share) = &mut self.rights.share {
             share.charge(locks, waits);
@@ -88,7 +88,7 @@ impl Session {
 
     /// Why it may not wait for one more lock, if it may not.
     fn refusal_of_wait(&self) -> Option<String> {
-        let waits = self.asking.waits();
+        let waits = self.requests.waits();
         if waits >= self.shared.settings.waits_per_session {
             Some(format!("{waits} requests of this session are waiting, which is the limit (--waits-per-session)"))
         } else if waits >= WAITS_ALWAYS && !self.shared.budgets.waits.admits(self.charged.waits as usize, 1) {
@@ -131,7 +131,7 @@ impl Session {
             Some((ErrorWord::Limit, message))
         } else if let Some(message) = self.refusal_of_wait().filter(|_| wait != Wait::No) {
             Some((ErrorWord::Limit, message))
-        } else if let Some(lock) = locks.into_iter().find(|lock| self.asking.acquires(lock)) {
+        } else if let Some(lock) = locks.into_iter().find(|lock| self.requests.acquires(lock)) {
             let message = format!("a request of this session already waits for the lock {lock}");
             Some((ErrorWord::BadRequest, message))
         } else {

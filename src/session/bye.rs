@@ -7,7 +7,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::multi::MultiAcquire;
 use super::work::Work;
-use super::{End, Kind, Session};
+use super::{End, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use distrilock_engine::Withdrawal;
 use distrilock_protocol::name::LockName;
@@ -37,7 +37,7 @@ impl Session {
     pub(super) fn say_bye(&mut self, out: &mut Vec<u8>) {
         if self.bye.is_some()
             && self.end.is_none()
-            && self.asking.is_empty()
+            && self.requests.is_empty()
             && !self.work.iter().any(Work::precedes_bye)
             && let Some(bye) = self.bye.take()
         {
@@ -71,11 +71,12 @@ impl Session {
     /// The names that the session holds, wants or asks about, each once: first what it waits for,
     /// so that nothing more is granted to it, and then what it has.
     pub(super) fn all_names(&mut self) -> Vec<LockName> {
-        let (pending, acquires) = std::mem::take(&mut self.asking).into_parts();
+        let (pending, acquires) = std::mem::take(&mut self.requests).into_parts();
         let gathered = acquires.iter().flat_map(MultiAcquire::gathered).cloned();
         let mut has = BTreeSet::from_iter(std::mem::take(&mut self.held).into_names());
         has.extend(gathered);
-        let (waiting, asking): (Vec<_>, Vec<_>) = pending.into_iter().partition(|pending| pending.kind == Kind::Wait);
+        let (waiting, asking): (Vec<_>, Vec<_>) =
+            pending.into_iter().partition(|pending| pending.kind == RequestKind::Wait);
         has.extend(asking.into_iter().map(|pending| pending.name));
         let waits: BTreeSet<LockName> =
             waiting.into_iter().map(|pending| pending.name).filter(|name| !has.contains(name)).collect();

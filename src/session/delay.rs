@@ -20,7 +20,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::work::Work;
-use super::{End, Kind, Session};
+use super::{End, RequestKind, Session};
 use crate::base::clock::{millis, now_ms};
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
@@ -91,7 +91,7 @@ impl Session {
             self.set_revocation(revoked.why.acknowledged());
         }
         if let Some(revoked) = &mut self.revoked {
-            revoked.is_stopping = revoked.is_stopping || self.asking.iter().all(|it| it.kind != Kind::Release);
+            revoked.is_stopping = revoked.is_stopping || self.requests.iter().all(|it| it.kind != RequestKind::Release);
         }
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }

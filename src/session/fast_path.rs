@@ -12,7 +12,7 @@ impl Session {
     /// Whether nothing is under way: only its client's next message, or a notice, changes that.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_attentive()
-            && self.asking.is_empty()
+            && self.requests.is_empty()
             && self.work.is_empty()
             && self.watching.is_none()
             && self.revoked.is_none()

@@ -20,7 +20,7 @@ pub(super) enum Nesting {
 impl Session {
     pub(super) fn job(&mut self, id: Option<&Id>, Job { within, encloses }: Job, out: &mut Vec<u8>) {
         // The search for deadlocks relies on it.
-        if within.is_some() && (self.holds_any() || self.asking.acquiring() > 0) {
+        if within.is_some() && (self.holds_any() || self.requests.acquiring() > 0) {
             let message = "this session holds a lock or waits for one; send \"within\" before any acquire";
             return self.refuse(id, ErrorWord::BadRequest, message, out);
         }
@@ -104,7 +104,7 @@ impl Session {
 
     pub(super) fn refuse_as_held_around(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
         let refusal = Refusal::new(ErrorWord::Deadlock, held_around(lock));
-        self.say_no(id, Refusal { lock: Some(lock.as_str().into()), ..refusal }, out);
+        self.send_refusal(id, Refusal { lock: Some(lock.as_str().into()), ..refusal }, out);
     }
 
     /// The priority with which a request is queued.

@@ -92,12 +92,12 @@ pub struct Session {
     mailbox: Arc<Mailbox>,
     codec: Codec,
     held: Held,
-    asking: PendingRequests,
+    requests: PendingRequests,
     releases: Vec<MultiRelease>,
     next_request: u64,
     /// Since it last handled notices, it may have closed a cycle of sessions that wait for each
     /// other, if it waits.
-    entangled: bool,
+    needs_deadlock_check: bool,
     /// The last request whose wait was cancelled.
     last_cancelled: Option<RequestId>,
     end: Option<End>,
@@ -141,7 +141,7 @@ enum Reading {
 struct Pending {
     request: RequestId,
     name: LockName,
-    kind: Kind,
+    kind: RequestKind,
     to: ReplyTo,
     /// When an acquire stops waiting.
     #[serde(with = "deadline")]
@@ -149,7 +149,7 @@ struct Pending {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Kind {
+enum RequestKind {
     Try,
     Wait,
     Release,
@@ -205,10 +205,10 @@ impl Session {
             mailbox,
             codec,
             held: Held::default(),
-            asking: PendingRequests::default(),
+            requests: PendingRequests::default(),
             releases: Vec::new(),
             next_request: 0,
-            entangled: false,
+            needs_deadlock_check: false,
             last_cancelled: None,
             end: None,
             bye: None,
@@ -254,7 +254,7 @@ impl Session {
     /// Whether it may receive its next message: requests of version 0.1 are answered one after the
     /// other.
     fn can_receive(&self) -> bool {
-        self.is_attentive() && !self.asking.any_of_v0() && !self.asks_too_much()
+        self.is_attentive() && !self.requests.any_of_v0() && !self.asks_too_much()
     }
 
     /// Whether it is not about to end or to go to the next process, and has read its notices.
@@ -345,9 +345,9 @@ impl Session {
         NOTICES.set(notices);
         self.charge();
         self.mailbox.facts.holds(self.held.len());
-        self.mailbox.facts.set_has_deadline(self.asking.deadline().is_some());
+        self.mailbox.facts.set_has_deadline(self.requests.deadline().is_some());
         // All answers are in: a request that is still pending waits.
-        if !self.unread && std::mem::take(&mut self.entangled) && self.asking.waits() > 0 {
+        if !self.unread && std::mem::take(&mut self.needs_deadlock_check) && self.requests.waits() > 0 {
             self.shared.deadlocks.look();
         }
     }
@@ -356,7 +356,7 @@ impl Session {
     /// own time is over.
     fn expire(&mut self, now: Instant, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         self.end_if_revoked(now, out);
-        while let Some(pending) = self.asking.take_overdue(now) {
+        while let Some(pending) = self.requests.take_overdue(now) {
             let asked = Asked { name: pending.name.clone(), session: self.id, request: pending.request };
             self.withdraw(asked, Withdrawal::TimedOut, out);
             if slice.is_over() {
@@ -378,7 +378,7 @@ impl Session {
                 }
             }
             Notice::Lost { name, reason } => {
-                let gathered = self.asking.gathers(&name) || self.is_held_back(&name) && !self.held.contains(&name);
+                let gathered = self.requests.gathers(&name) || self.is_held_back(&name) && !self.held.contains(&name);
                 self.forget(&name);
                 self.void_held_back(&name, Answer::Lost(reason), out);
                 self.part_gone(&name, &Answer::Lost(reason), out);
@@ -426,10 +426,11 @@ impl Session {
 
     /// The engine has answered a request.
     fn answered(&mut self, name: &LockName, request: RequestId, answer: Answer, out: &mut Vec<u8>) {
-        let Some(pending) = self.asking.remove(request) else { return };
+        let Some(pending) = self.requests.remove(request) else { return };
         // The session holds more than before, for which others may wait; or one wait less of it can
         // end.
-        self.entangled |= pending.kind == Kind::Wait || matches!(answer, Answer::Granted { already: false, .. });
+        self.needs_deadlock_check |=
+            pending.kind == RequestKind::Wait || matches!(answer, Answer::Granted { already: false, .. });
         if !matches!(answer, Answer::Granted { already: false, .. }) {
             self.end_consent(name, request);
         }
@@ -442,13 +443,13 @@ impl Session {
         self.note(&pending, name, &answer);
         if self.bye.is_some() && self.held.contains(name) {
             // It was granted while the session said goodbye.
-            self.ask(name, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+            self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         }
         let is_grant = matches!(answer, Answer::Granted { .. });
         match &pending.to {
             ReplyTo::V0(form, command) => self.reply_v0(*form, *command, name, answer, out),
             ReplyTo::V1(id) => match answer {
-                Answer::Peeked(view) if pending.kind == Kind::PeekAll => {
+                Answer::Peeked(view) if pending.kind == RequestKind::PeekAll => {
                     self.look_everywhere(Question::Peek { id: id.clone(), lock: name.clone(), view }, out);
                 }
                 answer => self.reply_v1(id.as_ref(), name, answer, out),
@@ -463,7 +464,7 @@ impl Session {
         if is_grant {
             self.has_new_losses();
         }
-        if pending.kind == Kind::Release {
+        if pending.kind == RequestKind::Release {
             // A request for several locks had it, since the session held it before.
             self.part_gone(name, &Answer::Cancelled, out);
         }
@@ -472,9 +473,10 @@ impl Session {
     /// Keeps the session's own list of what it holds.
     fn note(&mut self, pending: &Pending, name: &LockName, answer: &Answer) {
         match (pending.kind, answer) {
-            (Kind::Try | Kind::Wait, Answer::Granted { .. }) if matches!(pending.to, ReplyTo::Part(_)) => {}
-            (Kind::Try | Kind::Wait, Answer::Granted { already: false, .. }) => self.keep(name),
-            (Kind::Release, _) | (_, Answer::Lost(_)) => self.forget(name),
+            (RequestKind::Try | RequestKind::Wait, Answer::Granted { .. })
+                if matches!(pending.to, ReplyTo::Part(_)) => {}
+            (RequestKind::Try | RequestKind::Wait, Answer::Granted { already: false, .. }) => self.keep(name),
+            (RequestKind::Release, _) | (_, Answer::Lost(_)) => self.forget(name),
             (_, Answer::Cancelled) => self.last_cancelled = Some(pending.request),
             _ => {}
         }
@@ -483,7 +485,7 @@ impl Session {
     /// The session holds a lock.
     fn keep(&mut self, name: &LockName) {
         if !self.held.contains(name) {
-            self.asking.held_changed(name, true);
+            self.requests.held_changed(name, true);
             self.held.insert(name.clone());
         }
     }
@@ -491,7 +493,7 @@ impl Session {
     /// The session does not hold a lock any more.
     fn forget(&mut self, name: &LockName) {
         if self.held.contains(name) {
-            self.asking.held_changed(name, false);
+            self.requests.held_changed(name, false);
             self.held.remove(name);
             self.end_consent_of_holder(name);
         }
@@ -514,26 +516,26 @@ impl Session {
     fn ask(
         &mut self,
         name: &LockName,
-        kind: Kind,
+        kind: RequestKind,
         to: ReplyTo,
         out: &mut Vec<u8>,
         input: impl FnOnce(Asked) -> LockInput,
     ) {
-        if kind == Kind::Release {
+        if kind == RequestKind::Release {
             self.end_consent_of_holder(name);
         }
         let asked = self.pend(name, kind, to, None);
         self.submit(name, input(asked), out);
     }
 
-    fn pend(&mut self, name: &LockName, kind: Kind, to: ReplyTo, deadline: Option<Instant>) -> Asked {
+    fn pend(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo, deadline: Option<Instant>) -> Asked {
         let request = self.number();
         // Others may wait for what the session has, or an enclosing one.
-        self.entangled |= kind == Kind::Wait && (self.holds_any() || self.nesting == Nesting::Inner);
+        self.needs_deadlock_check |= kind == RequestKind::Wait && (self.holds_any() || self.nesting == Nesting::Inner);
         if deadline.is_some() {
             self.mailbox.facts.set_has_deadline(true);
         }
-        self.asking.add(Pending { request, name: name.clone(), kind, to, deadline });
+        self.requests.add(Pending { request, name: name.clone(), kind, to, deadline });
         Asked { name: name.clone(), session: self.id, request }
     }
 

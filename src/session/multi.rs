@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::newest::Precedence;
-use super::{Kind, Pending, ReplyTo, Session};
+use super::{Pending, ReplyTo, RequestKind, Session};
 use crate::base::clock::now_ms;
 use crate::locks::gathering::{Gathering, Gatherings};
 use distrilock_engine::{Answer, Asked, Input, Mode, RequestId, SessionId, Taken, Want, Withdrawal};
@@ -178,7 +178,7 @@ impl Session {
         let denied = |(lock, want): &(LockName, Want)| Some((lock.clone(), self.denial_of_lock(lock, *want)?));
         if let Some((lock, denial)) = wants.iter().find_map(denied) {
             let refusal = Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(ErrorWord::Denied, denial) };
-            return self.say_no(id.as_ref(), refusal, out);
+            return self.send_refusal(id.as_ref(), refusal, out);
         }
         let none = Labels::new();
         let labels_of = |lock: &LockName| labels.iter().find(|(name, _)| name == lock).map_or(&none, |(_, it)| it);
@@ -187,12 +187,12 @@ impl Session {
             return;
         }
         let by_settings = |(lock, want): &(LockName, Want)| {
-            let misfit = || Some((ErrorWord::Mismatch, self.misfit(lock, *want, labels_of(lock))?));
+            let misfit = || Some((ErrorWord::Mismatch, self.pool_mismatch(lock, *want, labels_of(lock))?));
             Some((lock.clone(), self.refusal_by_settings(lock, wait != Wait::No && !want.no_wait).or_else(misfit)?))
         };
         if let Some((lock, (error, message))) = wants.iter().find_map(by_settings) {
             let refusal = Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(error, message) };
-            return self.say_no(id.as_ref(), refusal, out);
+            return self.send_refusal(id.as_ref(), refusal, out);
         }
         let checked = precedence.matters().then(|| wants.clone());
         let part = |(place, (lock, want))| {
@@ -219,7 +219,7 @@ impl Session {
             acquire.start_over(Some(&paused));
         }
         acquire.show(self.id, &self.shared.locks.gatherings);
-        self.asking.add_acquire(acquire, |lock| self.held.contains(lock));
+        self.requests.add_acquire(acquire, |lock| self.held.contains(lock));
         match checked {
             Some(wants) => self.ask_checked(number, &wants, precedence, out, |it, out| it.advance(number, out)),
             None => self.advance(number, out),
@@ -228,13 +228,18 @@ impl Session {
 
     /// Asks for the next lock of a request, or grants all of them.
     fn advance(&mut self, number: RequestId, out: &mut Vec<u8>) {
-        let Some(acquire) = self.asking.acquire(number) else { return };
+        let Some(acquire) = self.requests.acquire(number) else { return };
         if let Some(Part { lock, want, labels, .. }) = acquire.parts.get(acquire.granted) {
             let want = Want { reserves: acquire.waits && acquire.granted + 1 < acquire.parts.len(), ..*want };
             let (lock, labels, waits) = (lock.clone(), labels.clone(), acquire.waits && !want.no_wait);
             let deadline = acquire.deadline.filter(|_| waits);
             let place_ms = acquire.since_ms.filter(|_| acquire.has_started_over);
-            let asked = self.pend(&lock, if waits { Kind::Wait } else { Kind::Try }, ReplyTo::Part(number), deadline);
+            let asked = self.pend(
+                &lock,
+                if waits { RequestKind::Wait } else { RequestKind::Try },
+                ReplyTo::Part(number),
+                deadline,
+            );
             let advance = place_ms.map(|since_ms| Input::Advance { asked: asked.clone(), since_ms });
             self.submit(&lock, Input::acquire(asked, want, waits, labels), out);
             advance.into_iter().for_each(|input| self.submit(&lock, input, out));
@@ -263,22 +268,22 @@ impl Session {
     }
 
     fn take_acquire(&mut self, number: RequestId) -> Option<MultiAcquire> {
-        self.asking.take_acquire(number, |lock| self.held.contains(lock))
+        self.requests.take_acquire(number, |lock| self.held.contains(lock))
     }
 
     /// The engine has answered for one lock of a request.
     pub(super) fn part(&mut self, number: RequestId, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
-        if self.asking.acquire(number).is_none() {
+        if self.requests.acquire(number).is_none() {
             // The request was refused meanwhile, since it lost another lock.
             if let Answer::Granted { already: false, .. } = answer {
-                self.ask(name, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+                self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
             }
             return;
         }
         let Answer::Granted { already, slots, fence, .. } = answer else {
             return self.fall_apart(number, name, &answer, out);
         };
-        self.asking.part_granted(number, already, slots, fence);
+        self.requests.part_granted(number, already, slots, fence);
         if self.bye.is_some() {
             return self.fall_apart(number, name, &Answer::Cancelled, out);
         }
@@ -292,7 +297,7 @@ impl Session {
     fn fall_apart(&mut self, number: RequestId, name: &LockName, answer: &Answer, out: &mut Vec<u8>) {
         // A client may go ahead without a lock that is busy, but not without one that is paused.
         let is_busy = matches!(answer, Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut);
-        let paused = self.asking.acquire(number).filter(|_| is_busy).and_then(|acquire| self.paused_part(acquire));
+        let paused = self.requests.acquire(number).filter(|_| is_busy).and_then(|acquire| self.paused_part(acquire));
         let name = paused.as_ref().unwrap_or(name);
         let (error, message) = self.refusal(name, answer);
         self.refuse_all(number, name, error, message, out);
@@ -310,24 +315,24 @@ impl Session {
         let Some(acquire) = self.take_acquire(number) else { return };
         acquire.locks().for_each(|lock| self.end_consent(lock, number));
         for lock in acquire.gathered() {
-            self.ask(lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+            self.ask(lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         }
         let refusal = Refusal { lock: Some(name.as_str().into()), ..Refusal::new(error, message) };
-        self.say_no(acquire.id.as_ref(), refusal, out);
+        self.send_refusal(acquire.id.as_ref(), refusal, out);
         // At once: to the engine, a new request for that lock would be one of its holder.
         self.pass_on(number, out);
     }
 
     /// Refuses the request that has been granted a lock which is lost now, or released.
     pub(super) fn part_gone(&mut self, name: &LockName, why: &Answer, out: &mut Vec<u8>) {
-        if let Some(number) = self.asking.granted_to(name) {
+        if let Some(number) = self.requests.granted_to(name) {
             self.break_off(number, name, why, out);
         }
     }
 
     /// Refuses a request although the engine may be about to answer for its next lock.
     fn break_off(&mut self, number: RequestId, name: &LockName, why: &Answer, out: &mut Vec<u8>) {
-        let asks = self.asking.acquire(number).and_then(|acquire| self.asking.get(acquire.asked?));
+        let asks = self.requests.acquire(number).and_then(|acquire| self.requests.get(acquire.asked?));
         let asked = asks.map(|pending| self.asked(pending));
         self.fall_apart(number, name, why, out);
         if let Some(asked) = asked {
@@ -338,7 +343,7 @@ impl Session {
     /// Cancels a request for several locks, whatever the engine is about to answer for the next
     /// one. Returns whether this request to the engine was a part of one.
     pub(super) fn cancel_part(&mut self, asked: &Asked, out: &mut Vec<u8>) -> bool {
-        let Some(&Pending { to: ReplyTo::Part(number), .. }) = self.asking.get(asked.request) else { return false };
+        let Some(&Pending { to: ReplyTo::Part(number), .. }) = self.requests.get(asked.request) else { return false };
         self.break_off(number, &asked.name, &Answer::Cancelled, out);
         true
     }
@@ -346,12 +351,12 @@ impl Session {
     /// Whether the session does not hold the lock, but a request for several locks wants it, and
     /// may have it already. The session cannot release it meanwhile.
     pub(super) fn only_gathers(&self, lock: &LockName) -> bool {
-        (self.asking.is_part(lock) || self.is_held_back(lock)) && !self.held.contains(lock)
+        (self.requests.is_part(lock) || self.is_held_back(lock)) && !self.held.contains(lock)
     }
 
     /// Whether others may wait for this session.
     pub(super) fn holds_any(&self) -> bool {
-        !self.held.is_empty() || self.asking.gathers_any()
+        !self.held.is_empty() || self.requests.gathers_any()
     }
 
     /// Releases several locks, all of which the session has to hold.
@@ -359,12 +364,12 @@ impl Session {
         if let Some(lock) = locks.iter().find(|lock| !self.held.contains(lock)) {
             let message = format!("this session does not hold the lock {lock}; none was released");
             let refusal = Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(ErrorWord::NotHeld, message) };
-            return self.say_no(id.as_ref(), refusal, out);
+            return self.send_refusal(id.as_ref(), refusal, out);
         }
         let number = self.number();
         self.releases.push(MultiRelease { number, id, locks: locks.clone(), left: locks.len() });
         for lock in locks {
-            self.ask(&lock, Kind::Release, ReplyTo::Released(number), out, Input::Release);
+            self.ask(&lock, RequestKind::Release, ReplyTo::Released(number), out, Input::Release);
         }
     }
 
@@ -404,9 +409,9 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> bool {
         let Answer::Granted { already, .. } = answer else { return false };
-        let Some(&Pending { to: ReplyTo::Part(number), .. }) = self.asking.get(asked) else { return false };
+        let Some(&Pending { to: ReplyTo::Part(number), .. }) = self.requests.get(asked) else { return false };
         let goes_on = self.bye.is_none() && !self.is_granted_nothing_new() && !self.is_outdated(asked);
-        let Some(acquire) = self.asking.acquire(number).filter(|_| goes_on) else { return false };
+        let Some(acquire) = self.requests.acquire(number).filter(|_| goes_on) else { return false };
         let paused = self.paused_part(acquire);
         let is_stale = |part: &Part| !part.already && self.has_withdrawn_member(&part.lock, &part.slots);
         let is_stale = acquire.waits && acquire.granted().iter().any(is_stale);
@@ -416,16 +421,16 @@ impl Session {
         // While the request has a question open, a release does not end its consent to be replaced.
         self.start_over(number, paused.as_ref(), out);
         if !already {
-            self.ask(lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+            self.ask(lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         }
-        self.asking.remove(asked);
+        self.requests.remove(asked);
         self.advance(number, out);
         true
     }
 
     /// The lock that a request waits for has been paused: the request gives the others back.
     pub(super) fn wait_alone(&mut self, number: RequestId, out: &mut Vec<u8>) {
-        let awaited = self.unanswered(number).filter(|it| it.kind == Kind::Wait).map(|it| it.name.clone());
+        let awaited = self.unanswered(number).filter(|it| it.kind == RequestKind::Wait).map(|it| it.name.clone());
         if let Some(lock) = awaited.filter(|lock| self.pause_of(lock).is_some() && !self.is_held_back(lock)) {
             self.start_over(number, Some(&lock), out);
         }
@@ -433,8 +438,8 @@ impl Session {
 
     fn start_over(&mut self, number: RequestId, first: Option<&LockName>, out: &mut Vec<u8>) {
         let (session, all) = (self.id, &self.shared.locks.gatherings);
-        for lock in self.asking.start_over(number, first, |acquire| acquire.show(session, all)) {
-            self.ask(&lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+        for lock in self.requests.start_over(number, first, |acquire| acquire.show(session, all)) {
+            self.ask(&lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         }
     }
 }

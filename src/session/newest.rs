@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Pending, ReplyTo, Session};
+use super::{Pending, ReplyTo, RequestKind, Session};
 use crate::access::{Demand, Right};
 use crate::base::clock::now_ms;
 use crate::base::time_slice::TimeSlice;
@@ -172,7 +172,7 @@ impl Session {
         if let Some(denial) = denial {
             return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
         }
-        let request = self.pend(&lock, Kind::Sequence, ReplyTo::V1(id), None).request;
+        let request = self.pend(&lock, RequestKind::Sequence, ReplyTo::V1(id), None).request;
         self.charge();
         self.shared.newest.look((self.id, request), lock, reset);
     }
@@ -196,12 +196,14 @@ impl Session {
         answer: Answer,
         out: &mut Vec<u8>,
     ) -> Option<Answer> {
-        let Some(pending) = self.replaceable.as_ref().and_then(|_| self.asking.get(asked)) else { return Some(answer) };
+        let Some(pending) = self.replaceable.as_ref().and_then(|_| self.requests.get(asked)) else {
+            return Some(answer);
+        };
         let (request, is_last) = match pending.to {
-            ReplyTo::Part(number) => (number, self.asking.acquire(number).is_some_and(|acquire| acquire.lacks_one())),
+            ReplyTo::Part(number) => (number, self.requests.acquire(number).is_some_and(|acquire| acquire.lacks_one())),
             _ => (asked, true),
         };
-        if pending.kind == Kind::Release {
+        if pending.kind == RequestKind::Release {
             // It was sent before the grant was read, and the engine has carried it out.
             self.void_held_back(name, Answer::Cancelled, out);
         }
@@ -256,7 +258,7 @@ impl Session {
 
     /// The lock directory has answered.
     pub(super) fn checked(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
-        if self.asking.get(request).is_some_and(|pending| pending.kind == Kind::Sequence) {
+        if self.requests.get(request).is_some_and(|pending| pending.kind == RequestKind::Sequence) {
             return self.reply_to_sequence(request, verdict, out);
         }
         let Some(check) = self.check(request) else { return };
@@ -289,7 +291,7 @@ impl Session {
     }
 
     fn reply_to_sequence(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
-        let Some(Pending { to: ReplyTo::V1(id), .. }) = self.asking.remove(request) else { return };
+        let Some(Pending { to: ReplyTo::V1(id), .. }) = self.requests.remove(request) else { return };
         match verdict {
             Verdict::Recorded(recorded) => self.codec.send_v1(&Reply::yes(id.as_ref(), recorded), out),
             Verdict::Refused(_, error, message) => self.refuse(id.as_ref(), error, &message, out),
@@ -320,7 +322,7 @@ impl Session {
         let refusal = self.replaceable.as_mut().and_then(|it| it.checks.refusals.remove(&pending.request));
         let Some((lock, error, message)) = refusal else { return false };
         if matches!(answer, Answer::Granted { already: false, .. }) {
-            self.ask(&pending.name, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+            self.ask(&pending.name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         }
         match &pending.to {
             ReplyTo::V1(id) => self.refuse(id.as_ref(), error, &message, out),

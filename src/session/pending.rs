@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::time::Instant;
 
 use super::multi::MultiAcquire;
-use super::{Kind, Pending, ReplyTo};
+use super::{Pending, ReplyTo, RequestKind};
 use crate::limits::FEW_REQUESTS_MAX;
 use distrilock_engine::{RequestId, Taken};
 use distrilock_protocol::name::LockName;
@@ -56,7 +56,7 @@ struct Counts {
 impl Pending {
     /// Whether it acquires one lock, and not several one after the other.
     fn acquires_alone(&self) -> bool {
-        matches!(self.kind, Kind::Try | Kind::Wait) && !matches!(self.to, ReplyTo::Part(_))
+        matches!(self.kind, RequestKind::Try | RequestKind::Wait) && !matches!(self.to, ReplyTo::Part(_))
     }
 
     fn is_of_v0(&self) -> bool {
@@ -64,11 +64,11 @@ impl Pending {
     }
 
     fn waits(&self) -> bool {
-        self.kind == Kind::Wait
+        self.kind == RequestKind::Wait
     }
 
     fn is_about_stamp(&self) -> bool {
-        self.kind == Kind::Stamp
+        self.kind == RequestKind::Stamp
     }
 
     fn id(&self) -> Option<&Id> {

@@ -21,7 +21,7 @@ impl Session {
 
     /// Why a pool could never grant a request, if that is so. The engine would say that only after
     /// the request has replaced others, or has waited for its other locks.
-    pub(super) fn misfit(&self, lock: &LockName, want: Want, labels: &Labels) -> Option<String> {
+    pub(super) fn pool_mismatch(&self, lock: &LockName, want: Want, labels: &Labels) -> Option<String> {
         if want.mode() != Mode::POOL || self.held.contains(lock) {
             return None;
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::newest::Checks;
-use super::{Kind, Pending, Session};
+use super::{Pending, RequestKind, Session};
 use crate::locks::mailbox::Replacement;
 use crate::locks::replacements::{Consenting, Supersede};
 use crate::telemetry::description::{Cause, Revocation};
@@ -44,7 +44,8 @@ impl Session {
         (sequence, since_ms): (Option<u64>, u64),
         by: &str,
     ) -> Vec<(LockName, u64)> {
-        let releases = |lock: &LockName| self.asking.iter().any(|it| it.kind == Kind::Release && it.name == *lock);
+        let releases =
+            |lock: &LockName| self.requests.iter().any(|it| it.kind == RequestKind::Release && it.name == *lock);
         locks.retain(|lock| !self.held.contains(lock) || releases(lock));
         locks.retain(|lock| !self.is_held_around(lock));
         let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
@@ -92,7 +93,7 @@ impl Session {
 
     /// What an acquire of one lock or of several asks of the engine, if it has no answer yet.
     pub(super) fn unanswered(&self, request: RequestId) -> Option<&Pending> {
-        self.asking.get(self.asking.acquire(request).and_then(|acquire| acquire.asked).unwrap_or(request))
+        self.requests.get(self.requests.acquire(request).and_then(|acquire| acquire.asked).unwrap_or(request))
     }
 
     /// Ends the consent that this request has given, if it has, and its check.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
-use super::{End, Kind, Reading, ReplyTo, Session};
+use super::{End, Reading, ReplyTo, RequestKind, Session};
 use crate::access::{Allowed, Demand, Picked, Right, Share};
 use crate::limits::CHECKED_AT_ONCE;
 use crate::locks::mailbox::Notice;
@@ -148,7 +148,7 @@ impl Session {
         (word, denial): (ErrorWord, String),
         out: &mut Vec<u8>,
     ) {
-        self.ask(lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+        self.ask(lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
         match to {
             ReplyTo::V0(form, command) => self.deny_v0(*form, *command, lock, out),
             ReplyTo::V1(id) => self.refuse(id.as_ref(), word, &denial, out),

@@ -214,12 +214,12 @@ fn one_stamp_at_a_time() {
     for lock in ["a", "b"] {
         client.ask(&format!(r#"{{"op":"acquire","lock":"{lock}"}}"#));
     }
-    client.0.pend(&name("a"), Kind::Stamp, ReplyTo::V1(None), None);
+    client.0.pend(&name("a"), RequestKind::Stamp, ReplyTo::V1(None), None);
     let refused = r#"{"ok":false,"error":"bad_request","message":"a request of this session already asks for the stamp of the lock a"}"#;
     for request in 0..2 * FEW_REQUESTS_MAX {
         assert_eq!(client.ask(r#"{"op":"stamp","lock":"a","age_ms":0}"#), [refused]);
-        client.0.pend(&name(&format!("n{request}")), Kind::Stamp, ReplyTo::V1(None), None);
-        client.0.asking.check(|lock| client.0.held.contains(lock));
+        client.0.pend(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None), None);
+        client.0.requests.check(|lock| client.0.held.contains(lock));
     }
     let answer = client.ask(r#"{"op":"stamp","lock":"b"}"#);
     assert!(answer.is_empty() || answer == [r#"{"ok":true,"lock":"b"}"#], "{answer:?}");
@@ -266,14 +266,14 @@ proptest! {
             }
             for client in &mut clients {
                 client.read();
-                client.0.asking.check(|lock| client.0.held.contains(lock));
+                client.0.requests.check(|lock| client.0.held.contains(lock));
             }
             let beyond_one = |count: fn(&Session) -> usize| -> usize {
                 clients.iter().map(|client| count(&client.0).saturating_sub(1)).sum()
             };
-            let locks = beyond_one(|session| session.held.len() + session.asking.acquiring());
+            let locks = beyond_one(|session| session.held.len() + session.requests.acquiring());
             prop_assert_eq!(table.shared.budgets.locks.taken(), locks);
-            prop_assert_eq!(table.shared.budgets.waits.taken(), beyond_one(|session| session.asking.waits()));
+            prop_assert_eq!(table.shared.budgets.waits.taken(), beyond_one(|session| session.requests.waits()));
         }
         for client in &mut clients {
             while !client.0.leave(&mut TimeSlice::begin()) {}
@@ -704,7 +704,7 @@ fn new_rules_hold_for_version_0() {
     let table = Table::new();
     let mut client = table.session();
     let to = ReplyTo::V0(Form::Json, distrilock_protocol::v0::ACQUIRE);
-    let asked = client.0.pend(&name("a"), Kind::Try, to, None);
+    let asked = client.0.pend(&name("a"), RequestKind::Try, to, None);
     let want = distrilock_engine::Mode::Exclusive.into();
     table.shared.locks.submit(&name("a"), Input::Acquire { asked, want, wait: false }, Source::Daemon);
     table.follow("");
@@ -862,7 +862,7 @@ fn a_grant_that_is_held_back() {
         read.extend(client.read_checked());
         let replies: Vec<_> = read.iter().filter(|line| line.starts_with(r#"{"id":1,"#)).collect();
         assert!(replies.len() == 1 && replies[0].contains(answer), "{locks} {meanwhile}: {read:?}");
-        assert!(client.0.is_at_rest() && client.0.asking.is_empty(), "{locks} {meanwhile}");
+        assert!(client.0.is_at_rest() && client.0.requests.is_empty(), "{locks} {meanwhile}");
         let holds = answer == r#""ok":true"#;
         assert_eq!(client.0.held.contains(&name("b")), holds, "{locks} {meanwhile}");
         assert_eq!(table.shared.locks.shards.holds(&name("b")), holds, "{locks} {meanwhile}");

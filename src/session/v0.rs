@@ -4,7 +4,7 @@
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::budgets::Full;
-use super::{End, Kind, ReplyTo, Session};
+use super::{End, ReplyTo, RequestKind, Session};
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::{Answer, Input, Mode};
 use distrilock_protocol::Form;
@@ -78,7 +78,7 @@ impl Session {
         }
         match command {
             // The session waits for this name with a request of version 1.
-            v0::ACQUIRE if self.asking.acquires(&name) => {
+            v0::ACQUIRE if self.requests.acquires(&name) => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::OTHER_SESSION, out);
             }
             // The same, for several names, and that request may have this one already.
@@ -93,9 +93,9 @@ impl Session {
             v0::RELEASE if self.release_at_once(&name, true) => {
                 self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
             }
-            v0::RELEASE => self.ask(&name, Kind::Release, to, out, Input::ReleaseAndLook),
-            v0::VERIFY => self.ask(&name, Kind::Verify, to, out, Input::Verify),
-            _ => self.ask(&name, Kind::Peek, to, out, Input::Peek),
+            v0::RELEASE => self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook),
+            v0::VERIFY => self.ask(&name, RequestKind::Verify, to, out, Input::Verify),
+            _ => self.ask(&name, RequestKind::Peek, to, out, Input::Peek),
         }
     }
 
@@ -127,7 +127,7 @@ impl Session {
             return self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, &reason, out);
         }
         let input = |asked| Input::Acquire { asked, want: Mode::Exclusive.into(), wait: false };
-        self.ask(name, Kind::Try, ReplyTo::V0(form, command), out, input);
+        self.ask(name, RequestKind::Try, ReplyTo::V0(form, command), out, input);
     }
 
     /// The access rules do not allow a request.

@@ -6,7 +6,7 @@ use super::agreement::Agreement;
 use super::listing::PartialListing;
 use super::newest::Precedence;
 use super::question::Question;
-use super::{Kind, ReplyTo, Session};
+use super::{ReplyTo, RequestKind, Session};
 use crate::access::{Demand, Origin, Right};
 use crate::account::disagreement;
 use crate::base::clock::millis;
@@ -37,7 +37,7 @@ impl Session {
                 "these are more requests a second than the access rules allow (requests_per_second); slow down";
             return self.refuse(id.as_ref(), ErrorWord::Limit, message, out);
         }
-        if let Some(used) = id.as_ref().filter(|id| self.asking.with_id(id).is_some()) {
+        if let Some(used) = id.as_ref().filter(|id| self.requests.with_id(id).is_some()) {
             let message = "a request with this id is still unanswered; give each request its own id";
             return self.refuse(Some(used), ErrorWord::BadRequest, message, out);
         }
@@ -73,15 +73,15 @@ impl Session {
             Op::Stamp { lock, run } => self.stamp(id, &lock, run, out),
             Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(super::stamps::of_job(&names, run)), out),
             Op::PeekStamp { lock, names } => self.peek_stamp(id, lock, names, out),
-            Op::Release(lock) => self.ask(&lock, Kind::Release, ReplyTo::V1(id), out, Input::Release),
-            Op::Verify(lock) => self.ask(&lock, Kind::Verify, ReplyTo::V1(id), out, Input::Verify),
+            Op::Release(lock) => self.ask(&lock, RequestKind::Release, ReplyTo::V1(id), out, Input::Release),
+            Op::Verify(lock) => self.ask(&lock, RequestKind::Verify, ReplyTo::V1(id), out, Input::Verify),
             Op::Peek { lock, .. } if !self.sees(&lock) => {
                 let demand = Demand { right: Right::Look, lock: Some(&lock), want: None };
                 let denial = self.denial(demand).unwrap_or_default();
                 self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
             }
             Op::Peek { lock, all } => {
-                let kind = if all { Kind::PeekAll } else { Kind::Peek };
+                let kind = if all { RequestKind::PeekAll } else { RequestKind::Peek };
                 self.ask(&lock, kind, ReplyTo::V1(id), out, Input::Peek);
             }
             Op::Cancel(request) => self.cancel(id.as_ref(), &request, out),
@@ -172,34 +172,34 @@ impl Session {
         if let Some((error, message)) = self.refusal_by_settings(lock, wait != Wait::No) {
             return self.refuse(id.as_ref(), error, &message, out);
         }
-        if let Some(why) = precedence.matters().then(|| self.misfit(lock, want, &labels)).flatten() {
+        if let Some(why) = precedence.matters().then(|| self.pool_mismatch(lock, want, &labels)).flatten() {
             return self.refuse(id.as_ref(), ErrorWord::Mismatch, &why, out);
         }
-        let kind = if wait == Wait::No { Kind::Try } else { Kind::Wait };
+        let kind = if wait == Wait::No { RequestKind::Try } else { RequestKind::Wait };
         let asked = self.pend(lock, kind, ReplyTo::V1(id), deadline(wait));
         let request = asked.request;
-        let input = Input::acquire(asked, want, kind == Kind::Wait, labels);
+        let input = Input::acquire(asked, want, kind == RequestKind::Wait, labels);
         if precedence.matters() {
             self.ask_checked(request, &[(lock.clone(), want)], precedence, out, |it, out| it.submit(lock, input, out));
         } else {
             self.submit(lock, input, out);
         }
-        if kind == Kind::Wait {
-            self.asking.share_name(request, |name| self.shared.locks.shards.own_name(name));
+        if kind == RequestKind::Wait {
+            self.requests.share_name(request, |name| self.shared.locks.shards.own_name(name));
         }
     }
 
     /// Stamps are read and written one by one, so that those of a session must not pile up.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
-        if self.asking.asks_for_stamp(lock) {
+        if self.requests.asks_for_stamp(lock) {
             let message = format!("a request of this session already asks for the stamp of the lock {lock}");
             return self.refuse(id.as_ref(), ErrorWord::BadRequest, &message, out);
         }
-        self.ask(lock, Kind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
+        self.ask(lock, RequestKind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
     }
 
     fn cancel(&mut self, id: Option<&Id>, request: &Id, out: &mut Vec<u8>) {
-        let waiting = self.asking.with_id(request).filter(|it| it.kind == Kind::Wait);
+        let waiting = self.requests.with_id(request).filter(|it| it.kind == RequestKind::Wait);
         let asked = waiting.map(|pending| self.asked(pending));
         let number = asked.as_ref().map(|asked| asked.request);
         if let Some(asked) = asked {
@@ -290,11 +290,11 @@ impl Session {
     }
 
     pub(super) fn refuse(&mut self, id: Option<&Id>, error: ErrorWord, message: &str, out: &mut Vec<u8>) {
-        self.say_no(id, Refusal::new(error, message), out);
+        self.send_refusal(id, Refusal::new(error, message), out);
     }
 
     /// Sends a refusal.
-    pub(super) fn say_no(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
+    pub(super) fn send_refusal(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
         self.shared.telemetry.counts.refused(&refusal.error);
         self.agreement = self.agreement.after_refusal();
         if refusal.error == ErrorWord::Deadlock && is_about_job(&refusal.message) {

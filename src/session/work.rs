@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::question::Question;
-use super::{Kind, ReplyTo, Session};
+use super::{ReplyTo, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::OUTBOX_BYTES_PAUSE;
 use crate::locks::Source;
@@ -110,7 +110,7 @@ impl Session {
     pub(super) fn step(&mut self, place: usize, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         match &mut self.work[place] {
             Work::Withdraw { after, why } => {
-                if let Some(pending) = self.asking.next_wait(*after) {
+                if let Some(pending) = self.requests.next_wait(*after) {
                     *after = Some(pending.request);
                     let why = why.clone();
                     let asked = self.asked(pending);
@@ -120,7 +120,7 @@ impl Session {
             Work::Release { after } => {
                 if let Some(lock) = self.held.next(after.as_ref()).cloned() {
                     *after = Some(lock.clone());
-                    return self.ask(&lock, Kind::Release, ReplyTo::Nobody, out, Input::Release);
+                    return self.ask(&lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
                 }
             }
             Work::Leave(names) => {

@@ -13,7 +13,7 @@ use super::multi::MultiAcquire;
 use super::pending::PendingRequests;
 use super::replace::Replaceable;
 use super::work::Needs;
-use super::{End, Kind, Pending, Session};
+use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::locks::jobs::Member;
 use crate::locks::mailbox::Mailbox;
@@ -121,17 +121,21 @@ impl Session {
     /// Whether it can be handed over: nothing that it asks is under way, except waits.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        let waits = |pending: &Pending| matches!(pending.kind, Kind::Try | Kind::Wait);
+        let waits = |pending: &Pending| matches!(pending.kind, RequestKind::Try | RequestKind::Wait);
         let is_checked = self.replaceable.as_ref().is_none_or(|it| it.checks.is_at_rest());
-        is_checked && self.is_left() && self.bye.is_none() && self.releases.is_empty() && self.asking.iter().all(waits)
+        is_checked
+            && self.is_left()
+            && self.bye.is_none()
+            && self.releases.is_empty()
+            && self.requests.iter().all(waits)
     }
 
     /// Whether it holds, wants or asks about one of these names.
     #[must_use]
     pub fn touches(&self, names: &BTreeSet<LockName>) -> bool {
-        let asked = self.asking.iter().map(|pending| &pending.name);
+        let asked = self.requests.iter().map(|pending| &pending.name);
         self.held.iter().chain(asked).any(|name| names.contains(name))
-            || names.iter().any(|name| self.asking.is_part(name))
+            || names.iter().any(|name| self.requests.is_part(name))
     }
 
     /// Its state for the next process.
@@ -143,8 +147,8 @@ impl Session {
         let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
         let (timing, is_keeping) = (self.mailbox.facts.timing(), self.end.is_some());
-        let Self { id, codec, held, asking, next_request, replaceable, is_restricted, agreement, .. } = self;
-        let (pending, acquires) = asking.into_parts();
+        let Self { id, codec, held, requests, next_request, replaceable, is_restricted, agreement, .. } = self;
+        let (pending, acquires) = requests.into_parts();
         HandedSession {
             id,
             codec: HandedCodec::from(&codec),
@@ -175,8 +179,8 @@ impl Session {
         acquires.iter_mut().for_each(|acquire| acquire.show(id, &shared.locks.gatherings));
         let session = Self::new(id, shared, mailbox, codec.into());
         let held = Held::from(held);
-        let asking = PendingRequests::of_parts(pending, acquires, |lock| held.contains(lock));
-        let mut session = Self { held, asking, next_request, is_restricted: handed.is_restricted, ..session };
+        let requests = PendingRequests::of_parts(pending, acquires, |lock| held.contains(lock));
+        let mut session = Self { held, requests, next_request, is_restricted: handed.is_restricted, ..session };
         if handed.is_agreed {
             session.agreement = Agreement::Agreed;
         }
@@ -186,7 +190,7 @@ impl Session {
         session.mailbox.set_aliases(handed.aliases);
         session.take_over_consents(handed.replaceable);
         session.mailbox.facts.holds(session.held.len());
-        session.mailbox.facts.set_has_deadline(session.asking.deadline().is_some());
+        session.mailbox.facts.set_has_deadline(session.requests.deadline().is_some());
         session.mailbox.facts.speaks(session.codec.dialect());
         session.mailbox.is_silent_since(handed.silent_since_ms);
         if let Some(since_ms) = handed.since_ms {
@@ -222,6 +226,6 @@ struct WrittenPending<'a> {
 }
 
 fn write_pending<S: Serializer>(pending: &[Pending], serializer: S) -> Result<S::Ok, S::Error> {
-    let written = |pending| WrittenPending { pending, noted: pending.kind == Kind::Wait };
+    let written = |pending| WrittenPending { pending, noted: pending.kind == RequestKind::Wait };
     serializer.collect_seq(pending.iter().map(written))
 }
