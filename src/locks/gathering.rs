@@ -1,5 +1,5 @@
-//! [`Gatherings`]: which lock each request for several waits for, for those who look. Nothing is
-//! decided by it.
+//! [`Gatherings`]: the lock that each request for several locks waits for. Listings show it, and a
+//! pause finds the requests to notify. Nothing is decided here.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -58,7 +58,7 @@ impl Gatherings {
 
 impl Gathering {
     /// The request has so many of its locks now.
-    pub(crate) fn has(&self, granted: usize) {
+    pub(crate) fn set_granted(&self, granted: usize) {
         self.progress.granted.store(granted, Ordering::Relaxed);
     }
 }

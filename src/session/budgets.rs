@@ -3,7 +3,7 @@
 use super::Session;
 use crate::limits::{LOCKS_ALWAYS, UNANSWERED_ALWAYS, WAITS_ALWAYS};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Wait};
+use distrilock_protocol::v1::ErrorWord;
 
 /// What a session has of the daemon's budgets: of each, only what goes beyond what every session
 /// may always have.
@@ -103,16 +103,16 @@ impl Session {
 
     /// Why the session may not acquire these locks together, if it may not. The locks differ from
     /// each other.
-    pub(super) fn refusal_of_acquire<'a>(
+    pub(super) fn refusal_by_limits<'a>(
         &self,
         locks: impl IntoIterator<Item = &'a LockName> + Clone,
-        wait: Wait,
+        waits: bool,
     ) -> Option<(ErrorWord, String)> {
         if let Some(message) = self.refusal_of_anything_new() {
             return Some((ErrorWord::Closing, message));
         }
         let new = locks.clone().into_iter().filter(|lock| !self.held.contains(lock)).count();
-        if let Some(limit) = self.rights.share.as_ref().and_then(|share| share.refusal(new, wait != Wait::No)) {
+        if let Some(limit) = self.rights.share.as_ref().and_then(|share| share.refusal(new, waits)) {
             return Some((ErrorWord::Limit, format!("the sessions of {} have {limit}", self.mailbox.identity())));
         }
         if let Some(full) = self.refusal_of_locks(new) {
@@ -129,9 +129,9 @@ impl Session {
                 ),
             };
             Some((ErrorWord::Limit, message))
-        } else if let Some(message) = self.refusal_of_wait().filter(|_| wait != Wait::No) {
+        } else if let Some(message) = self.refusal_of_wait().filter(|_| waits) {
             Some((ErrorWord::Limit, message))
-        } else if let Some(lock) = locks.into_iter().find(|lock| self.requests.acquires(lock)) {
+        } else if let Some(lock) = locks.into_iter().find(|lock| self.requests.acquire_of(lock).is_some()) {
             let message = format!("a request of this session already waits for the lock {lock}");
             Some((ErrorWord::BadRequest, message))
         } else {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
-use super::multi::MultiAcquire;
 use super::work::Work;
 use super::{End, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
@@ -53,7 +52,7 @@ impl Session {
             self.bye = None;
             self.end_all_consents();
             self.set_member(None);
-            self.work = [Work::Leave(self.all_names().into_iter())].into();
+            self.work = [Work::Leave(self.take_all_names().into_iter())].into();
         }
         self.go_on(slice, &mut Vec::new());
         if !self.work.is_empty() {
@@ -68,18 +67,17 @@ impl Session {
         true
     }
 
-    /// The names that the session holds, wants or asks about, each once: first what it waits for,
-    /// so that nothing more is granted to it, and then what it has.
-    pub(super) fn all_names(&mut self) -> Vec<LockName> {
-        let (pending, acquires) = std::mem::take(&mut self.requests).into_parts();
-        let gathered = acquires.iter().flat_map(MultiAcquire::gathered).cloned();
+    /// Forgets all requests and holds, and returns their names, each once: first those that the
+    /// session waits for, so that nothing more is granted to it, and then those that it has.
+    pub(super) fn take_all_names(&mut self) -> Vec<LockName> {
+        let requests = std::mem::take(&mut self.requests);
         let mut has = BTreeSet::from_iter(std::mem::take(&mut self.held).into_names());
-        has.extend(gathered);
-        let (waiting, asking): (Vec<_>, Vec<_>) =
-            pending.into_iter().partition(|pending| pending.kind == RequestKind::Wait);
-        has.extend(asking.into_iter().map(|pending| pending.name));
-        let waits: BTreeSet<LockName> =
-            waiting.into_iter().map(|pending| pending.name).filter(|name| !has.contains(name)).collect();
-        waits.into_iter().chain(has).collect()
+        for acquire in requests.acquires() {
+            self.unwatch_sequence(acquire);
+            has.extend(acquire.machine.reserved().map(|part| part.lock.clone()));
+        }
+        has.extend(requests.iter().filter(|it| it.kind != RequestKind::Wait).map(|it| it.name.clone()));
+        let waits: BTreeSet<_> = requests.iter().map(|it| &it.name).filter(|name| !has.contains(*name)).collect();
+        waits.into_iter().cloned().chain(has).collect()
     }
 }

@@ -20,7 +20,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::work::Work;
-use super::{End, RequestKind, Session};
+use super::{End, ReplyTo, RequestKind, Session};
 use crate::base::clock::{millis, now_ms};
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
@@ -105,7 +105,7 @@ impl Session {
         self.revoke_as(fitted, out);
     }
 
-    /// The same, with a time that is already this session's own.
+    /// Revokes the session with a time that has already been fitted to it.
     pub(super) fn revoke_as(&mut self, revocation: Revocation, out: &mut Vec<u8>) {
         if self.end.is_some() && self.keeps_locks_until().is_none() {
             return;
@@ -175,8 +175,7 @@ impl Session {
         }
         self.end_all_consents();
         self.set_member(None);
-        self.releases.clear();
-        let names = self.all_names();
+        let names = self.take_all_names();
         self.held = kept.into();
         for name in names.iter().filter(|name| !self.held.contains(name)) {
             let input = Input::Leave { name: name.clone(), session: self.id };
@@ -203,8 +202,8 @@ impl Session {
 
     /// Ends a holder that has released everything, if the daemon only waits for that.
     pub(super) fn end_if_stopped(&mut self, out: &mut Vec<u8>) {
-        let has_released = self.held.is_empty() && self.releases.is_empty() && self.bye.is_none();
-        if has_released && self.shared.locks.mailboxes.is_stopping() {
+        let owes_reply = || self.requests.iter().any(|pending| matches!(pending.to, ReplyTo::ReleaseAll(_)));
+        if self.held.is_empty() && self.bye.is_none() && self.shared.locks.mailboxes.is_stopping() && !owes_reply() {
             self.finish(End::Stop, CloseCode::Away, STOPS, out);
         }
     }

@@ -41,7 +41,7 @@ impl Session {
             return None;
         }
         let locked = self.shared.locks.grant_at_once(lock, want.fence, self.id, &self.mailbox)?;
-        self.keep(lock);
+        self.held.insert(lock.clone());
         self.mailbox.facts.holds(self.held.len());
         Some(locked)
     }

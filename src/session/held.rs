@@ -51,12 +51,6 @@ impl Held {
     }
 }
 
-impl Extend<LockName> for Held {
-    fn extend<I: IntoIterator<Item = LockName>>(&mut self, names: I) {
-        names.into_iter().for_each(|name| self.insert(name));
-    }
-}
-
 impl From<Vec<LockName>> for Held {
     fn from(mut names: Vec<LockName>) -> Self {
         names.sort_unstable();

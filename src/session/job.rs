@@ -6,7 +6,7 @@ use crate::locks::jobs::{Enclosing, Fingerprint, Member};
 use distrilock_engine::deadlock::{Holder, can_join, leave_no_room};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Share};
-use distrilock_protocol::v1::{ErrorWord, Id, Job, JobKey, JobReply, Refusal, Reply, Wait, held_around};
+use distrilock_protocol::v1::{ErrorWord, Id, Job, JobKey, JobReply, Reply};
 use distrilock_protocol::want::{Mode, Want, nested_priority};
 
 /// What a session has said of its job.
@@ -20,7 +20,8 @@ pub(super) enum Nesting {
 impl Session {
     pub(super) fn job(&mut self, id: Option<&Id>, Job { within, encloses }: Job, out: &mut Vec<u8>) {
         // The search for deadlocks relies on it.
-        if within.is_some() && (self.holds_any() || self.requests.acquiring() > 0) {
+        if within.is_some() && (!self.held.is_empty() || self.requests.any_reserved() || self.requests.acquiring() > 0)
+        {
             let message = "this session holds a lock or waits for one; send \"within\" before any acquire";
             return self.refuse(id, ErrorWord::BadRequest, message, out);
         }
@@ -72,39 +73,18 @@ impl Session {
         !self.holds_around(lock).is_empty()
     }
 
-    /// Refuses a request that would wait for enclosing sessions. Returns whether it has.
-    pub(super) fn refuse_own_job<'a>(
-        &mut self,
-        id: Option<&Id>,
-        wants: impl IntoIterator<Item = (&'a LockName, Want, &'a Labels)>,
-        wait: Wait,
-        out: &mut Vec<u8>,
-    ) -> bool {
-        let is_kept_out = |(lock, want, labels): &(&LockName, Want, &Labels)| {
-            let certain = self.holds_around(lock).into_iter().filter(|(outer, _)| outer.is_certain);
-            let holders: Vec<Holder> = certain.map(|(_, holder)| holder).collect();
-            let keep_from_pool = || {
-                let sessions: Vec<_> = holders.iter().map(|holder| holder.session).collect();
-                let wanted = Share::wanted(want.extent.slots(), (*labels).clone());
-                self.shared.locks.shards.keep_from_pool(lock, &sessions, &wanted)
-            };
-            !holders.is_empty()
-                && !self.held.contains(lock)
-                && (leave_no_room(holders.iter().copied(), want.extent)
-                    || want.mode() == Mode::POOL && keep_from_pool())
+    /// Whether a request would have to wait for enclosing sessions.
+    pub(super) fn is_blocked_by_job(&self, lock: &LockName, want: Want, labels: &Labels) -> bool {
+        let certain = self.holds_around(lock).into_iter().filter(|(outer, _)| outer.is_certain);
+        let holders: Vec<Holder> = certain.map(|(_, holder)| holder).collect();
+        let keep_from_pool = || {
+            let sessions: Vec<_> = holders.iter().map(|holder| holder.session).collect();
+            let wanted = Share::wanted(want.extent.slots(), labels.clone());
+            self.shared.locks.shards.keep_from_pool(lock, &sessions, &wanted)
         };
-        let Some((lock, ..)) =
-            wants.into_iter().filter(|(_, want, _)| wait != Wait::No && !want.no_wait).find(is_kept_out)
-        else {
-            return false;
-        };
-        self.refuse_as_held_around(id, lock, out);
-        true
-    }
-
-    pub(super) fn refuse_as_held_around(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
-        let refusal = Refusal::new(ErrorWord::Deadlock, held_around(lock));
-        self.send_refusal(id, Refusal { lock: Some(lock.as_str().into()), ..refusal }, out);
+        !holders.is_empty()
+            && !self.held.contains(lock)
+            && (leave_no_room(holders.iter().copied(), want.extent) || want.mode() == Mode::POOL && keep_from_pool())
     }
 
     /// The priority with which a request is queued.

@@ -7,15 +7,16 @@
 //! Every answer of the engine is a [`Notice`] in the session's mailbox, and `read_notices` is the
 //! one loop that handles them, in the order in which the engine decided. What a notice makes the
 //! session ask is answered by a later notice. Only what takes the `fast_path` needs no notice.
+//!
+//! To follow a request for a lock, start with the diagram in `acquire`.
 
+mod acquire;
 mod admin;
 mod agreement;
-mod alias;
 mod boards;
 mod budgets;
 mod bye;
 mod configure;
-mod deadline;
 mod delay;
 mod fast_path;
 mod hand_over;
@@ -24,15 +25,9 @@ mod held;
 mod history;
 mod job;
 mod listing;
-mod multi;
-mod name_settings;
-mod newest;
 mod peek;
 mod pending;
-mod pools;
 mod question;
-mod refusal;
-mod replace;
 mod rights;
 mod stamps;
 #[cfg(test)]
@@ -44,11 +39,10 @@ mod watch;
 mod work;
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use crate::base::time_slice::TimeSlice;
@@ -56,6 +50,8 @@ use crate::limits::NOTICES_AT_ONCE;
 use crate::locks::mailbox::{Mailbox, Notice};
 use crate::locks::{LockInput, Source};
 use crate::shared::Shared;
+use acquire::machine::Input as AcquireInput;
+use acquire::replace::Consent;
 use agreement::Agreement;
 use budgets::Charged;
 use bye::Bye;
@@ -63,16 +59,14 @@ pub use delay::Disconnect;
 use delay::Revoked;
 use distrilock_engine::{Answer, Asked, Input, RequestId, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Event, Id, Rejected};
-use distrilock_protocol::{Codec, Dialect, Form, Incoming, Violation};
+use distrilock_protocol::v1::{Event, Rejected};
+use distrilock_protocol::{Codec, Dialect, Incoming, Violation};
 pub use hand_over::HandedSession;
 use held::Held;
 use job::Nesting;
 pub use listing::PartialListing;
-use multi::MultiRelease;
-use pending::PendingRequests;
+use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
 use question::Question;
-use replace::Replaceable;
 use rights::{Rights, is_about_held};
 pub use turn::{Next, WaitsFor, Wake};
 use watch::Watching;
@@ -93,7 +87,6 @@ pub struct Session {
     codec: Codec,
     held: Held,
     requests: PendingRequests,
-    releases: Vec<MultiRelease>,
     next_request: u64,
     /// Since it last handled notices, it may have closed a cycle of sessions that wait for each
     /// other, if it waits.
@@ -121,8 +114,8 @@ pub struct Session {
     agreement: Agreement,
     /// Somebody has ended it, and it has some time left.
     revoked: Option<Box<Revoked>>,
-    /// Which of its requests newer ones may replace.
-    replaceable: Option<Box<Replaceable>>,
+    /// The locks for which newer requests may replace its own.
+    consents: BTreeMap<LockName, Consent>,
 }
 
 /// Whether the session handles its notices right now.
@@ -134,44 +127,6 @@ enum Reading {
     Taken,
     /// It does, and has submitted something since: there may be more in the mailbox.
     More,
-}
-
-/// A request that the engine has not answered.
-#[derive(Debug, Serialize, Deserialize)]
-struct Pending {
-    request: RequestId,
-    name: LockName,
-    kind: RequestKind,
-    to: ReplyTo,
-    /// When an acquire stops waiting.
-    #[serde(with = "deadline")]
-    deadline: Option<Instant>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum RequestKind {
-    Try,
-    Wait,
-    Release,
-    Verify,
-    Peek,
-    PeekAll,
-    Stamp,
-    /// Not to the engine, but to the records of sequence numbers.
-    Sequence,
-}
-
-/// Where the answer goes, and how it is written.
-#[derive(Debug, Serialize, Deserialize)]
-enum ReplyTo {
-    V0(Form, u8),
-    V1(Option<Id>),
-    /// To nobody: the session says goodbye, or releases what a request for several locks had.
-    Nobody,
-    /// To a request for several locks, of which it is a part.
-    Part(RequestId),
-    /// To a release of several locks, of which it is a part.
-    Released(RequestId),
 }
 
 /// Why a session ends.
@@ -206,7 +161,6 @@ impl Session {
             codec,
             held: Held::default(),
             requests: PendingRequests::default(),
-            releases: Vec::new(),
             next_request: 0,
             needs_deadlock_check: false,
             last_cancelled: None,
@@ -223,7 +177,7 @@ impl Session {
             nesting: Nesting::Unsaid,
             agreement: Agreement::New,
             revoked: None,
-            replaceable: None,
+            consents: BTreeMap::new(),
         }
     }
 
@@ -357,7 +311,7 @@ impl Session {
     fn expire(&mut self, now: Instant, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         self.end_if_revoked(now, out);
         while let Some(pending) = self.requests.take_overdue(now) {
-            let asked = Asked { name: pending.name.clone(), session: self.id, request: pending.request };
+            let asked = pending.asked(self.id);
             self.withdraw(asked, Withdrawal::TimedOut, out);
             if slice.is_over() {
                 break;
@@ -371,18 +325,12 @@ impl Session {
 
     fn handle(&mut self, notice: Notice, out: &mut Vec<u8>) {
         match notice {
-            Notice::Answer { name, request, answer } if self.gather_again(&name, request, &answer, out) => {}
-            Notice::Answer { name, request, answer } => {
-                if let Some(answer) = self.hold_back(&name, request, answer, out) {
-                    self.answered(&name, request, answer, out);
-                }
-            }
+            Notice::Answer { name, request, answer } => self.answered(&name, request, answer, out),
             Notice::Lost { name, reason } => {
-                let gathered = self.requests.gathers(&name) || self.is_held_back(&name) && !self.held.contains(&name);
+                let was_reserved = self.is_reserved(&name);
                 self.forget(&name);
-                self.void_held_back(&name, Answer::Lost(reason), out);
-                self.part_gone(&name, &Answer::Lost(reason), out);
-                if gathered {
+                self.part_gone(&name, Answer::Lost(reason), out);
+                if was_reserved {
                     // The client was never told that it holds the lock: the refusal is enough.
                 } else if self.codec.dialect() == Dialect::JsonV1 {
                     self.codec.send_v1(&Event::Lost { lock: name.as_str().into(), reason: Some(reason.into()) }, out);
@@ -401,12 +349,15 @@ impl Session {
             }
             Notice::Doubt { .. } => {}
             Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
-            Notice::Paused(request) => self.wait_alone(request, out),
+            Notice::Paused(request) => self.drive(request, AcquireInput::Paused, out),
             Notice::NewSnapshot => self.snapshot_is_new(),
             Notice::Revoked(revocation) => self.revoked(&revocation, out),
             Notice::Replaced(replacement) => self.replaced(*replacement, out),
-            Notice::Inherited(request, place_ms) => self.inherit(request, place_ms, out),
-            Notice::Checked(request, verdict) => self.checked(request, *verdict, out),
+            Notice::Inherited(request, place_ms) => self.drive(request, AcquireInput::Inherited(place_ms), out),
+            Notice::Checked(request, verdict) => match self.requests.get(request).map(|pending| pending.kind) {
+                Some(RequestKind::Sequence) => self.reply_to_sequence(request, *verdict, out),
+                _ => self.drive(request, AcquireInput::Verdict(*verdict), out),
+            },
             // It has asked for something just now.
             Notice::Unused if self.rights.has_place => {}
             Notice::Unused => {
@@ -426,83 +377,53 @@ impl Session {
 
     /// The engine has answered a request.
     fn answered(&mut self, name: &LockName, request: RequestId, answer: Answer, out: &mut Vec<u8>) {
-        let Some(pending) = self.requests.remove(request) else { return };
-        // The session holds more than before, for which others may wait; or one wait less of it can
-        // end.
-        self.needs_deadlock_check |=
-            pending.kind == RequestKind::Wait || matches!(answer, Answer::Granted { already: false, .. });
-        if !matches!(answer, Answer::Granted { already: false, .. }) {
-            self.end_consent(name, request);
-        }
-        if self.refuse_if_outdated(&pending, &answer, out) {
-            return;
-        }
-        if let Some(refusal) = self.refusal_of_grant(name, &answer) {
-            return self.give_back(&pending.to, name, refusal, out);
-        }
-        self.note(&pending, name, &answer);
-        if self.bye.is_some() && self.held.contains(name) {
-            // It was granted while the session said goodbye.
-            self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
-        }
-        let is_grant = matches!(answer, Answer::Granted { .. });
-        match &pending.to {
-            ReplyTo::V0(form, command) => self.reply_v0(*form, *command, name, answer, out),
-            ReplyTo::V1(id) => match answer {
-                Answer::Peeked(view) if pending.kind == RequestKind::PeekAll => {
-                    self.look_everywhere(Question::Peek { id: id.clone(), lock: name.clone(), view }, out);
-                }
-                answer => self.reply_v1(id.as_ref(), name, answer, out),
-            },
-            ReplyTo::Part(number) => {
-                self.part(*number, name, answer, out);
-                self.take_inherited_place(*number, out);
+        let acquire = self.requests.acquire_of(name);
+        let is_verifying = acquire.is_some_and(|acquire| acquire.machine.is_verifying(name));
+        if let Some(number) = acquire.filter(|it| it.engine_request == request).map(|it| it.number) {
+            if matches!(answer, Answer::Lost(_)) {
+                self.forget(name);
             }
-            ReplyTo::Released(number) => self.released(*number, out),
-            ReplyTo::Nobody => {}
+            return self.drive(number, AcquireInput::Answer(answer), out);
         }
-        if is_grant {
-            self.has_new_losses();
+        let Some(Pending { kind, to, .. }) = self.requests.remove(request) else { return };
+        if kind == RequestKind::Release && is_verifying {
+            // It was sent before the grant was read. The older request gets its reply first.
+            self.part_gone(name, Answer::Cancelled, out);
         }
-        if pending.kind == RequestKind::Release {
-            // A request for several locks had it, since the session held it before.
-            self.part_gone(name, &Answer::Cancelled, out);
+        if kind == RequestKind::Release || matches!(answer, Answer::Lost(_)) {
+            self.forget(name);
         }
-    }
-
-    /// Keeps the session's own list of what it holds.
-    fn note(&mut self, pending: &Pending, name: &LockName, answer: &Answer) {
-        match (pending.kind, answer) {
-            (RequestKind::Try | RequestKind::Wait, Answer::Granted { .. })
-                if matches!(pending.to, ReplyTo::Part(_)) => {}
-            (RequestKind::Try | RequestKind::Wait, Answer::Granted { already: false, .. }) => self.keep(name),
-            (RequestKind::Release, _) | (_, Answer::Lost(_)) => self.forget(name),
-            (_, Answer::Cancelled) => self.last_cancelled = Some(pending.request),
-            _ => {}
+        match (to, answer) {
+            (ReplyTo::V0(form, command), answer) => self.reply_v0(form, command, name, answer, out),
+            (ReplyTo::V1(id), Answer::Peeked(view)) if kind == RequestKind::PeekAll => {
+                self.look_everywhere(Question::Peek { id, lock: name.clone(), view }, out);
+            }
+            (ReplyTo::V1(id), answer) => self.reply_v1(id.as_ref(), name, answer, out),
+            (ReplyTo::ReleaseAll(release), _) => {
+                if let Some((id, locks)) = Arc::into_inner(release) {
+                    self.reply_to_release_all(id.as_ref(), &locks, out);
+                }
+            }
+            // Its acquire has abandoned it.
+            (ReplyTo::Nobody, Answer::Granted { already: false, .. }) => self.release_silently(name, out),
+            (ReplyTo::Nobody, _) => {}
         }
-    }
-
-    /// The session holds a lock.
-    fn keep(&mut self, name: &LockName) {
-        if !self.held.contains(name) {
-            self.requests.held_changed(name, true);
-            self.held.insert(name.clone());
+        if kind == RequestKind::Release {
+            // A batch may have counted on it, since the session held it before.
+            self.part_gone(name, Answer::Cancelled, out);
         }
     }
 
     /// The session does not hold a lock any more.
     fn forget(&mut self, name: &LockName) {
         if self.held.contains(name) {
-            self.requests.held_changed(name, false);
+            self.requests.no_longer_held(name);
             self.held.remove(name);
             self.end_consent_of_holder(name);
         }
     }
 
-    fn submit(&mut self, name: &LockName, mut input: LockInput, out: &mut Vec<u8>) {
-        if let Input::Acquire { want, .. } | Input::AcquireWhere { want, .. } = &mut input {
-            want.priority = self.priority_in_job(name, *want);
-        }
+    fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
         self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         match self.reading {
             // All notices are read: those that others have posted before come first, in the
@@ -524,28 +445,24 @@ impl Session {
         if kind == RequestKind::Release {
             self.end_consent_of_holder(name);
         }
-        let asked = self.pend(name, kind, to, None);
+        let asked = self.pend(name, kind, to);
         self.submit(name, input(asked), out);
     }
 
-    fn pend(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo, deadline: Option<Instant>) -> Asked {
+    /// Releases a lock without a reply to the client.
+    fn release_silently(&mut self, name: &LockName, out: &mut Vec<u8>) {
+        self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
+    }
+
+    fn pend(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo) -> Asked {
         let request = self.number();
-        // Others may wait for what the session has, or an enclosing one.
-        self.needs_deadlock_check |= kind == RequestKind::Wait && (self.holds_any() || self.nesting == Nesting::Inner);
-        if deadline.is_some() {
-            self.mailbox.facts.set_has_deadline(true);
-        }
-        self.requests.add(Pending { request, name: name.clone(), kind, to, deadline });
+        self.requests.add(Pending::new(request, name, kind, to));
         Asked { name: name.clone(), session: self.id, request }
     }
 
     fn number(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request - 1)
-    }
-
-    fn asked(&self, pending: &Pending) -> Asked {
-        Asked { name: pending.name.clone(), session: self.id, request: pending.request }
     }
 
     /// Nothing that it has begun matters any more.

@@ -1,10 +1,11 @@
 //! The reply to `peek`: the account of one name, checked against its lock file.
 
 use super::Session;
+use crate::views::conditions::Conditions;
 use crate::views::listing::{hide_unseen, known_of};
 use distrilock_engine::{Mode, View};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Peeked, WithDelay};
+use distrilock_protocol::v1::{CauseWord, Obstacle, Peeked, WithDelay};
 
 impl Session {
     /// The reply for a lock that the engine has just looked at. With `all`, it names the sessions
@@ -48,5 +49,14 @@ impl Session {
                 last_known: listed.last_known,
             }
         })
+    }
+
+    /// The conditions that a request of this session for a lock would meet.
+    pub(super) fn conditions_for(&self, lock: &LockName) -> Conditions {
+        let mut conditions = Conditions::now(&self.shared.locks);
+        if let Some((_, why)) = self.wrong_host(lock).filter(|_| !self.shared.locks.is_draining()) {
+            conditions.refusal = Some(Obstacle::new(CauseWord::WrongHost, why));
+        }
+        conditions
     }
 }

@@ -1,200 +1,251 @@
-//! [`PendingRequests`]: what a session has asked and has no answer to yet. A few requests are a
-//! plain list; of more it keeps counts and indexes, so that no step depends on how many they are.
+//! [`PendingRequests`]: the one table of a session's unanswered requests. A few are searched; for
+//! more it keeps an index, so that no lookup depends on how many there are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Instant;
 
-use super::multi::MultiAcquire;
-use super::{Pending, ReplyTo, RequestKind};
+use super::acquire::machine::Acquire;
+use super::held::Held;
 use crate::limits::FEW_REQUESTS_MAX;
-use distrilock_engine::{RequestId, Taken};
+use crate::locks::gathering::{Gathering, Gatherings};
+use distrilock_engine::{Asked, RequestId, SessionId};
+use distrilock_protocol::Form;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Id;
 
-/// Requests without an answer, in the order in which they came. Those for several locks ask the
-/// engine for one lock after the other.
-#[derive(Debug, Default)]
-pub(super) struct PendingRequests {
-    /// All of them, if none is for several locks and they are few.
-    few: Vec<Pending>,
-    /// All of them otherwise.
-    many: Option<Box<Many>>,
+/// An unanswered request. For an acquire, `name`, `kind` and `deadline` describe the current part.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) number: RequestId,
+    pub(super) name: LockName,
+    pub(super) kind: RequestKind,
+    pub(super) to: ReplyTo,
+    /// When to withdraw the wait; `None` once that is done.
+    pub(super) deadline: Option<Instant>,
+    pub(super) acquire: Option<Box<PendingAcquire>>,
 }
 
-#[derive(Debug, Default)]
-struct Many {
-    pending: BTreeMap<RequestId, Pending>,
-    acquires: BTreeMap<RequestId, MultiAcquire>,
-    counts: Counts,
-    /// The names that are being acquired, with the request of each: one to the engine, or an
-    /// acquire of several locks.
-    names: BTreeMap<LockName, RequestId>,
-    /// The clients' ids, by their hashes, with such requests.
-    ids: BTreeSet<(u64, RequestId)>,
-    deadlines: BTreeSet<(Instant, RequestId)>,
-    /// The names of which the stamp is asked for.
-    stamps: BTreeSet<LockName>,
-    hash: RandomState,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Try,
+    Wait,
+    /// A part of an acquire that was refused before the engine had answered.
+    Abandoned,
+    Release,
+    Verify,
+    Peek,
+    PeekAll,
+    Stamp,
+    /// Not to the engine, but to the records of sequence numbers.
+    Sequence,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
-    /// Requests that wait.
-    waits: usize,
-    /// Acquires of one lock.
-    alone: usize,
-    /// Requests of version 0.1.
-    of_v0: usize,
-    /// Parts of acquires of several locks that the session does not hold.
-    new_parts: usize,
-    /// Parts that their acquire has, and the session did not hold before.
-    gathered: usize,
+/// Where the answer goes, and how it is written.
+#[derive(Clone, Debug)]
+pub(super) enum ReplyTo {
+    V0(Form, u8),
+    V1(Option<Id>),
+    /// The session asks for its own sake.
+    Nobody,
+    /// A release of these locks. The part that is answered last sends the reply.
+    ReleaseAll(Arc<(Option<Id>, Vec<LockName>)>),
+}
+
+/// An acquire's state machine, and what its driver keeps for it.
+#[derive(Debug)]
+pub(super) struct PendingAcquire {
+    pub(super) machine: Acquire,
+    pub(super) number: RequestId,
+    /// The engine's number for the current part. A batch takes a new one for each.
+    pub(super) engine_request: RequestId,
+    pub(super) deadline: Option<Instant>,
+    pub(super) gathering: Option<Box<Gathering>>,
+    /// How many locks it counts against the limits. A batch omits those that the session holds.
+    charged_locks: usize,
+}
+
+impl PendingAcquire {
+    pub(super) fn new(number: RequestId, machine: Acquire, deadline: Option<Instant>, held: &Held) -> Box<Self> {
+        let charged_locks = machine.locks().filter(|lock| !machine.is_batch || !held.contains(lock)).count();
+        Box::new(Self { machine, number, engine_request: number, deadline, gathering: None, charged_locks })
+    }
+
+    /// Its current request to the engine.
+    pub(super) fn asked(&self, session: SessionId) -> Asked {
+        Asked { name: self.machine.current().lock.clone(), session, request: self.engine_request }
+    }
+
+    /// Publishes the locks that it still needs, for listings and pauses.
+    pub(super) fn publish(&mut self, session: SessionId, all: &Gatherings) {
+        // First, since dropping it removes whatever is published under this number.
+        self.gathering = None;
+        let locks = self.machine.locks().cloned().collect();
+        self.gathering = Some(all.add((session, self.number), locks, self.machine.granted).into());
+    }
+
+    fn kind(&self) -> RequestKind {
+        if self.machine.waits_for(self.machine.current()) { RequestKind::Wait } else { RequestKind::Try }
+    }
+}
+
+/// What a request can be found by.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Key<'a> {
+    Id(&'a Id),
+    Acquire(&'a LockName),
+    Stamp(&'a LockName),
+}
+
+/// What is summed over all requests: the positions in [`Pending::counts`].
+#[derive(Clone, Copy)]
+enum Count {
+    Waits,
+    OfV0,
+    Locks,
+    Reserving,
 }
 
 impl Pending {
-    /// Whether it acquires one lock, and not several one after the other.
-    fn acquires_alone(&self) -> bool {
-        matches!(self.kind, RequestKind::Try | RequestKind::Wait) && !matches!(self.to, ReplyTo::Part(_))
+    pub(super) fn new(number: RequestId, name: &LockName, kind: RequestKind, to: ReplyTo) -> Self {
+        Self { number, name: name.clone(), kind, to, deadline: None, acquire: None }
     }
 
-    fn is_of_v0(&self) -> bool {
-        matches!(self.to, ReplyTo::V0(..))
+    pub(super) fn of_acquire(to: ReplyTo, acquire: Box<PendingAcquire>) -> Self {
+        let pending = Self::new(acquire.number, &acquire.machine.current().lock, acquire.kind(), to);
+        Self { acquire: Some(acquire), ..pending }
     }
 
-    fn waits(&self) -> bool {
-        self.kind == RequestKind::Wait
+    /// The number under which the engine knows it.
+    pub(super) fn engine_request(&self) -> RequestId {
+        self.acquire.as_ref().map_or(self.number, |acquire| acquire.engine_request)
     }
 
-    fn is_about_stamp(&self) -> bool {
-        self.kind == RequestKind::Stamp
+    pub(super) fn asked(&self, session: SessionId) -> Asked {
+        Asked { name: self.name.clone(), session, request: self.engine_request() }
     }
 
-    fn id(&self) -> Option<&Id> {
-        match &self.to {
-            ReplyTo::V1(id) => id.as_ref(),
-            _ => None,
-        }
+    fn keys(&self) -> impl Iterator<Item = Key<'_>> {
+        let id = if let ReplyTo::V1(Some(id)) = &self.to { Some(Key::Id(id)) } else { None };
+        let stamp = (self.kind == RequestKind::Stamp).then_some(Key::Stamp(&self.name));
+        id.into_iter().chain(stamp).chain(self.acquire.iter().flat_map(|it| it.machine.locks()).map(Key::Acquire))
+    }
+
+    fn counts(&self) -> [usize; 4] {
+        [
+            (self.kind == RequestKind::Wait).into(),
+            matches!(self.to, ReplyTo::V0(..)).into(),
+            self.acquire.as_ref().map_or(0, |acquire| acquire.charged_locks),
+            self.acquire.as_ref().is_some_and(|acquire| acquire.machine.reserved().next().is_some()).into(),
+        ]
+    }
+
+    fn is_lent(&self) -> bool {
+        matches!(self.kind, RequestKind::Try | RequestKind::Wait) && self.acquire.is_none()
     }
 }
 
-/// What is asked.
+/// A session's unanswered requests.
+#[derive(Debug, Default)]
+pub(super) struct PendingRequests {
+    /// Sorted by number.
+    all: VecDeque<Pending>,
+    index: Option<Box<Index>>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    /// The hash of each [`Key`].
+    keys: BTreeSet<(u64, RequestId)>,
+    hasher: RandomState,
+    deadlines: BTreeSet<(Instant, RequestId)>,
+    counts: [usize; 4],
+}
+
+/// Lookups.
 impl PendingRequests {
     pub(super) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.all.is_empty()
     }
 
-    /// How many requests to the engine have no answer.
     pub(super) fn len(&self) -> usize {
-        self.few.len() + self.many.as_ref().map_or(0, |many| many.pending.len())
+        self.all.len()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Pending> {
-        self.few.iter().chain(self.many.iter().flat_map(|many| many.pending.values()))
+        self.all.iter()
     }
 
-    pub(super) fn get(&self, request: RequestId) -> Option<&Pending> {
-        match &self.many {
-            Some(many) => many.pending.get(&request),
-            None => self.few.iter().find(|pending| pending.request == request),
-        }
+    pub(super) fn acquires(&self) -> impl Iterator<Item = &PendingAcquire> {
+        self.iter().filter_map(|pending| pending.acquire.as_deref())
     }
 
-    fn count(&self, which: fn(&Pending) -> bool, counted: fn(&Counts) -> usize) -> usize {
-        match &self.many {
-            Some(many) => counted(&many.counts),
-            None => self.few.iter().filter(|pending| which(pending)).count(),
-        }
+    pub(super) fn get(&self, number: RequestId) -> Option<&Pending> {
+        self.all.get(self.position(number).ok()?)
+    }
+
+    pub(super) fn with_id(&self, id: &Id) -> Option<&Pending> {
+        self.find(Key::Id(id))
+    }
+
+    /// The acquire that wants a lock. Admission allows only one.
+    pub(super) fn acquire_of(&self, lock: &LockName) -> Option<&PendingAcquire> {
+        self.find(Key::Acquire(lock))?.acquire.as_deref()
+    }
+
+    pub(super) fn asks_for_stamp(&self, lock: &LockName) -> bool {
+        self.find(Key::Stamp(lock)).is_some()
     }
 
     /// How many requests wait.
     pub(super) fn waits(&self) -> usize {
-        self.count(Pending::waits, |counts| counts.waits)
+        self.count(Count::Waits)
     }
 
-    /// How many locks are being acquired. Those that the session holds count as well if they are
-    /// acquired alone.
+    /// How many locks are being acquired.
     pub(super) fn acquiring(&self) -> usize {
-        self.count(Pending::acquires_alone, |counts| counts.alone + counts.new_parts)
+        self.count(Count::Locks)
     }
 
     pub(super) fn any_of_v0(&self) -> bool {
-        self.count(Pending::is_of_v0, |counts| counts.of_v0) > 0
+        self.count(Count::OfV0) > 0
     }
 
-    /// Whether an acquire of several locks has gathered one that the session did not hold before.
-    pub(super) fn gathers_any(&self) -> bool {
-        self.many.as_ref().is_some_and(|many| many.counts.gathered > 0)
+    pub(super) fn any_reserved(&self) -> bool {
+        self.count(Count::Reserving) > 0
     }
 
-    /// The next request that waits after the one with this number.
-    pub(super) fn next_wait(&self, after: Option<RequestId>) -> Option<&Pending> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        match &self.many {
-            Some(many) if many.counts.waits == 0 => None,
-            Some(many) => {
-                many.pending.range((start, Bound::Unbounded)).map(|(_, pending)| pending).find(|it| it.waits())
-            }
-            None => self.few.iter().find(|pending| Some(pending.request) > after && pending.waits()),
+    /// The first wait after the one with this number and this request to the engine.
+    pub(super) fn next_wait(&self, after: Option<(RequestId, RequestId)>) -> Option<&Pending> {
+        let start = self.all.partition_point(|pending| Some((pending.number, pending.engine_request())) <= after);
+        self.all.range(start..).find(|pending| pending.kind == RequestKind::Wait)
+    }
+
+    /// The earliest deadline, and whose it is.
+    pub(super) fn deadline(&self) -> Option<(Instant, RequestId)> {
+        match &self.index {
+            Some(index) => index.deadlines.first().copied(),
+            None => self.iter().filter_map(|pending| Some((pending.deadline?, pending.number))).min(),
         }
     }
 
-    /// Whether the lock is being acquired.
-    pub(super) fn acquires(&self, lock: &LockName) -> bool {
-        match &self.many {
-            Some(many) => many.names.contains_key(lock),
-            None => self.few.iter().any(|pending| pending.acquires_alone() && pending.name == *lock),
-        }
+    fn position(&self, number: RequestId) -> Result<usize, usize> {
+        self.all.binary_search_by_key(&number, |pending| pending.number)
     }
 
-    /// Whether the stamp of the lock is asked for.
-    pub(super) fn asks_for_stamp(&self, lock: &LockName) -> bool {
-        match &self.many {
-            Some(many) => many.stamps.contains(lock),
-            None => self.few.iter().any(|pending| pending.is_about_stamp() && pending.name == *lock),
-        }
+    fn find(&self, key: Key<'_>) -> Option<&Pending> {
+        let has_key = |pending: &&Pending| pending.keys().any(|own| own == key);
+        let Some(index) = &self.index else { return self.iter().find(has_key) };
+        let hash = index.hasher.hash_one(key);
+        let numbers = index.keys.range((hash, RequestId(0))..=(hash, RequestId(u64::MAX)));
+        numbers.filter_map(|(_, number)| self.get(*number)).find(has_key)
     }
 
-    /// The acquire of several locks that wants this one.
-    fn acquire_of(&self, lock: &LockName) -> Option<&MultiAcquire> {
-        let many = self.many.as_ref()?;
-        many.acquires.get(many.names.get(lock)?)
-    }
-
-    /// Whether an acquire of several locks wants this one.
-    pub(super) fn is_part(&self, lock: &LockName) -> bool {
-        self.acquire_of(lock).is_some()
-    }
-
-    /// Whether an acquire of several locks has this one, which the session did not hold before, and
-    /// waits for others.
-    pub(super) fn gathers(&self, lock: &LockName) -> bool {
-        self.acquire_of(lock).is_some_and(|acquire| acquire.has_gathered(lock))
-    }
-
-    /// The number of the acquire of several locks that has been granted this one.
-    pub(super) fn granted_to(&self, lock: &LockName) -> Option<RequestId> {
-        self.acquire_of(lock).filter(|acquire| acquire.has(lock)).map(|acquire| acquire.number)
-    }
-
-    pub(super) fn acquire(&self, number: RequestId) -> Option<&MultiAcquire> {
-        self.many.as_ref()?.acquires.get(&number)
-    }
-
-    /// The request to the engine that a client's id means.
-    pub(super) fn with_id(&self, id: &Id) -> Option<&Pending> {
-        match &self.many {
-            Some(many) => many.with_id(id),
-            None => self.few.iter().find(|pending| pending.id() == Some(id)),
-        }
-    }
-
-    /// The earliest deadline.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        match &self.many {
-            Some(many) => many.deadlines.first().map(|(deadline, _)| *deadline),
-            None => self.few.iter().filter_map(|pending| pending.deadline).min(),
+    fn count(&self, which: Count) -> usize {
+        match &self.index {
+            Some(index) => index.counts[which as usize],
+            None => self.iter().map(|pending| pending.counts()[which as usize]).sum(),
         }
     }
 }
@@ -202,272 +253,121 @@ impl PendingRequests {
 /// Changes.
 impl PendingRequests {
     pub(super) fn add(&mut self, pending: Pending) {
-        if self.few.len() == FEW_REQUESTS_MAX {
-            self.become_many();
+        let position = self.position(pending.number).expect_err("each request has its own number");
+        self.index.iter_mut().for_each(|index| index.add(&pending));
+        // Most sessions have one at a time.
+        self.all.reserve_exact(self.all.is_empty().into());
+        self.all.insert(position, pending);
+        self.index_if_many();
+    }
+
+    pub(super) fn remove(&mut self, number: RequestId) -> Option<Pending> {
+        let pending = self.all.remove(self.position(number).ok()?)?;
+        if let Some(index) = &mut self.index {
+            index.uncount(&pending);
+            pending.keys().for_each(|key| _ = index.keys.remove(&(index.hasher.hash_one(key), number)));
         }
-        match &mut self.many {
-            Some(many) => many.add(pending),
-            None => {
-                // An idle session keeps room for one request.
-                if self.few.capacity() == 0 {
-                    self.few.reserve_exact(1);
-                }
-                self.few.push(pending);
-            }
+        if self.index.is_some() && !self.weighs_more_than(FEW_REQUESTS_MAX / 2) {
+            self.index = None;
         }
-    }
-
-    pub(super) fn remove(&mut self, request: RequestId) -> Option<Pending> {
-        let Some(many) = &mut self.many else {
-            let place = self.few.iter().position(|pending| pending.request == request)?;
-            let pending = self.few.remove(place);
-            if self.few.is_empty() {
-                self.few.shrink_to(1);
-            }
-            return Some(pending);
-        };
-        let pending = many.remove(request);
-        self.become_few();
-        pending
-    }
-
-    /// Adds an acquire of several locks. `held`: which of them the session holds.
-    pub(super) fn add_acquire(&mut self, acquire: MultiAcquire, held: impl Fn(&LockName) -> bool) {
-        self.become_many().add_acquire(acquire, held);
-    }
-
-    /// Takes out an acquire of several locks. `held` as above.
-    pub(super) fn take_acquire(&mut self, number: RequestId, held: impl Fn(&LockName) -> bool) -> Option<MultiAcquire> {
-        let acquire = self.many.as_mut()?.take_acquire(number, held);
-        self.become_few();
-        acquire
-    }
-
-    /// The next part of an acquire of several locks is granted.
-    pub(super) fn part_granted(&mut self, number: RequestId, already: bool, slots: Taken, fence: Option<u64>) {
-        let Some(many) = &mut self.many else { return };
-        let Some(acquire) = many.acquires.get_mut(&number) else { return };
-        acquire.next_granted(already, slots, fence);
-        many.counts.gathered += usize::from(!already);
-    }
-
-    /// See [`MultiAcquire::start_over`]. `show` gets the acquire afterwards.
-    pub(super) fn start_over(
-        &mut self,
-        number: RequestId,
-        first: Option<&LockName>,
-        show: impl FnOnce(&mut MultiAcquire),
-    ) -> Vec<LockName> {
-        let Some(many) = &mut self.many else { return Vec::new() };
-        let Some(acquire) = many.acquires.get_mut(&number) else { return Vec::new() };
-        let gathered = acquire.start_over(first);
-        show(acquire);
-        many.counts.gathered -= gathered.len();
-        gathered
-    }
-
-    /// The session holds a lock from now on, or no longer.
-    pub(super) fn held_changed(&mut self, lock: &LockName, holds: bool) {
-        if self.is_part(lock)
-            && let Some(many) = &mut self.many
-        {
-            if holds { many.counts.new_parts -= 1 } else { many.counts.new_parts += 1 }
+        // The budgets count requests, so their memory has to go with them.
+        if self.len() <= self.all.capacity() / 4 {
+            self.all.shrink_to(2 * self.len());
         }
-    }
-
-    /// One of many requests begins to wait: its name shares its memory with `own`, which is equal.
-    pub(super) fn share_name(&mut self, request: RequestId, own: impl FnOnce(&LockName) -> Option<LockName>) {
-        let Some(many) = &mut self.many else { return };
-        let Some(pending) = many.pending.get_mut(&request) else { return };
-        let Some(own) = own(&pending.name) else { return };
-        pending.name = own.clone();
-        if pending.acquires_alone() {
-            many.names.remove(&own);
-            many.names.insert(own, request);
-        }
-    }
-
-    /// The first request whose deadline is over: it has none any more.
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<&Pending> {
-        let is_over = |deadline: &Instant| *deadline <= now;
-        let pending = match &mut self.many {
-            Some(many) => {
-                let (_, request) = many.deadlines.first().filter(|(deadline, _)| is_over(deadline)).copied()?;
-                many.deadlines.pop_first();
-                many.pending.get_mut(&request)?
-            }
-            None => self.few.iter_mut().find(|pending| pending.deadline.as_ref().is_some_and(is_over))?,
-        };
-        pending.deadline = None;
         Some(pending)
     }
 
-    /// What goes to the next process of the daemon.
-    pub(super) fn into_parts(self) -> (Vec<Pending>, Vec<MultiAcquire>) {
-        match self.many {
-            Some(many) => (many.pending.into_values().collect(), many.acquires.into_values().collect()),
-            None => (self.few, Vec::new()),
+    /// Takes an acquire out of its entry for one step, until [`Self::restore`].
+    pub(super) fn lend(&mut self, number: RequestId) -> Option<Box<PendingAcquire>> {
+        self.update(number, |pending| pending.acquire.take())?
+    }
+
+    /// Puts an acquire back, or removes its entry if it is done. `has_asked`: it has made a new
+    /// request to the engine.
+    pub(super) fn restore(&mut self, acquire: Box<PendingAcquire>, has_asked: bool) {
+        let (number, is_done) = (acquire.number, acquire.machine.is_done());
+        self.update(number, |pending| {
+            if has_asked {
+                (pending.name, pending.kind) = (acquire.machine.current().lock.clone(), acquire.kind());
+                pending.deadline = acquire.deadline.filter(|_| pending.kind == RequestKind::Wait);
+            }
+            pending.acquire = Some(acquire);
+        });
+        if is_done {
+            self.remove(number);
+        }
+        self.index_if_many();
+    }
+
+    /// The session no longer holds a lock, so a batch that wants it is charged for it.
+    pub(super) fn no_longer_held(&mut self, lock: &LockName) {
+        if let Some(batch) = self.acquire_of(lock).filter(|acquire| acquire.machine.is_batch) {
+            self.update(batch.number, |pending| pending.acquire.iter_mut().for_each(|it| it.charged_locks += 1));
         }
     }
 
-    /// The same, in the next process.
-    pub(super) fn of_parts(
-        mut pending: Vec<Pending>,
-        acquires: Vec<MultiAcquire>,
-        held: impl Fn(&LockName) -> bool,
-    ) -> Self {
-        pending.sort_unstable_by_key(|pending| pending.request);
-        let mut asking = Self::default();
-        acquires.into_iter().for_each(|acquire| asking.add_acquire(acquire, &held));
-        pending.into_iter().for_each(|pending| asking.add(pending));
-        asking
+    /// Clears the earliest deadline if it has passed, and returns its request.
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<&Pending> {
+        let (_, number) = self.deadline().filter(|(deadline, _)| *deadline <= now)?;
+        self.update(number, |pending| pending.deadline = None);
+        self.get(number)
     }
 
-    fn become_many(&mut self) -> &mut Many {
-        self.many.get_or_insert_with(|| {
-            let mut many = Box::<Many>::default();
-            std::mem::take(&mut self.few).into_iter().for_each(|pending| many.add(pending));
-            many
-        })
+    /// Changes a request. Its keys stay in the index.
+    fn update<T>(&mut self, number: RequestId, change: impl FnOnce(&mut Pending) -> T) -> Option<T> {
+        let pending = self.all.get_mut(self.position(number).ok()?)?;
+        self.index.iter_mut().for_each(|index| index.uncount(pending));
+        let result = change(pending);
+        self.index.iter_mut().for_each(|index| index.count(pending));
+        Some(result)
     }
 
-    fn become_few(&mut self) {
-        let are_few = |many: &mut Box<Many>| many.acquires.is_empty() && many.pending.len() <= FEW_REQUESTS_MAX / 2;
-        if let Some(many) = self.many.take_if(are_few) {
-            // At least room for one, as above.
-            self.few.reserve_exact(many.pending.len().max(1));
-            self.few.extend(many.pending.into_values());
-        }
+    /// Whether a search would go through more than so many requests, or parts of acquires.
+    fn weighs_more_than(&self, limit: usize) -> bool {
+        self.len() > limit || self.acquires().map(|acquire| acquire.machine.parts.len()).sum::<usize>() > limit
     }
 
-    /// Checks that counts and indexes say what the requests say. `held` as above.
-    #[cfg(test)]
-    pub(super) fn check(&self, held: impl Fn(&LockName) -> bool) {
-        if let Some(many) = &self.many {
-            many.check(held);
+    fn index_if_many(&mut self) {
+        // The keys of a lent acquire would be missed.
+        if self.index.is_none() && self.weighs_more_than(FEW_REQUESTS_MAX) && !self.iter().any(Pending::is_lent) {
+            let index = self.index.insert(Box::default());
+            self.all.iter().for_each(|pending| index.add(pending));
         }
     }
 }
 
-impl Many {
-    fn add(&mut self, pending: Pending) {
-        self.count(&pending, |count| *count += 1);
-        if pending.acquires_alone() {
-            self.names.insert(pending.name.clone(), pending.request);
-        }
-        if pending.is_about_stamp() {
-            self.stamps.insert(pending.name.clone());
-        }
-        self.deadlines.extend(pending.deadline.map(|deadline| (deadline, pending.request)));
-        self.ids.extend(pending.id().map(|id| (self.hash.hash_one(id), pending.request)));
-        self.part_asked(&pending, Some(pending.request));
-        self.pending.insert(pending.request, pending);
+impl Index {
+    fn add(&mut self, pending: &Pending) {
+        self.keys.extend(pending.keys().map(|key| (self.hasher.hash_one(key), pending.number)));
+        self.count(pending);
     }
 
-    fn remove(&mut self, request: RequestId) -> Option<Pending> {
-        let pending = self.pending.remove(&request)?;
-        self.count(&pending, |count| *count -= 1);
-        if pending.acquires_alone() {
-            self.names.remove(&pending.name);
-        }
-        if pending.is_about_stamp() {
-            self.stamps.remove(&pending.name);
-        }
+    fn count(&mut self, pending: &Pending) {
+        self.counts.iter_mut().zip(pending.counts()).for_each(|(sum, own)| *sum += own);
+        self.deadlines.extend(pending.deadline.map(|deadline| (deadline, pending.number)));
+    }
+
+    fn uncount(&mut self, pending: &Pending) {
+        self.counts.iter_mut().zip(pending.counts()).for_each(|(sum, own)| *sum -= own);
         if let Some(deadline) = pending.deadline {
-            self.deadlines.remove(&(deadline, request));
-        }
-        if let Some(id) = pending.id() {
-            self.ids.remove(&(self.hash.hash_one(id), request));
-        }
-        self.part_asked(&pending, None);
-        Some(pending)
-    }
-
-    fn count(&mut self, pending: &Pending, change: fn(&mut usize)) {
-        let Counts { waits, alone, of_v0, .. } = &mut self.counts;
-        for (count, counts) in
-            [(waits, pending.waits()), (alone, pending.acquires_alone()), (of_v0, pending.is_of_v0())]
-        {
-            if counts {
-                change(count);
-            }
+            self.deadlines.remove(&(deadline, pending.number));
         }
     }
+}
 
-    /// The acquire of several locks to which a request belongs, if it does, has asked for a part,
-    /// or has an answer.
-    fn part_asked(&mut self, pending: &Pending, asked: Option<RequestId>) {
-        if let ReplyTo::Part(number) = pending.to
-            && let Some(acquire) = self.acquires.get_mut(&number)
-        {
-            acquire.asked = asked;
+#[cfg(test)]
+impl PendingRequests {
+    /// Checks that the entries agree with their acquires, and the index with the entries.
+    pub(super) fn check(&self, held: impl Fn(&LockName) -> bool) {
+        assert!(self.iter().is_sorted_by_key(|pending| pending.number) && !self.iter().any(Pending::is_lent));
+        for acquire @ PendingAcquire { machine, .. } in self.acquires() {
+            let pending = self.get(acquire.number).unwrap();
+            assert_eq!((&pending.name, pending.kind), (&machine.current().lock, acquire.kind()));
+            assert_eq!(acquire.charged_locks, machine.locks().filter(|lock| !machine.is_batch || !held(lock)).count());
         }
-    }
-
-    fn add_acquire(&mut self, acquire: MultiAcquire, held: impl Fn(&LockName) -> bool) {
-        self.counts.new_parts += acquire.locks().filter(|lock| !held(lock)).count();
-        self.counts.gathered += acquire.gathered().count();
-        self.names.extend(acquire.locks().map(|lock| (lock.clone(), acquire.number)));
-        self.ids.extend(acquire.id.as_ref().map(|id| (self.hash.hash_one(id), acquire.number)));
-        self.acquires.insert(acquire.number, acquire);
-    }
-
-    fn take_acquire(&mut self, number: RequestId, held: impl Fn(&LockName) -> bool) -> Option<MultiAcquire> {
-        let acquire = self.acquires.remove(&number)?;
-        self.counts.new_parts -= acquire.locks().filter(|lock| !held(lock)).count();
-        self.counts.gathered -= acquire.gathered().count();
-        for lock in acquire.locks() {
-            self.names.remove(lock);
-        }
-        if let Some(id) = &acquire.id {
-            self.ids.remove(&(self.hash.hash_one(id), number));
-        }
-        Some(acquire)
-    }
-
-    fn with_id(&self, id: &Id) -> Option<&Pending> {
-        let hash = self.hash.hash_one(id);
-        let mut found = self.ids.range((hash, RequestId(0))..=(hash, RequestId(u64::MAX)));
-        found.find_map(|(_, number)| match self.acquires.get(number) {
-            Some(acquire) if acquire.id.as_ref() == Some(id) => self.pending.get(&acquire.asked?),
-            Some(_) => None,
-            None => self.pending.get(number).filter(|pending| pending.id() == Some(id)),
-        })
-    }
-
-    #[cfg(test)]
-    fn check(&self, held: impl Fn(&LockName) -> bool) {
-        let count = |which: fn(&Pending) -> bool| self.pending.values().filter(|pending| which(pending)).count();
-        let parts = || self.acquires.values().flat_map(MultiAcquire::locks);
-        let counts = Counts {
-            waits: count(Pending::waits),
-            alone: count(Pending::acquires_alone),
-            of_v0: count(Pending::is_of_v0),
-            new_parts: parts().filter(|lock| !held(lock)).count(),
-            gathered: self.acquires.values().flat_map(MultiAcquire::gathered).count(),
-        };
-        assert_eq!(self.counts, counts, "the counts of a session's requests");
-        let alone = self.pending.values().filter(|pending| pending.acquires_alone()).map(|it| (&it.name, it.request));
-        let of_several = self.acquires.values().flat_map(|acquire| acquire.locks().map(|lock| (lock, acquire.number)));
-        let names: BTreeMap<&LockName, RequestId> = alone.chain(of_several).collect();
-        assert!(self.names.iter().eq(names.iter().map(|(name, number)| (*name, number))), "the index of names");
-        let of_pending = self.pending.values().filter_map(|pending| Some((pending.id()?, pending.request)));
-        let of_acquires = self.acquires.values().filter_map(|acquire| Some((acquire.id.as_ref()?, acquire.number)));
-        let ids: BTreeSet<(u64, RequestId)> =
-            of_pending.chain(of_acquires).map(|(id, number)| (self.hash.hash_one(id), number)).collect();
-        assert_eq!(self.ids, ids, "the index of a session's ids");
-        let deadlines: BTreeSet<(Instant, RequestId)> =
-            self.pending.values().filter_map(|pending| Some((pending.deadline?, pending.request))).collect();
-        assert_eq!(self.deadlines, deadlines, "the index of a session's deadlines");
-        let stamps = self.pending.values().filter(|pending| pending.is_about_stamp()).map(|pending| &pending.name);
-        assert!(self.stamps.iter().eq(stamps.collect::<BTreeSet<_>>()), "the index of stamps");
-        for acquire in self.acquires.values() {
-            let of_it = |pending: &&Pending| matches!(pending.to, ReplyTo::Part(number) if number == acquire.number);
-            assert_eq!(
-                acquire.asked,
-                self.pending.values().find(of_it).map(|pending| pending.request),
-                "what is asked"
-            );
-        }
+        let Some(index) = &self.index else { return assert!(!self.weighs_more_than(FEW_REQUESTS_MAX)) };
+        let mut fresh = Index { hasher: index.hasher.clone(), ..Index::default() };
+        self.iter().for_each(|pending| fresh.add(pending));
+        assert_eq!((&index.keys, &index.deadlines, index.counts), (&fresh.keys, &fresh.deadlines, fresh.counts));
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
-use super::{End, Reading, ReplyTo, RequestKind, Session};
+use super::{End, Reading, Session};
 use crate::access::{Allowed, Demand, Picked, Right, Share};
 use crate::limits::CHECKED_AT_ONCE;
 use crate::locks::mailbox::Notice;
 use crate::telemetry::description::{Cause, Revocation};
-use distrilock_engine::{Answer, Extent, Input, Want};
+use distrilock_engine::Want;
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, ErrorWord, Id, Op, Reply, Token};
@@ -130,31 +130,6 @@ impl Session {
     /// Why the session may not acquire a lock, if it may not.
     pub(super) fn denial_of_lock(&self, lock: &LockName, want: Want) -> Option<String> {
         self.denial(Demand { right: Right::Lock, lock: Some(lock), want: Some(want) })
-    }
-
-    /// Why the session may not keep a lock that it was just granted, if it may not: the rules or
-    /// the lock's hosts have changed while its request waited.
-    pub(super) fn refusal_of_grant(&self, lock: &LockName, answer: &Answer) -> Option<(ErrorWord, String)> {
-        let Answer::Granted { mode, already: false, slots, .. } = answer else { return None };
-        let denial = self.denial_of_lock(lock, Want { extent: Extent::new(*mode, slots.count()), ..Want::PLAIN });
-        denial.map(|denial| (ErrorWord::Denied, denial)).or_else(|| self.wrong_host(lock))
-    }
-
-    /// Gives back a lock that the session was just granted, and refuses the request.
-    pub(super) fn give_back(
-        &mut self,
-        to: &ReplyTo,
-        lock: &LockName,
-        (word, denial): (ErrorWord, String),
-        out: &mut Vec<u8>,
-    ) {
-        self.ask(lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
-        match to {
-            ReplyTo::V0(form, command) => self.deny_v0(*form, *command, lock, out),
-            ReplyTo::V1(id) => self.refuse(id.as_ref(), word, &denial, out),
-            ReplyTo::Part(number) => self.refuse_all(*number, lock, word, denial, out),
-            ReplyTo::Nobody | ReplyTo::Released(_) => {}
-        }
     }
 
     /// Whether the session is known to have no limits of its own, and to be allowed every lock.

@@ -214,11 +214,11 @@ fn one_stamp_at_a_time() {
     for lock in ["a", "b"] {
         client.ask(&format!(r#"{{"op":"acquire","lock":"{lock}"}}"#));
     }
-    client.0.pend(&name("a"), RequestKind::Stamp, ReplyTo::V1(None), None);
+    client.0.pend(&name("a"), RequestKind::Stamp, ReplyTo::V1(None));
     let refused = r#"{"ok":false,"error":"bad_request","message":"a request of this session already asks for the stamp of the lock a"}"#;
     for request in 0..2 * FEW_REQUESTS_MAX {
         assert_eq!(client.ask(r#"{"op":"stamp","lock":"a","age_ms":0}"#), [refused]);
-        client.0.pend(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None), None);
+        client.0.pend(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None));
         client.0.requests.check(|lock| client.0.held.contains(lock));
     }
     let answer = client.ask(r#"{"op":"stamp","lock":"b"}"#);
@@ -703,9 +703,12 @@ fn new_rules_hold_for_those_who_wait() {
 fn new_rules_hold_for_version_0() {
     let table = Table::new();
     let mut client = table.session();
-    let to = ReplyTo::V0(Form::Json, distrilock_protocol::v0::ACQUIRE);
-    let asked = client.0.pend(&name("a"), RequestKind::Try, to, None);
+    let to = ReplyTo::V0(distrilock_protocol::Form::Json, distrilock_protocol::v0::ACQUIRE);
     let want = distrilock_engine::Mode::Exclusive.into();
+    let machine = acquire::machine::Acquire::single(name("a"), want, BTreeMap::new(), false);
+    let acquire = pending::PendingAcquire::new(client.0.number(), machine, None, &client.0.held);
+    let asked = acquire.asked(client.0.id);
+    client.0.requests.add(Pending::of_acquire(to, acquire));
     table.shared.locks.submit(&name("a"), Input::Acquire { asked, want, wait: false }, Source::Daemon);
     table.follow("");
     let read = client.read();

@@ -86,7 +86,7 @@ impl Session {
             message: self.can_receive(),
             held_back: false,
             work: self.work_needs(),
-            deadline: self.requests.deadline().into_iter().chain(own).min(),
+            deadline: self.requests.deadline().map(|(deadline, _)| deadline).into_iter().chain(own).min(),
         }
     }
 

@@ -3,12 +3,15 @@
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
+use super::acquire::machine::Acquire;
 use super::budgets::Full;
+use super::pending::PendingAcquire;
 use super::{End, ReplyTo, RequestKind, Session};
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::{Answer, Input, Mode};
 use distrilock_protocol::Form;
 use distrilock_protocol::name::{LockName, NameError};
+use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v0::{self, Outcome, Reply, Request};
 use distrilock_protocol::v1::{ErrorWord, is_paused};
 
@@ -78,11 +81,11 @@ impl Session {
         }
         match command {
             // The session waits for this name with a request of version 1.
-            v0::ACQUIRE if self.requests.acquires(&name) => {
+            v0::ACQUIRE if self.requests.acquire_of(&name).is_some() => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::OTHER_SESSION, out);
             }
-            // The same, for several names, and that request may have this one already.
-            v0::RELEASE | v0::VERIFY if self.only_gathers(&name) => {
+            // Such a request may have reserved the name already.
+            v0::RELEASE | v0::VERIFY if self.may_be_reserved(&name) => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::NOT_FOUND, out);
             }
             v0::ACQUIRE if self.acquire_at_once(&name, Mode::Exclusive.into()).is_some() => {
@@ -99,6 +102,7 @@ impl Session {
         }
     }
 
+    /// Version 0.1 has its own words for refusals, and checks the limits last.
     fn acquire_v0(&mut self, name: &LockName, form: Form, command: u8, out: &mut Vec<u8>) {
         let refusal = if self.is_granted_nothing_new() {
             Some("the daemon grants nothing new")
@@ -126,8 +130,9 @@ impl Session {
             };
             return self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, &reason, out);
         }
-        let input = |asked| Input::Acquire { asked, want: Mode::Exclusive.into(), wait: false };
-        self.ask(name, RequestKind::Try, ReplyTo::V0(form, command), out, input);
+        let machine = Acquire::single(name.clone(), Mode::Exclusive.into(), Labels::new(), false);
+        let acquire = PendingAcquire::new(self.number(), machine, None, &self.held);
+        self.start_acquire(ReplyTo::V0(form, command), acquire, out);
     }
 
     /// The access rules do not allow a request.

@@ -1,23 +1,24 @@
 //! Requests of version 1 and their replies (docs/reference/protocol.md, chapters 3 to 5).
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use super::agreement::Agreement;
 use super::listing::PartialListing;
-use super::newest::Precedence;
 use super::question::Question;
-use super::{ReplyTo, RequestKind, Session};
+use super::{AcquireInput, Pending, ReplyTo, RequestKind, Session};
 use crate::access::{Demand, Origin, Right};
-use crate::account::disagreement;
+use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::base::time_slice::TimeSlice;
-use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
-use distrilock_engine::{Answer, Input, Mode, Run, Want, Withdrawal};
+use crate::locks::mailbox::Verdict;
+use crate::views::conditions::Conditions;
+use crate::views::listing::hide_unseen;
+use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
+use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v1::{
-    Cancelled, Done, ErrorWord, Grant, HelloReply, Id, Introduction, ModeWord, OfJob, Op, OpKind, Pong, Refusal, Reply,
-    Request, Stamped, Token, VERSION, Wait, Welcome, is_about_job, is_held_around,
+    Cancelled, Done, ErrorWord, Grant, Grants, HelloReply, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply,
+    Request, Stamped, Token, VERSION, Welcome, is_about_job,
 };
 
 impl Session {
@@ -47,26 +48,12 @@ impl Session {
                 self.mailbox.set_host_names(Some(names));
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
             }
-            Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
-                self.acquire(
-                    id,
-                    &lock,
-                    (want, labels),
-                    wait,
-                    Precedence { replacing, sequence, resources: Vec::new() },
-                    out,
-                );
-            }
-            Op::AcquireAll { wants, wait, replacing, sequence, resources, labels } => {
-                self.acquire_all(id, wants, &labels, wait, Precedence { replacing, sequence, resources }, out);
-            }
+            op @ (Op::Acquire { .. } | Op::AcquireAll { .. }) => self.acquire(id, op, out),
             Op::IfAgreed(acquire) => self.acquire_if_agreed(Request { id, op: *acquire }, out),
             Op::Sequence { lock, reset } => self.sequence(id, lock, reset, out),
-            Op::ReleaseAll(locks) => self.release_all(id, locks, out),
-            // The engine may grant it at any moment to a request for several locks: even then the
-            // session does not hold it yet.
+            Op::ReleaseAll(locks) => self.release_all(id, &locks, out),
             Op::Release(lock) | Op::Verify(lock) | Op::Stamp { lock, .. } | Op::StampOfJob { lock, .. }
-                if self.only_gathers(&lock) =>
+                if self.may_be_reserved(&lock) =>
             {
                 self.reply_v1(id.as_ref(), &lock, Answer::NotHeld { by_another: false }, out);
             }
@@ -151,44 +138,6 @@ impl Session {
         self.codec.send_v1(&Reply::no(acquire.id.as_ref(), Refusal::new(ErrorWord::BadRequest, message)), out);
     }
 
-    fn acquire(
-        &mut self,
-        id: Option<Id>,
-        lock: &LockName,
-        (want, labels): (Want, Labels),
-        wait: Wait,
-        precedence: Precedence,
-        out: &mut Vec<u8>,
-    ) {
-        if let Some((error, message)) = self.refusal_of_acquire([lock], wait) {
-            return self.refuse(id.as_ref(), error, &message, out);
-        }
-        if let Some(denial) = self.denial_of_lock(lock, want) {
-            return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
-        }
-        if self.refuse_own_job(id.as_ref(), [(lock, want, &labels)], wait, out) {
-            return;
-        }
-        if let Some((error, message)) = self.refusal_by_settings(lock, wait != Wait::No) {
-            return self.refuse(id.as_ref(), error, &message, out);
-        }
-        if let Some(why) = precedence.matters().then(|| self.pool_mismatch(lock, want, &labels)).flatten() {
-            return self.refuse(id.as_ref(), ErrorWord::Mismatch, &why, out);
-        }
-        let kind = if wait == Wait::No { RequestKind::Try } else { RequestKind::Wait };
-        let asked = self.pend(lock, kind, ReplyTo::V1(id), deadline(wait));
-        let request = asked.request;
-        let input = Input::acquire(asked, want, kind == RequestKind::Wait, labels);
-        if precedence.matters() {
-            self.ask_checked(request, &[(lock.clone(), want)], precedence, out, |it, out| it.submit(lock, input, out));
-        } else {
-            self.submit(lock, input, out);
-        }
-        if kind == RequestKind::Wait {
-            self.requests.share_name(request, |name| self.shared.locks.shards.own_name(name));
-        }
-    }
-
     /// Stamps are read and written one by one, so that those of a session must not pile up.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
         if self.requests.asks_for_stamp(lock) {
@@ -200,13 +149,9 @@ impl Session {
 
     fn cancel(&mut self, id: Option<&Id>, request: &Id, out: &mut Vec<u8>) {
         let waiting = self.requests.with_id(request).filter(|it| it.kind == RequestKind::Wait);
-        let asked = waiting.map(|pending| self.asked(pending));
-        let number = asked.as_ref().map(|asked| asked.request);
-        if let Some(asked) = asked {
-            if self.cancel_part(&asked, out) {
-                return self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled: true }), out);
-            }
-            self.withdraw(asked, Withdrawal::Cancelled, out);
+        let number = waiting.map(|pending| pending.number);
+        if let Some(number) = number {
+            self.drive(number, AcquireInput::Cancel, out);
             // Its answer is the last one in the mailbox.
             while self.unread {
                 self.read_notices(&mut TimeSlice::endless(), out);
@@ -218,19 +163,86 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled }), out);
     }
 
+    /// Releases several locks, all of which the session has to hold.
+    fn release_all(&mut self, id: Option<Id>, locks: &[LockName], out: &mut Vec<u8>) {
+        if let Some(lock) = locks.iter().find(|lock| !self.held.contains(lock)) {
+            let message = format!("this session does not hold the lock {lock}; none was released");
+            let refusal = Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(ErrorWord::NotHeld, message) };
+            return self.send_refusal(id.as_ref(), refusal, out);
+        }
+        let to = ReplyTo::ReleaseAll(Arc::new((id, locks.to_vec())));
+        // `repeat_n` keeps no clone, so the last answer finds the only reference.
+        for (lock, to) in locks.iter().zip(std::iter::repeat_n(to, locks.len())) {
+            self.ask(lock, RequestKind::Release, to, out, Input::Release);
+        }
+    }
+
+    pub(super) fn reply_to_release_all(&mut self, id: Option<&Id>, locks: &[LockName], out: &mut Vec<u8>) {
+        if self.is_cut_short() {
+            return self.released_as_lost(id, out);
+        }
+        let locks = locks.iter().map(Grant::of).collect();
+        self.codec.send_v1(&Reply::yes(id, Grants { locks, valid_ms: None }), out);
+    }
+
+    /// Reads or resets the sequence number of a lock.
+    fn sequence(&mut self, id: Option<Id>, lock: LockName, reset: bool, out: &mut Vec<u8>) {
+        let denial = match reset {
+            true => self.denial_of_lock(&lock, Mode::Exclusive.into()),
+            false => self.denial(Demand { right: Right::Look, lock: Some(&lock), want: None }),
+        };
+        if let Some(denial) = denial {
+            return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
+        }
+        let request = self.pend(&lock, RequestKind::Sequence, ReplyTo::V1(id)).request;
+        self.charge();
+        self.shared.newest.look((self.id, request), lock, reset);
+    }
+
+    pub(super) fn reply_to_sequence(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
+        let Some(Pending { to: ReplyTo::V1(id), .. }) = self.requests.remove(request) else { return };
+        match verdict {
+            Verdict::Recorded(recorded) => self.codec.send_v1(&Reply::yes(id.as_ref(), recorded), out),
+            Verdict::Refused(_, error, message) => self.refuse(id.as_ref(), error, &message, out),
+            verdict => unreachable!("{verdict:?} is about an acquire"),
+        }
+    }
+
+    /// Answers `check_host`. Of a lock that the session may not see, it reveals nothing.
+    fn check_host(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
+        let mut view = LockView::default();
+        if self.sees(lock) {
+            if let Some((error, message)) = self.wrong_host(lock) {
+                self.record_skip(lock);
+                return self.refuse(id, error, &message, out);
+            }
+            Conditions::now(&self.shared.locks).apply(&mut view, lock);
+            hide_unseen(&mut view, |pool| self.sees(pool));
+        }
+        self.codec.send_v1(&Reply::yes(id, view.settings), out);
+    }
+
+    /// Records that two names are one lock to this session, so that lists show it once.
+    fn alias(&mut self, id: Option<&Id>, lock: LockName, of: LockName, out: &mut Vec<u8>) {
+        // Lists are made again only when a lock changes. The history leaves aliases out, which must
+        // not be a way to hide the use of any lock.
+        if self.held.contains(&lock) || lock == of || !lock.as_str().starts_with("__") {
+            let message = "send \"alias\" with the names of two different paths, and before the acquire";
+            return self.refuse(id, ErrorWord::BadRequest, message, out);
+        }
+        let mut aliases = self.mailbox.aliases();
+        aliases.insert(lock, of);
+        if aliases.len() > LOCKS_PER_REQUEST_MAX {
+            let message = format!("a session can have {LOCKS_PER_REQUEST_MAX} aliases at most");
+            return self.refuse(id, ErrorWord::Limit, &message, out);
+        }
+        self.mailbox.set_aliases(aliases);
+        self.codec.send_v1(&Reply::yes(id, Done {}), out);
+    }
+
+    /// Replies to a request other than an acquire.
     pub(super) fn reply_v1(&mut self, id: Option<&Id>, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
         match answer {
-            Answer::Granted { mode, already, slots, fence } => {
-                let valid_ms = self.shared.locks.storage.valid_ms();
-                let is_plain = mode == Mode::Exclusive && !already && valid_ms.is_none();
-                if is_plain {
-                    return self.codec.send_yes(id, name, fence, out);
-                }
-                let mode = (mode == Mode::Shared).then_some(ModeWord::Shared);
-                let already = already.then_some(true);
-                let grant = Grant { mode, already, fence, valid_ms, ..Grant::of(name) }.with_slots(&slots);
-                self.codec.send_v1(&Reply::yes(id, grant), out);
-            }
             Answer::Released { .. } if self.is_cut_short() => self.released_as_lost(id, out),
             Answer::Released { .. } | Answer::Real => self.codec.send_yes(id, name, None, out),
             Answer::RealWith { slots, fence } => {
@@ -244,48 +256,10 @@ impl Session {
                 let peeked = self.peeked(name, &view, false);
                 self.codec.send_v1(&Reply::yes(id, peeked), out);
             }
-            Answer::Deadlock(message) if is_held_around(&message) => self.refuse_as_held_around(id, name, out),
             answer => {
                 let (error, message) = self.refusal(name, &answer);
                 self.refuse(id, error, &message, out);
             }
-        }
-    }
-
-    /// The error word and the message of a refusal.
-    pub(super) fn refusal(&self, name: &LockName, answer: &Answer) -> (ErrorWord, String) {
-        match answer {
-            Answer::Granted { .. }
-            | Answer::Released { .. }
-            | Answer::Real
-            | Answer::RealWith { .. }
-            | Answer::Stamped(_)
-            | Answer::Peeked(_) => {
-                unreachable!("{answer:?} is no refusal")
-            }
-            Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut => self.refusal_of_busy(name, answer),
-            Answer::QueueFull => (
-                ErrorWord::Limit,
-                format!(
-                    "{QUEUE_MAX} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
-                     limit for one lock; try again later"
-                ),
-            ),
-            Answer::Mismatch => (
-                ErrorWord::Mismatch,
-                "this session holds the lock in another mode, or other slots of it; release it first".into(),
-            ),
-            Answer::Misfit(why) => (ErrorWord::Mismatch, self.with_pool_of_member(name, why.to_string())),
-            Answer::Disagrees { held, asked } => (ErrorWord::Mismatch, disagreement(*held, *asked)),
-            Answer::Deadlock(cycle) => (ErrorWord::Deadlock, cycle.to_string()),
-            Answer::Cancelled => (ErrorWord::Cancelled, "the wait was cancelled".into()),
-            Answer::Closing => self.wrong_host(name).unwrap_or_else(|| {
-                let message = self.refusal_of_anything_new();
-                (ErrorWord::Closing, message.unwrap_or_else(|| "the daemon stops; connect again".into()))
-            }),
-            Answer::NotHeld { .. } => (ErrorWord::NotHeld, format!("this session does not hold the lock {name}")),
-            Answer::Lost(reason) => (ErrorWord::Lost, format!("the lock {name} is lost: {reason}")),
-            Answer::Storage(fault) => (ErrorWord::Storage, format!("{fault}: {}", fault.remedy())),
         }
     }
 
@@ -301,14 +275,5 @@ impl Session {
             return self.codec.send_v1(&Reply { id, ok: false, body: OfJob::from(refusal) }, out);
         }
         self.codec.send_v1(&Reply::no(id, refusal), out);
-    }
-}
-
-/// When a request stops waiting.
-pub(super) fn deadline(wait: Wait) -> Option<Instant> {
-    match wait {
-        Wait::No | Wait::NoLimit => None,
-        // A time beyond the clock's range is as good as no limit.
-        Wait::Millis(millis) => Instant::now().checked_add(Duration::from_millis(millis)),
     }
 }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use super::Session;
 use super::question::Question;
-use super::{ReplyTo, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::OUTBOX_BYTES_PAUSE;
 use crate::locks::Source;
@@ -17,7 +17,7 @@ use distrilock_protocol::name::LockName;
 #[derive(Debug)]
 pub(super) enum Work {
     /// Withdraws the requests that wait, from the first one after this.
-    Withdraw { after: Option<RequestId>, why: Withdrawal },
+    Withdraw { after: Option<(RequestId, RequestId)>, why: Withdrawal },
     /// Releases what the session holds, from the first lock after this one, for a goodbye.
     Release { after: Option<LockName> },
     /// Gives up these names, since the session is over.
@@ -111,16 +111,16 @@ impl Session {
         match &mut self.work[place] {
             Work::Withdraw { after, why } => {
                 if let Some(pending) = self.requests.next_wait(*after) {
-                    *after = Some(pending.request);
+                    *after = Some((pending.number, pending.engine_request()));
                     let why = why.clone();
-                    let asked = self.asked(pending);
+                    let asked = pending.asked(self.id);
                     return self.withdraw(asked, why, out);
                 }
             }
             Work::Release { after } => {
                 if let Some(lock) = self.held.next(after.as_ref()).cloned() {
                     *after = Some(lock.clone());
-                    return self.ask(&lock, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
+                    return self.release_silently(&lock, out);
                 }
             }
             Work::Leave(names) => {

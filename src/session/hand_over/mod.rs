@@ -1,28 +1,29 @@
 //! The state of a session that goes to the next process of the daemon, and how the session
 //! continues there.
 
+mod requests;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::held::Held;
-use super::multi::MultiAcquire;
-use super::pending::PendingRequests;
-use super::replace::Replaceable;
 use super::work::Needs;
 use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::locks::jobs::Member;
 use crate::locks::mailbox::Mailbox;
+use crate::locks::replacements::Consenting;
 use crate::shared::Shared;
 use crate::telemetry::description::{Aliases, ClientTiming, Revocation};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Introduction, Refusal, Reply};
 use distrilock_protocol::{Dialect, HandedCodec};
+use requests::{HandedBatch, HandedPrecedence, HandedRequest};
 
 /// A [`Session`] on its way to the next process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,10 +31,8 @@ pub struct HandedSession {
     id: SessionId,
     codec: HandedCodec,
     held: Vec<LockName>,
-    #[serde(serialize_with = "write_pending")]
-    pending: Vec<Pending>,
-    #[serde(rename = "several")]
-    acquires: Vec<MultiAcquire>,
+    pending: Vec<HandedRequest>,
+    several: Vec<HandedBatch>,
     next_request: u64,
     introduction: Option<Box<Introduction>>,
     /// Whether it watches the locks, and also those of other daemons.
@@ -44,12 +43,12 @@ pub struct HandedSession {
     /// When it connected; older daemons do not say.
     #[serde(default)]
     since_ms: Option<u64>,
-    /// The same, if it has never asked anything.
+    /// When it connected, if it has never asked anything.
     #[serde(default)]
     silent_since_ms: Option<u64>,
     /// Older daemons ignore it, and then replace nobody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    replaceable: Option<Box<Replaceable>>,
+    replaceable: Option<HandedPrecedence>,
     /// Older daemons ignore the rest, and then delay no lock and restrict no session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     timing: Option<ClientTiming>,
@@ -121,13 +120,11 @@ impl Session {
     /// Whether it can be handed over: nothing that it asks is under way, except waits.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        let waits = |pending: &Pending| matches!(pending.kind, RequestKind::Try | RequestKind::Wait);
-        let is_checked = self.replaceable.as_ref().is_none_or(|it| it.checks.is_at_rest());
-        is_checked
-            && self.is_left()
-            && self.bye.is_none()
-            && self.releases.is_empty()
-            && self.requests.iter().all(waits)
+        let waits = |pending: &Pending| match &pending.acquire {
+            Some(acquire) => acquire.machine.is_at_rest(),
+            None => pending.kind == RequestKind::Abandoned,
+        };
+        self.is_left() && self.bye.is_none() && self.requests.iter().all(waits)
     }
 
     /// Whether it holds, wants or asks about one of these names.
@@ -135,7 +132,7 @@ impl Session {
     pub fn touches(&self, names: &BTreeSet<LockName>) -> bool {
         let asked = self.requests.iter().map(|pending| &pending.name);
         self.held.iter().chain(asked).any(|name| names.contains(name))
-            || names.iter().any(|name| self.requests.is_part(name))
+            || names.iter().any(|name| self.requests.acquire_of(name).is_some())
     }
 
     /// Its state for the next process.
@@ -147,14 +144,14 @@ impl Session {
         let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
         let (timing, is_keeping) = (self.mailbox.facts.timing(), self.end.is_some());
-        let Self { id, codec, held, requests, next_request, replaceable, is_restricted, agreement, .. } = self;
-        let (pending, acquires) = requests.into_parts();
+        let Self { id, codec, held, requests, next_request, consents, is_restricted, agreement, .. } = self;
+        let (pending, several, replaceable) = requests::pack(&requests, consents);
         HandedSession {
             id,
             codec: HandedCodec::from(&codec),
             held: held.into_names(),
             pending,
-            acquires,
+            several,
             next_request,
             introduction,
             watches,
@@ -172,23 +169,22 @@ impl Session {
         }
     }
 
-    /// The same session in the next process.
+    /// Continues a session that the previous process has handed over.
     #[must_use]
     pub fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
-        let HandedSession { id, codec, held, pending, mut acquires, next_request, watches, revocation, .. } = handed;
-        acquires.iter_mut().for_each(|acquire| acquire.show(id, &shared.locks.gatherings));
+        let HandedSession { id, codec, held, pending, several, next_request, watches, revocation, .. } = handed;
         let session = Self::new(id, shared, mailbox, codec.into());
         let held = Held::from(held);
-        let requests = PendingRequests::of_parts(pending, acquires, |lock| held.contains(lock));
-        let mut session = Self { held, requests, next_request, is_restricted: handed.is_restricted, ..session };
+        let (pending, consents) = requests::unpack(pending, several, handed.replaceable, &held);
+        let mut session = Self { held, consents, next_request, is_restricted: handed.is_restricted, ..session };
         if handed.is_agreed {
             session.agreement = Agreement::Agreed;
         }
         session.rights.has_place = handed.silent_since_ms.is_none();
+        session.resume_requests(pending);
         session.charge();
         session.set_member(handed.job);
         session.mailbox.set_aliases(handed.aliases);
-        session.take_over_consents(handed.replaceable);
         session.mailbox.facts.holds(session.held.len());
         session.mailbox.facts.set_has_deadline(session.requests.deadline().is_some());
         session.mailbox.facts.speaks(session.codec.dialect());
@@ -214,18 +210,25 @@ impl Session {
         }
         session
     }
-}
 
-/// A request as a daemon of version 0.2 reads it, which refuses everything if a member is missing.
-#[derive(Serialize)]
-struct WrittenPending<'a> {
-    #[serde(flatten)]
-    pending: &'a Pending,
-    /// Whether it looks for deadlocks of this request: it does so for all that wait.
-    noted: bool,
-}
-
-fn write_pending<S: Serializer>(pending: &[Pending], serializer: S) -> Result<S::Ok, S::Error> {
-    let written = |pending| WrittenPending { pending, noted: pending.kind == RequestKind::Wait };
-    serializer.collect_seq(pending.iter().map(written))
+    /// Registers the acquires and consents of the previous process with this one.
+    fn resume_requests(&mut self, requests: Vec<Pending>) {
+        for mut pending in requests {
+            if let Some(acquire) = &mut pending.acquire {
+                if acquire.machine.is_batch && acquire.machine.waits {
+                    acquire.publish(self.id, &self.shared.locks.gatherings);
+                }
+                if let Some(check) = &acquire.machine.check {
+                    self.shared.newest.watch((self.id, acquire.number), &check.candidate);
+                }
+            }
+            self.requests.add(pending);
+        }
+        for (lock, consent) in &self.consents {
+            let inherited = |pending: &Pending| pending.acquire.as_ref()?.machine.check.as_ref()?.place_ms;
+            let place_ms = self.requests.get(consent.request).map(|it| inherited(it).unwrap_or(consent.newer.since_ms));
+            let consenting = Consenting { lock: lock.clone(), request: consent.request, place_ms };
+            self.shared.locks.keep_replaceable(self.id, consenting, &consent.newer);
+        }
+    }
 }
