@@ -52,7 +52,7 @@ const WITHOUT_CIRCLES: [&str; 14] = [
 const HUBS: [&str; 2] = ["src/session/mod.rs", "crates/distrilock-protocol/src/v1/op/mod.rs"];
 
 /// What a place must not mention, and why. A place is a file or a folder of the project.
-const FORBIDDEN: [(&str, &[&str], &str); 16] = [
+const FORBIDDEN: [(&str, &[&str], &str); 17] = [
     (
         "crates/distrilock-engine/src",
         &[
@@ -101,6 +101,11 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
         "src/session",
         &["crate::systemd", "std::net", "std::os", "tokio", "hyper", "nix::sys", "TcpStream"],
         "a session knows no socket: it takes messages and notices, and appends to a buffer",
+    ),
+    (
+        "src/session/acquire/machine",
+        &["Session", "Shared", "Locks", "Instant", "clock", "Mutex", "rand"],
+        "an acquire's state machine decides, without I/O or a clock",
     ),
     (
         "src/storage",
