@@ -113,7 +113,7 @@ impl Access {
     /// As for [`open`](Self::open).
     pub fn reload(&self) -> Result<bool, AccessError> {
         // What cannot be looked at counts as there: reading it says why.
-        let is_there = || self.path.try_exists().unwrap_or(true);
+        let is_there = || std::fs::exists(&self.path).unwrap_or(true);
         if !self.is_named && !self.has_rules() && !is_there() {
             return Ok(false);
         }

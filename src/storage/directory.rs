@@ -251,8 +251,8 @@ fn usable(settings: &Settings) -> Result<PathBuf, DirectoryError> {
         };
         DirectoryError::Unusable { path: path.clone(), what: "cannot be found", error, remedy }
     };
-    let resolved = path.canonicalize().map_err(unfound)?;
-    if !resolved.metadata().map_err(unfound)?.is_dir() {
+    let resolved = std::fs::canonicalize(&path).map_err(unfound)?;
+    if !std::fs::metadata(&resolved).map_err(unfound)?.is_dir() {
         let error = io::ErrorKind::NotADirectory.into();
         return Err(unusable(&resolved, "is not a directory", error, "set the directory with -d"));
     }
