@@ -219,6 +219,8 @@ impl<'a> NetworkExecutor<'a> {
         let beside = match (before, mode) {
             (Some(Mode::Shared), Mode::Shared) => CallResult::Yes,
             (_, Mode::Shared) => self.set(Some(Mode::Shared), BESIDE),
+            // An exclusive lock is given back without what lies there.
+            (Some(Mode::Shared | Mode::Slots(_)), Mode::Exclusive) => self.set(None, BEYOND_ANCHOR),
             (Some(Mode::Shared), _) => self.set(None, BESIDE),
             _ => CallResult::Yes,
         };
