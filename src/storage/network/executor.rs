@@ -6,7 +6,7 @@ use nix::sys::stat::{Mode as Permissions, lstat};
 use nix::unistd::ftruncate;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use distrilock_engine::fault::Operation;
+use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::pool::Plan;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::steps::nfs4::{Call, Next, Start, Steps};
@@ -16,6 +16,7 @@ use super::Network;
 use super::backend::Backend;
 use super::unlink_helper;
 use crate::base::clock::now_ms;
+use crate::limits::UNLINK_MS_MAX;
 use crate::storage::daemon_dir::refresh;
 use crate::storage::file_id::FileId;
 use crate::storage::lock_directory::Files;
@@ -39,6 +40,9 @@ const BEYOND_ANCHOR: Range = (ANCHOR + 1, 0);
 /// The size of a file that is marked dead. No daemon writes that much into a lock file, and another
 /// program is unlikely to write exactly this much.
 const DEAD_BYTES: i64 = 57_005;
+
+/// How soon a peek is repeated that has met a deletion.
+const PEEK_AGAIN: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Makes the calls of one operation.
 pub(in crate::storage) struct NetworkExecutor<'a> {
@@ -88,9 +92,20 @@ impl<'a> NetworkExecutor<'a> {
             probe_locks: !(matches!(self.network.backend(), Backend::Nfs4(_)) && self.network.proves()),
         };
         let (mut steps, mut next) = Steps::begin(op, start);
+        let mut disturbed_since_ms = None;
         loop {
             match next {
                 Next::Call(call) => next = steps.returned(self.make(call, plan)),
+                // The engine repeats only tries.
+                Next::End(Outcome::Disturbed) if op == FileOp::Peek => {
+                    if now_ms() > *disturbed_since_ms.get_or_insert_with(now_ms) + 2 * UNLINK_MS_MAX {
+                        let stalled = Fault { cause: Cause::StalledDeletion, path: self.name.as_str().into() };
+                        next = Next::End(Outcome::Failed(stalled));
+                    } else {
+                        std::thread::sleep(PEEK_AGAIN);
+                        (steps, next) = Steps::begin(op, Start { open: false, locked: None, lost: false, ..start });
+                    }
+                }
                 Next::End(outcome) => {
                     if let (Some(file), Outcome::Lost(_)) = (&mut self.file, &outcome) {
                         file.lost = true;

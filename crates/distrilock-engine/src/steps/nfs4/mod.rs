@@ -650,8 +650,8 @@ impl Steps {
     fn peek_step(&mut self, result: CallResult) -> Next {
         match (self.asked, result) {
             (Call::Gate(Some(_)), CallResult::Yes) => self.ask(Call::OpenToRead),
-            // A process that deletes the file holds nothing.
-            (Call::Gate(Some(_)), CallResult::No | CallResult::Gone) => Next::End(Outcome::Peeked { locked: false }),
+            // A process is trying to delete the file, and may find that another holds it.
+            (Call::Gate(Some(_)), CallResult::No | CallResult::Gone) => Next::End(Outcome::Disturbed),
             (Call::OpenToRead | Call::Prove | Call::Recent, CallResult::Yes) => self.ask(Call::Held(Mode::Exclusive)),
             (Call::Recent, _) => self.ask(Call::Prove),
             (Call::Prove, CallResult::No | CallResult::Gone) => self.start_over(),

@@ -1,4 +1,4 @@
-//! The calls of a probe.
+//! The calls of a probe and a peek.
 
 use super::*;
 use CallResult::{No, Yes};
@@ -50,4 +50,12 @@ fn a_probe_elsewhere_locks_again() {
         let calls = vec![Call::Lock(mode), Call::Prove, Call::Check];
         assert_eq!(probe(mode, true, &[Yes, Yes, Yes]), (calls, Outcome::Real));
     }
+}
+
+#[test]
+fn a_peek_that_meets_a_deletion_does_not_say_free() {
+    let start = Start { open: false, locked: None, lost: false, deletes: true, locks_twice: true, probe_locks: false };
+    let (mut steps, next) = Steps::begin(FileOp::Peek, start);
+    assert_eq!(next, Next::Call(Call::Gate(Some(Mode::Shared))));
+    assert_eq!(steps.returned(No), Next::End(Outcome::Disturbed));
 }
