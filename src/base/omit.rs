@@ -1,5 +1,5 @@
-//! Safety steps that a test build can leave out, to show that the campaign notices
-//! (tests/campaign/omissions). Without the cargo feature `omit-steps`, none ever is.
+//! Safety steps that a test build can leave out, to show that the campaign and the simulation
+//! notice. Without the cargo feature `omit-steps`, none ever is.
 
 /// Whether `DISTRILOCK_OMIT` names this step.
 #[inline]

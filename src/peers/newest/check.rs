@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::clock::now_ms;
+use crate::base::omit::is_omitted;
 use crate::locks::Locks;
 use crate::locks::mailbox::Verdict;
 use crate::locks::replacements::one_line;
@@ -95,7 +96,7 @@ impl Checker<'_> {
             Age::Number(sequence) => self.record_number(candidate, *sequence),
             Age::Arrival { since_ms, keys, ignored } => self.record_arrival(candidate, *since_ms, keys, ignored),
         };
-        checked.err().unwrap_or(Verdict::MayHold)
+        checked.err().filter(|_| !is_omitted("newest")).unwrap_or(Verdict::MayHold)
     }
 
     /// The answer to the op `sequence`.

@@ -4,6 +4,7 @@
 
 use super::machine::{Acquire, Part, Reason, Rules};
 use super::reply::{describe_pause, overlong_pool, refusal_naming};
+use crate::base::omit::is_omitted;
 use crate::session::Session;
 use distrilock_engine::{Answer, Extent, Mode, Want};
 use distrilock_protocol::name::LockName;
@@ -103,7 +104,7 @@ impl Rules for Session {
                     && settings.member_pause(&member.name).is_none()
             })
         };
-        !share.members.iter().all(is_unchanged)
+        !share.members.iter().all(is_unchanged) && !is_omitted("reserved-member")
     }
 
     fn closing(&self) -> Option<Answer> {

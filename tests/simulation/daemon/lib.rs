@@ -1,0 +1,84 @@
+//! The daemon's own sources, compiled against the shims: Cargo.toml gives them the names `std` and
+//! `tokio`. Only systemd's interfaces, TLS and HTTP are replaced.
+
+// The unit tests in these sources need the real system.
+#![cfg(not(test))]
+#![expect(unused, reason = "only the command, the doctor, TLS or HTTP use some of it")]
+
+extern crate libraries as distrilock_client;
+extern crate libraries as distrilock_keeper;
+extern crate libraries as libsystemd;
+extern crate libraries as nix;
+extern crate libraries as rand;
+extern crate libraries as rustix;
+
+macro_rules! not_simulated {
+    ($(fn $name:ident($($parameters:tt)*) -> $result:ty;)*) => {$(
+        pub(crate) fn $name($($parameters)*) -> $result {
+            unreachable!("simulated daemons listen only on a Unix socket")
+        }
+    )*};
+}
+
+mod server;
+mod systemd;
+
+mod tls {
+    #[derive(Debug, thiserror::Error)]
+    pub enum TlsError {}
+
+    #[derive(Debug)]
+    pub struct Tls;
+
+    impl Tls {
+        not_simulated! {
+            fn load(_: &crate::settings::Settings) -> Result<Self, TlsError>;
+            fn reload(&self) -> Result<(), TlsError>;
+            fn knows_every_client(&self) -> bool;
+            fn invalidity(&self) -> Option<String>;
+            fn log_validity(&self, _: bool) -> ();
+        }
+    }
+}
+
+#[path = "../../../src/access/mod.rs"]
+mod access;
+#[path = "../../../src/account/mod.rs"]
+mod account;
+#[path = "../../../src/base/mod.rs"]
+mod base;
+#[path = "../../../src/daemon/mod.rs"]
+mod daemon;
+#[path = "../../../src/health.rs"]
+mod health;
+#[path = "../../../src/limits.rs"]
+mod limits;
+#[path = "../../../src/locks/mod.rs"]
+mod locks;
+#[path = "../../../src/monitors/mod.rs"]
+mod monitors;
+#[path = "../../../src/name_settings/mod.rs"]
+mod name_settings;
+#[path = "../../../src/peers/mod.rs"]
+mod peers;
+#[path = "../../../src/session/mod.rs"]
+mod session;
+#[path = "../../../src/settings.rs"]
+mod settings;
+#[path = "../../../src/shared.rs"]
+mod shared;
+#[path = "../../../src/storage/mod.rs"]
+mod storage;
+#[path = "../../../src/telemetry/mod.rs"]
+mod telemetry;
+#[path = "../../../src/views/mod.rs"]
+mod views;
+
+/// The main function of `distrilockd`.
+pub fn main() -> u8 {
+    if let Some(status) = storage::network::unlink_helper::run_as_unlink_helper() {
+        return status.0;
+    }
+    let ran = daemon::run(clap::Parser::parse_from(std::env::args_os()));
+    ran.inspect_err(|error| tracing::error!("{error}")).is_err().into()
+}

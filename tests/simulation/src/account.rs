@@ -1,0 +1,88 @@
+//! Checks that what daemons say of a name is true: who holds it, and whether it would be granted.
+
+use kernel::random::{one_in, pick, within};
+use kernel::thread::{NEVER, SECOND, now_us, sleep};
+use serde_json::{Value, json};
+
+use crate::client::Client;
+use crate::cluster::{self, Node, is_calm_since};
+use crate::plan::plan;
+use crate::request::{Mode, Part, Request};
+use crate::settings::{Key, MEMBERS, is_paused, may_be};
+use crate::{operator, trace, witness};
+
+/// How old a daemon's knowledge of the others may be: a hold is shown after a second, and boards
+/// are written and read once a second.
+const BOARD_LAG_US: u64 = 4 * SECOND;
+
+fn peek(client: &mut Client, name: &str) -> Option<Value> {
+    client.call(json!({"op": "peek", "lock": name, "all": true})).filter(|reply| reply["ok"] == true)
+}
+
+/// Looks at a name after a while, and compares that with the witness.
+pub(crate) fn observe() {
+    sleep(within(0..4 * SECOND));
+    let (node, name, asked_us) = (Node::any(), pick(&plan().names), now_us());
+    let Some(shown) = peek(&mut Client::connect("observer", node), name) else { return };
+    let board_us = asked_us.saturating_sub(BOARD_LAG_US);
+    if !is_calm_since(board_us) {
+        return;
+    }
+    trace::count("checks of the holders");
+    let holders: Vec<_> = shown["holders"].as_array().into_iter().flatten().map(|holder| &holder["name"]).collect();
+    witness::records(|all| {
+        let all = all.iter().filter(|record| record.part.name == name);
+        let known_us = |record: &witness::Record| if record.node == node { asked_us } else { board_us };
+        for record in all.clone().filter(|record| record.work_began_us < asked_us && record.work_ended_us == NEVER) {
+            let is_named = record.work_began_us > known_us(record) || holders.iter().any(|name| **name == record.job);
+            assert!(shown["locked"] == true && is_named, "account: {record} works, but {} says {shown}", node.name());
+        }
+        for holder in holders {
+            let may_hold = all.clone().any(|record| *holder == record.job && record.gone_us >= known_us(record));
+            assert!(may_hold, "account: {holder} has left, but {} says {shown}", node.name());
+        }
+    });
+    let is_true = match shown["pause"].is_null() {
+        true => !is_paused(name, asked_us),
+        false => [name, "*"].into_iter().any(|name| may_be(Key::Paused(name), 1, asked_us)),
+    };
+    assert!(is_true, "account: {} is wrong about the pause: {shown}", node.name());
+}
+
+/// When all jobs have ended: every name can be taken whole.
+pub(crate) fn check_nothing_is_left() {
+    for name in &plan().names {
+        let mut client = Client::connect("auditor", Node::any());
+        let request = Request::of(Part { mode: Mode::Exclusive, ..Part::plain(name) }, 30_000);
+        let reply = client.call(request.to_json()).unwrap_or_default();
+        assert!(reply["ok"] == true, "liveness: nobody has {name}, but {} got {reply}", client.name);
+        client.call(request.release());
+    }
+}
+
+/// Brings a name into a random state. Each daemon must then grant a try if it names no obstacle,
+/// and only then.
+pub(crate) fn check_obstacles() {
+    let name = pick(&plan().names);
+    let hold = |_| {
+        let mut holder = Client::connect("holder", Node::any());
+        holder.call(Request::of(Part::plain(name), 0).to_json());
+        holder
+    };
+    let _holders: Vec<Client> = (0..within(0..4)).map(hold).collect();
+    let settings = [Key::Size, Key::Paused(name), Key::Restricted(name), Key::MemberPaused(pick(&MEMBERS).0)];
+    for key in settings.into_iter().filter(|_| one_in(4)) {
+        operator::apply(key, 1);
+    }
+    sleep(BOARD_LAG_US);
+    for node in cluster::nodes() {
+        let (mut client, request) = (Client::connect("auditor", node), Request::of(Part::plain(name), 0));
+        let shown = peek(&mut client, name).unwrap_or_default();
+        // A lock without settings that is simply held has no obstacle.
+        let looks_free = shown["obstacle"].is_null() && (shown["locked"] == false || !shown["pool"].is_null());
+        let reply = client.call(request.to_json()).unwrap_or_default();
+        trace::count("checks of the obstacle");
+        assert!(reply["ok"] == looks_free, "account: {} says {shown}, and then {reply}", node.name());
+        client.call(request.release());
+    }
+}

@@ -1,0 +1,55 @@
+//! Makes daemons stall, die, restart and hand over, and their file calls slow or fail.
+
+use kernel::host::LEASE_US;
+use kernel::libc::{SIGTERM, SIGUSR2};
+use kernel::process::{self, Pid};
+use kernel::random::{pick, within};
+use kernel::thread::{MS, SECOND, now_us, sleep};
+
+use crate::cluster::{DEAD_AFTER_US, Node};
+use crate::plan::{Fault, plan};
+use crate::trace;
+
+/// How long the effects of a fault may outlast it: a stop or a restart, and a lock delay.
+const RECOVERY_US: u64 = 2 * DEAD_AFTER_US;
+
+/// Injects one fault after a while, and returns when it is over.
+pub(crate) fn inject() {
+    sleep(within(0..8 * SECOND));
+    let (node, fault) = (Node::any(), pick(&plan().faults));
+    let lasts_us = match fault {
+        Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver => 0,
+        Fault::Outage if plan().is_nfs => within(0..pick(&[3 * SECOND, 2 * LEASE_US])),
+        _ => within(0..pick(&[100 * MS, 3 * SECOND, 12 * SECOND])),
+    };
+    trace::event(node.name(), "FAULT", &format!("{fault:?} for {} s", trace::seconds(lasts_us)));
+    trace::count(&format!("fault {fault:?}"));
+    node.disturb(lasts_us + RECOVERY_US);
+    let (host, until_us) = (node.0.get(), now_us() + lasts_us);
+    match fault {
+        Fault::Stall => node.daemon().stop_until(until_us),
+        Fault::Kill => node.daemon().kill(),
+        Fault::KillWithKeeper => process::on(node.0).into_iter().for_each(Pid::kill),
+        Fault::Stop => node.daemon().signal(SIGTERM),
+        Fault::HandOver => node.daemon().signal(SIGUSR2),
+        Fault::SlowCalls => host.slow_one_in.set(pick(&[3, 30])),
+        Fault::FailingCalls => host.fail_one_in.set(pick(&[1, 5, 50])),
+        Fault::FullDisk => host.is_full.set(true),
+        Fault::Outage => {
+            host.cut_until_us.update(|cut_until_us| cut_until_us.max(until_us));
+            if host.is_remote && lasts_us > LEASE_US {
+                sleep(LEASE_US);
+                trace::event(node.name(), "FAULT", "its lease expires");
+                trace::count("expired leases");
+                host.expired_leases.update(|count| count + 1);
+            }
+        }
+    }
+    sleep(until_us.saturating_sub(now_us()));
+    match fault {
+        Fault::SlowCalls => host.slow_one_in.set(0),
+        Fault::FailingCalls => host.fail_one_in.set(0),
+        Fault::FullDisk => host.is_full.set(false),
+        _ => {}
+    }
+}

@@ -1,0 +1,107 @@
+//! The operator: changes pools, pauses and hosts, kicks and drains, each time at any daemon.
+
+use kernel::random::{one_in, pick, within};
+use kernel::thread::{SECOND, now_us, sleep};
+use serde_json::{Value, json};
+
+use crate::client::Client;
+use crate::cluster::{self, Node, is_calm_since};
+use crate::plan::{Action, plan};
+use crate::request::set;
+use crate::settings::{self, Key, MEMBERS};
+use crate::trace;
+
+/// Does one thing after a while.
+pub(crate) fn act() {
+    sleep(within(0..4 * SECOND));
+    let (action, name) = (pick(&plan().actions), pick(&plan().names));
+    trace::count(&format!("operator {action:?}"));
+    match action {
+        Action::Resize => _ = apply(Key::Size, within(1..5)),
+        // A pool keeps at least one member.
+        Action::SwapMember => for_a_while(Key::HasMember(pick(&MEMBERS[2..]).0), 0),
+        Action::PauseMember => for_a_while(Key::MemberPaused(pick(&MEMBERS[..2]).0), 1),
+        Action::Pause => for_a_while(Key::Paused(if one_in(4) { "*" } else { name }), 1),
+        Action::Hosts => for_a_while(Key::Restricted(name), 1),
+        Action::Drain => for_a_while(Key::Drained(Node::any()), 1),
+        Action::Kick => drop(call(Node::any(), json!({"op": "kick", "lock": name, "reason": "a test"}))),
+        Action::Read => {
+            let questions = [
+                json!({"op": "list", "all": true, "runs": true}),
+                json!({"op": "history"}),
+                json!({"op": "health"}),
+                json!({"op": "sequence", "lock": name}),
+                json!({"op": "watch", "all": true}),
+            ];
+            submit(Node::any(), pick(&questions));
+        }
+    }
+}
+
+fn for_a_while(key: Key, value: u64) {
+    apply(key, value);
+    sleep(within(0..6 * SECOND));
+    apply(key, 1 - value);
+}
+
+/// Sets up the pools, and ends whatever keeps requests waiting.
+pub(crate) fn reset() {
+    let names = || plan().names.iter().copied();
+    let members = MEMBERS.into_iter().flat_map(|(name, _)| [(Key::HasMember(name), 1), (Key::MemberPaused(name), 0)]);
+    let off = names().chain(["*"]).map(Key::Paused).chain(names().map(Key::Restricted));
+    let off = off.chain(cluster::nodes().into_iter().map(Key::Drained)).map(|key| (key, 0));
+    for (key, value) in members.chain(off).chain([(Key::Size, 3)]) {
+        if settings::possible(key, now_us()) != [value] {
+            assert!(apply(key, value), "{key:?} cannot be set, although no fault is left");
+        }
+    }
+}
+
+/// Returns whether the daemon has confirmed the change.
+pub(crate) fn apply(key: Key, value: u64) -> bool {
+    let is_on = value != 0;
+    let pause = |name: &str, member: Option<&str>| {
+        let mut change = json!({"do": if is_on { "pause" } else { "resume" }, "name": name});
+        set(&mut change, "member", member);
+        set(&mut change, "reason", is_on.then_some("a test"));
+        change
+    };
+    let change = match key {
+        Key::Size => json!({"do": "set", "name": "seats", "size": value}),
+        Key::HasMember(name) if is_on => {
+            let board = MEMBERS.iter().find_map(|(member, board)| (*member == name).then_some(board));
+            json!({"do": "set", "name": "rigs", "members": [{"name": name, "labels": {"board": board}}]})
+        }
+        Key::HasMember(name) => json!({"do": "remove", "name": "rigs", "members": [name]}),
+        Key::MemberPaused(name) => pause("rigs", Some(name)),
+        Key::Paused(name) => pause(name, None),
+        Key::Restricted(name) => {
+            let hosts: Vec<_> = cluster::nodes().into_iter().skip(1).filter(|_| is_on).map(Node::name).collect();
+            json!({"do": "set", "name": name, "hosts": hosts})
+        }
+        Key::Drained(node) => {
+            return settings::change(key, value, || submit(node, json!({"op": "drain", "end": !is_on})));
+        }
+    };
+    settings::change(key, value, || submit(Node::any(), json!({"op": "configure", "changes": [change]})))
+}
+
+fn call(node: Node, request: Value) -> Option<Value> {
+    Client::connect("operator", node).call(request)
+}
+
+/// If the request succeeds, returns from when all daemons follow it.
+fn submit(node: Node, request: Value) -> Option<u64> {
+    let (sent_us, reply) = (now_us(), call(node, request).unwrap_or_default());
+    let is_calm = is_calm_since(sent_us);
+    // `mismatch` means that there was nothing to remove or to resume.
+    let is_done = reply["ok"] == true || reply["error"] == "mismatch" && is_calm;
+    assert!(is_done || !is_calm, "the operator got {reply}, for no reason");
+    if reply["unconfirmed"][0].is_null() {
+        return is_done.then(now_us);
+    }
+    // A daemon that could not create its keeper file never confirms.
+    assert!(!is_calm_since(0), "the operator got {reply}, although no daemon has had a fault");
+    // Only on NFS does a daemon stop granting when its settings are 5 s old (decision 40).
+    (is_calm || plan().is_nfs).then(|| now_us() + 5 * SECOND)
+}

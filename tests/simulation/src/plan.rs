@@ -1,0 +1,92 @@
+//! What a seed chooses once. Each seed uses only some names, options and faults, so that the
+//! chosen ones meet often (Groce et al., "Swarm Testing", 2012).
+
+use std::sync::OnceLock;
+
+use kernel::random::{one_in, pick, within};
+use kernel::thread::{MS, SECOND};
+
+/// Two plain locks, one with slots, a pool with a size, and a pool with members.
+pub(crate) const NAMES: [&str; 5] = ["a", "t", "slots", "seats", "rigs"];
+
+/// Defines an enum, and the list of its values.
+macro_rules! choices {
+    ($(#[$doc:meta])* $name:ident: $($value:ident),*) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum $name { $($value),* }
+
+        impl $name {
+            const ALL: &[Self] = &[$(Self::$value),*];
+        }
+    };
+}
+
+choices! {
+    /// What jobs may do beyond taking one lock.
+    Feature: Shared, WrongMode, Several, Try, TimeLimit, Fence, Priority, Replace, Sequence, Pipeline, Cancel, Die,
+    Proxy, BrokenLink, SecondLock, Nest, Stamp
+}
+
+choices! {
+    /// What the operator may do.
+    Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read
+}
+
+choices! {
+    /// What may happen to a daemon.
+    Fault: Stall, Kill, KillWithKeeper, Stop, HandOver, SlowCalls, FailingCalls, FullDisk, Outage
+}
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) is_nfs: bool,
+    pub(crate) daemons: u64,
+    pub(crate) clients: u64,
+    pub(crate) work_us_max: u64,
+    pub(crate) preempt_one_in: u64,
+    pub(crate) names: Vec<&'static str>,
+    features: Vec<Feature>,
+    pub(crate) actions: Vec<Action>,
+    pub(crate) faults: Vec<Fault>,
+}
+
+pub(crate) fn plan() -> &'static Plan {
+    static PLAN: OnceLock<Plan> = OnceLock::new();
+    PLAN.get_or_init(Plan::choose)
+}
+
+/// Whether to use a feature this time: once in `count` times, if the seed has it.
+pub(crate) fn uses(feature: Feature, count: u64) -> bool {
+    plan().features.contains(&feature) && one_in(count)
+}
+
+fn some<T: Copy>(all: &[T], count: u64) -> Vec<T> {
+    all.iter().copied().filter(|_| one_in(count)).collect()
+}
+
+impl Plan {
+    /// Whether jobs wait while they hold a lock.
+    pub(crate) fn has_cycles(&self) -> bool {
+        [Feature::SecondLock, Feature::Nest].iter().any(|feature| self.features.contains(feature))
+    }
+
+    fn choose() -> Self {
+        let (first, mut faults) = (pick(&NAMES), some(Fault::ALL, pick(&[0, 2, 4, 4])));
+        // docs/concepts/safety.md makes no promise if both are killed while the roster fails.
+        if faults.contains(&Fault::KillWithKeeper) {
+            faults.retain(|fault| !matches!(fault, Fault::FailingCalls | Fault::FullDisk));
+        }
+        Self {
+            is_nfs: one_in(3),
+            daemons: pick(&[3, 3, 3, 4, 5]),
+            clients: within(3..10),
+            work_us_max: pick(&[50 * MS, SECOND, 3 * SECOND, 8 * SECOND]),
+            preempt_one_in: pick(&[0, 20, 200]),
+            names: NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect(),
+            features: some(Feature::ALL, pick(&[1, 2, 2, 4])),
+            actions: some(Action::ALL, 3),
+            faults,
+        }
+    }
+}

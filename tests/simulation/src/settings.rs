@@ -1,0 +1,67 @@
+//! What the operator has set, and so which settings a daemon may have followed at a given time.
+
+use std::cell::RefCell;
+
+use kernel::thread::{NEVER, now_us};
+
+use crate::cluster::Node;
+
+/// The members that the pool `rigs` can have, each with its label `board`.
+pub(crate) const MEMBERS: [(&str, &str); 4] = [("rig0", "arm"), ("rig1", "arm"), ("rig2", "x86"), ("rig3", "x86")];
+
+/// A setting. Its value is 0 until it is changed; all but the size are 0 or 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Key {
+    /// Of the pool `seats`.
+    Size,
+    HasMember(&'static str),
+    MemberPaused(&'static str),
+    /// A name, or `*`.
+    Paused(&'static str),
+    /// Whether a name's hosts lack the first one.
+    Restricted(&'static str),
+    Drained(Node),
+}
+
+struct Change {
+    key: Key,
+    value: u64,
+    sent_us: u64,
+    /// A change that was never confirmed may take effect at any time.
+    confirmed_us: u64,
+}
+
+thread_local!(static CHANGES: RefCell<Vec<Change>> = RefCell::default());
+
+/// Records a change while `send` makes it, which returns from when all daemons follow it.
+pub(crate) fn change(key: Key, value: u64, send: impl FnOnce() -> Option<u64>) -> bool {
+    let index = CHANGES.with_borrow_mut(|changes| {
+        changes.push(Change { key, value, sent_us: now_us(), confirmed_us: NEVER });
+        changes.len() - 1
+    });
+    send().map(|confirmed_us| CHANGES.with_borrow_mut(|changes| changes[index].confirmed_us = confirmed_us)).is_some()
+}
+
+/// The values that a daemon may have followed at some time from then until now.
+pub(crate) fn possible(key: Key, since_us: u64) -> Vec<u64> {
+    CHANGES.with_borrow(|changes| {
+        let own = || changes.iter().filter(|change| change.key == key);
+        let binding_sent_us = own().filter(|change| change.confirmed_us <= since_us).map(|change| change.sent_us).max();
+        let possible = own().filter(|change| binding_sent_us.is_none_or(|sent_us| change.confirmed_us > sent_us));
+        possible.map(|change| change.value).chain(binding_sent_us.is_none().then_some(0)).collect()
+    })
+}
+
+/// Whether a setting has certainly been on from then until now.
+pub(crate) fn is_on(key: Key, since_us: u64) -> bool {
+    !may_be(key, 0, since_us)
+}
+
+pub(crate) fn may_be(key: Key, value: u64, since_us: u64) -> bool {
+    possible(key, since_us).contains(&value)
+}
+
+/// Whether a name has certainly been paused from then until now.
+pub(crate) fn is_paused(name: &'static str, since_us: u64) -> bool {
+    is_on(Key::Paused(name), since_us) || is_on(Key::Paused("*"), since_us)
+}

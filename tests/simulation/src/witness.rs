@@ -1,0 +1,280 @@
+//! Records what jobs ask for and when they work, and checks each grant and refusal against that.
+//! It sees only what clients see.
+
+use std::cell::RefCell;
+use std::fmt;
+
+use kernel::thread::{MS, NEVER, SECOND, now_us};
+use serde_json::Value;
+
+use crate::client::Client;
+use crate::cluster::{self, DEAD_AFTER_US, Node, REPLY_US_MAX, is_calm_since};
+use crate::plan::plan;
+use crate::request::{Mode, Part, Request};
+use crate::settings::{self, Key, MEMBERS, is_on, is_paused, may_be};
+use crate::trace::{self, count, seconds};
+
+/// What else the job of a request is doing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Context {
+    pub(crate) is_nested: bool,
+    pub(crate) holds_others: bool,
+}
+
+/// One name of one request. Times that have not come yet are `NEVER`.
+pub(crate) struct Record {
+    id: RecordId,
+    pub(crate) job: String,
+    pub(crate) node: Node,
+    pub(crate) part: Part,
+    request: Request,
+    context: Context,
+    is_cancelled: bool,
+    asked_us: u64,
+    /// By when the daemon had read the request.
+    arrived_us: u64,
+    pub(crate) work_began_us: u64,
+    pub(crate) work_ended_us: u64,
+    /// By when the daemon has forgotten the request, if nothing disturbs it.
+    pub(crate) gone_us: u64,
+    /// Its slots or members.
+    units: Vec<Value>,
+    fence: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RecordId(usize);
+
+thread_local!(static RECORDS: RefCell<Vec<Record>> = RefCell::default());
+
+pub(crate) fn records<T>(read: impl FnOnce(&[Record]) -> T) -> T {
+    RECORDS.with_borrow(|records| read(records))
+}
+
+pub(crate) fn asked(client: &Client, request: &Request, context: Context) -> RecordId {
+    let id = RecordId(records(<[_]>::len));
+    let record = |part: &Part| Record {
+        id,
+        job: client.name.clone(),
+        node: client.node,
+        part: part.clone(),
+        request: request.clone(),
+        context,
+        is_cancelled: false,
+        asked_us: now_us(),
+        arrived_us: NEVER,
+        work_began_us: NEVER,
+        work_ended_us: NEVER,
+        gone_us: NEVER,
+        units: Vec::new(),
+        fence: None,
+    };
+    RECORDS.with_borrow_mut(|records| records.extend(request.parts.iter().map(record)));
+    id
+}
+
+impl RecordId {
+    fn update(self, change: impl FnMut(&mut Record)) {
+        RECORDS.with_borrow_mut(|all| all[self.0..].iter_mut().take_while(|record| record.id == self).for_each(change));
+    }
+
+    pub(crate) fn arrived(self) {
+        self.update(|record| record.arrived_us = now_us());
+    }
+
+    pub(crate) fn cancels(self) {
+        self.update(|record| record.is_cancelled = true);
+    }
+
+    pub(crate) fn work_begins(self, grant: &Value, decided_after_us: u64) {
+        count("grants");
+        let mut parts = grant["locks"].as_array().map_or(std::slice::from_ref(grant), Vec::as_slice).iter();
+        self.update(|record| record.accept(parts.next().expect("a grant has each name")));
+        records(|all| {
+            for record in all[self.0..].iter().take_while(|record| record.id == self) {
+                let is_earlier = |other: &&Record| other.work_began_us != NEVER && other.id != self;
+                let earlier: Vec<_> =
+                    all.iter().filter(is_earlier).filter(|it| it.part.name == record.part.name).collect();
+                let decided_after_us = decided_after_us.max(record.asked_us);
+                record.check_settings(&earlier, decided_after_us);
+                for other in earlier {
+                    record.check_overlap(other);
+                    record.check_newness(other);
+                    record.check_order(other);
+                }
+            }
+        });
+    }
+
+    pub(crate) fn work_ends(self, lost_us: Option<u64>) {
+        self.update(|record| {
+            trace::event(&record.job, if lost_us.is_some() { "has stopped" } else { "has finished" }, record.part.name);
+            record.work_ended_us = now_us();
+        });
+    }
+
+    /// The job is done with the request. Unless that is settled with the daemon, a lock delay may
+    /// follow.
+    pub(crate) fn ended(self, is_settled: bool) {
+        self.update(|record| record.gone_us = now_us() + if is_settled { 0 } else { DEAD_AFTER_US });
+    }
+
+    /// Without a fault, each refusal needs a reason.
+    pub(crate) fn refused(self, refusal: &Value) {
+        let error = refusal["error"].as_str().expect("a refusal has an error");
+        count(&format!("refused as {error}"));
+        records(|all| {
+            let mut own = all[self.0..].iter().take_while(|record| record.id == self);
+            let record = &all[self.0];
+            let is_excused = error != "bad_request" && !is_calm_since(record.asked_us);
+            assert!(
+                is_excused || own.any(|own| own.may_be_refused(error, all)),
+                "{record} got {refusal}, for no reason"
+            );
+        });
+    }
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({} {:?}, asked at {})", self.job, self.part.name, self.part.mode, seconds(self.asked_us))
+    }
+}
+
+impl Record {
+    /// Checks that a grant is what was asked for.
+    fn accept(&mut self, grant: &Value) {
+        trace::event(&self.job, "works", self.part.name);
+        let list = |field: &str| grant[field].as_array().cloned().unwrap_or_default().into_iter();
+        let number = |value: &Value| value.as_u64().expect("slots are numbers");
+        let ranges = list("ranges").flat_map(|range| number(&range[0])..number(&range[0]) + number(&range[1]));
+        let members = list("members").filter(|it| self.part.board.is_none_or(|board| it["labels"]["board"] == board));
+        self.units = match self.part.mode {
+            Mode::Exclusive | Mode::Shared => Vec::new(),
+            Mode::Slots(_) if self.part.take == 1 => vec![grant["slot"].clone()],
+            Mode::Slots(_) => list("taken").collect(),
+            Mode::Pool => ranges.map(Value::from).chain(members.map(|member| member["name"].clone())).collect(),
+        };
+        (self.work_began_us, self.fence) = (now_us(), grant["fence"].as_u64());
+        let is_whole =
+            matches!(self.part.mode, Mode::Exclusive | Mode::Shared) || self.units.len() as u64 == self.part.take;
+        assert!(
+            is_whole && grant["lock"] == self.part.name && self.fence.is_some() == self.request.fence,
+            "{self} got {grant}"
+        );
+    }
+
+    fn excludes(&self, other: &Self) -> bool {
+        self.part.mode == Mode::Exclusive || other.part.mode == Mode::Exclusive
+    }
+
+    fn check_overlap(&self, other: &Self) {
+        if other.work_ended_us == NEVER {
+            let shares_unit = self.units.iter().any(|unit| other.units.contains(unit));
+            let may_overlap = !self.excludes(other) && self.part.mode == other.part.mode && !shares_unit;
+            assert!(may_overlap, "overlap: {self} works while {other} does");
+        }
+    }
+
+    fn check_settings(&self, earlier: &[&Self], decided_after_us: u64) {
+        let name = self.part.name;
+        // A nested job may join the hold of the one around it.
+        assert!(self.context.is_nested || !is_paused(name, decided_after_us), "pause: {self} was granted during one");
+        let is_unlisted = self.node == cluster::nodes()[0] && is_on(Key::Restricted(name), decided_after_us);
+        assert!(!is_unlisted, "hosts: {self} was granted on a host that is not listed");
+        for (member, _) in MEMBERS.into_iter().filter(|(member, _)| self.units.iter().any(|unit| unit == member)) {
+            assert!(!is_on(Key::MemberPaused(member), decided_after_us), "pause: {self} got the paused {member}");
+            assert!(may_be(Key::HasMember(member), 1, decided_after_us), "members: {self} got the removed {member}");
+        }
+        let size = match self.part.mode {
+            Mode::Slots(size) => Some(size),
+            Mode::Pool if name == "seats" => {
+                // A request for several names keeps what it has reserved under an earlier size.
+                let since_us = if self.request.parts.len() > 1 { self.asked_us } else { decided_after_us };
+                settings::possible(Key::Size, since_us).into_iter().max()
+            }
+            _ => None,
+        };
+        let working = earlier.iter().filter(|other| other.work_ended_us == NEVER);
+        let in_use = self.part.take + working.map(|other| other.part.take).sum::<u64>();
+        assert!(size.is_none_or(|size| in_use <= size), "size: with {self}, {in_use} of {size:?} are in use");
+    }
+
+    /// Fences, sequence numbers and `replace`, against an earlier grant.
+    fn check_newness(&self, other: &Self) {
+        // Grants that can be held together may be answered in any order.
+        let is_later = self.excludes(other) || other.work_began_us < self.asked_us;
+        if let Some((own, earlier)) = self.fence.zip(other.fence) {
+            assert!(own > earlier || own < earlier && !is_later, "fence: {self} has {own}, after {earlier} of {other}");
+        }
+        if !is_later || self.part.is_resource || other.part.is_resource {
+            return;
+        }
+        match (self.request.sequence, other.request.sequence) {
+            (Some(own), Some(earlier)) => {
+                assert!(own >= earlier, "sequence: {self} has {own}, after {earlier} of {other}")
+            }
+            (None, None) if self.request.replace.and(other.request.replace).is_some() => {
+                let is_older = self.arrived_us.saturating_add(REPLY_US_MAX) < other.asked_us;
+                assert!(!is_older, "replace: {self} was granted after the newer {other}");
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether an earlier grant has overtaken this request, beyond docs/concepts/queue.md.
+    fn check_order(&self, other: &Self) {
+        let known_after_us = if self.node != other.node && plan().is_nfs { 2 * SECOND } else { 100 * MS };
+        let waited_in_line = self.request.parts.len() == 1 && self.arrived_us != NEVER;
+        let may_jump = other.context.is_nested
+            || other.request.replace.is_some()
+            || other.request.tries()
+            || other.request.priority > self.request.priority;
+        if !waited_in_line || may_jump || other.work_began_us < self.asked_us || !self.excludes(other) {
+            return;
+        }
+        let needs_paused = self.part.mode == Mode::Pool && self.may_lack_members();
+        if !needs_paused && is_calm_since(self.asked_us) {
+            count("checks of the order");
+            assert!(other.asked_us < self.arrived_us + known_after_us, "order: {other} overtook {self}");
+        }
+    }
+
+    fn may_lack_members(&self) -> bool {
+        let lacks =
+            |name| may_be(Key::MemberPaused(name), 1, self.asked_us) || may_be(Key::HasMember(name), 0, self.asked_us);
+        self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| lacks(name))
+    }
+
+    fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
+        let (name, request) = (self.part.name, &self.request);
+        let may_be_on = |key| may_be(key, 1, self.asked_us);
+        let mut others = all.iter().filter(|other| other.part.name == name && other.id != self.id);
+        // Other daemons learn within seconds that a waiter has left.
+        let mut rivals = others.clone().filter(|other| other.gone_us.saturating_add(2 * SECOND) >= self.asked_us);
+        let is_blocked = rivals.clone().count() > 0 || [name, "*"].map(Key::Paused).into_iter().any(may_be_on);
+        let is_blocked = is_blocked || self.may_lack_members();
+        match error {
+            "busy" => request.tries() && is_blocked,
+            "timeout" => request.wait_ms.is_some_and(|ms| {
+                let due_us = self.asked_us + ms * MS;
+                (due_us - MS..due_us + REPLY_US_MAX).contains(&now_us()) && (is_blocked || ms * MS < SECOND)
+            }),
+            "cancelled" => self.is_cancelled,
+            "closing" => may_be_on(Key::Drained(self.node)),
+            "wrong_host" => self.node == cluster::nodes()[0] && may_be_on(Key::Restricted(name)),
+            "deadlock" => self.context.is_nested || self.context.holds_others || request.parts.len() > 1,
+            "replaced" => {
+                request.replace.is_some() && rivals.any(|other| other.request.replace.is_some())
+                    || request.sequence.is_some() && others.any(|other| other.request.sequence > request.sequence)
+            }
+            "mismatch" => {
+                let is_too_small = name == "seats" && may_be(Key::Size, self.part.take - 1, self.asked_us);
+                let cannot_serve = Part::plain(name).mode != Mode::Pool || is_too_small || self.may_lack_members();
+                self.part.mode == Mode::Pool && cannot_serve
+                    || rivals.any(|other| !self.excludes(other) && other.part.mode != self.part.mode)
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The first seeds of the simulation, and what makes them worth running.
+
+use std::process::Command;
+
+fn simulate(arguments: &str, omitted: &str) -> (bool, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+    let output = command.args(arguments.split(' ')).env("DISTRILOCK_OMIT", omitted).output().expect("it was built");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// The seeds pass, and not because nothing happens in them.
+fn hundred_seeds_pass(first: u64) {
+    let (passed, printed) = simulate(&format!("{first} --count 100"), "");
+    assert!(passed, "{printed}");
+    let refusals = ["busy", "cancelled", "closing", "deadlock", "mismatch", "replaced", "storage", "timeout"];
+    let checks = ["checks of the holders", "checks of the obstacle", "checks of the order"];
+    let others = ["grants", "fault HandOver", "fault KillWithKeeper", "lost by a revoke", "operator Pause"];
+    for counted in [&refusals[..], &checks, &others].concat() {
+        assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
+    }
+}
+
+#[test]
+fn the_first_hundred_seeds_pass() {
+    hundred_seeds_pass(0);
+}
+
+#[test]
+fn the_second_hundred_seeds_pass() {
+    hundred_seeds_pass(100);
+}
+
+/// Every message and log line comes at the same microsecond, and printing them changes nothing.
+#[test]
+fn a_seed_repeats_exactly() {
+    for seed in 0..4 {
+        let [first, second] = [(); 2].map(|()| simulate(&format!("{seed} --trace"), "").1);
+        assert!(first == second && first.lines().count() > 100, "seed {seed}");
+        assert!(first.ends_with(&simulate(&seed.to_string(), "").1), "seed {seed}");
+    }
+}
+
+/// Daemons that stop without waiting for their holders are caught, again by the printed command.
+#[test]
+fn a_failure_prints_the_command_that_repeats_it() {
+    let (passed, printed) = simulate("0 --count 500", "stop");
+    let (before, command) = printed.split_once("\n  to repeat it: ").expect(&printed);
+    let failure = before.split_once("): at ").expect(&printed).1;
+    assert!(!passed && failure.contains("overlap"), "{printed}");
+    let (passed, repeated) = simulate(command.trim_end().split_once(" -- ").unwrap().1, "stop");
+    assert!(!passed && repeated.contains(failure), "{failure}");
+}
