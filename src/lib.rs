@@ -58,8 +58,6 @@
 //! docs/internals/architecture.md follows a request, a restart and a lost lock through these
 //! modules.
 
-#![expect(unreachable_pub, reason = "the items of the private modules are not `pub(crate)` yet")]
-
 #[deprecated(since = "0.3.0", note = "use the crate `distrilock-client`")]
 pub mod client;
 #[deprecated(since = "0.3.0", note = "use `distrilock_client::{LockName, NameError}`")]

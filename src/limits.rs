@@ -7,735 +7,735 @@ use std::time::Duration;
 use distrilock_engine::limits::SHARDS;
 
 /// Bytes that one read takes from a socket: the largest frame.
-pub const READ_BYTES_MAX: usize = distrilock_protocol::limits::FRAME_BYTES_MAX;
+pub(crate) const READ_BYTES_MAX: usize = distrilock_protocol::limits::FRAME_BYTES_MAX;
 
 /// Once this many bytes wait for a client that does not read, its further requests stay in the
 /// kernel's buffer.
-pub const OUTBOX_BYTES_PAUSE: usize = 64 * 1024;
+pub(crate) const OUTBOX_BYTES_PAUSE: usize = 64 * 1024;
 
 /// Default of `--outbox-bytes`: how many bytes answers to waiting requests, events and lists may
 /// add up to before the session is closed.
-pub const OUTBOX_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const OUTBOX_BYTES_MAX: usize = 1024 * 1024;
 
 /// Default of `--locks-per-session`: each costs a descriptor of the daemon.
-pub const LOCKS_PER_SESSION_MAX: usize = 1024;
+pub(crate) const LOCKS_PER_SESSION_MAX: usize = 1024;
 
 /// Default of `--waits-per-session`: each costs an entry in a queue.
-pub const WAITS_PER_SESSION_MAX: usize = 1024;
+pub(crate) const WAITS_PER_SESSION_MAX: usize = 1024;
 
 /// Default of `--locks`: how many locks the sessions of a daemon hold or are acquiring together,
 /// beyond [`LOCKS_ALWAYS`] each. Exclusive locks are bounded by descriptors already, but thousands
 /// of sessions can share a lock. With the longest names, they take some 100 MB.
-pub const LOCKS_MAX: usize = 262_144;
+pub(crate) const LOCKS_MAX: usize = 262_144;
 
 /// Locks that every session may hold or be acquiring, whatever others do.
-pub const LOCKS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
+pub(crate) const LOCKS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
 
 /// Default of `--waits`: how many requests of all sessions wait together, beyond [`WAITS_ALWAYS`]
 /// each: enough for a few gateways that wait for many clients of their own. With the longest names
 /// and ids, each takes up to 1 KiB.
-pub const WAITS_MAX: usize = 2048;
+pub(crate) const WAITS_MAX: usize = 2048;
 
 /// Requests of every session that may wait, whatever others do: a job waits for one or two locks.
-pub const WAITS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
+pub(crate) const WAITS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
 
 /// Requests of all sessions that do not wait for other sessions and have no answer, beyond
 /// [`UNANSWERED_ALWAYS`] each. They wait for the storage. A session that would have more is not
 /// read until it has fewer.
-pub const UNANSWERED_MAX: usize = 65_536;
+pub(crate) const UNANSWERED_MAX: usize = 65_536;
 
 /// Such requests of every session, whatever others do: more than are under way at once.
-pub const UNANSWERED_ALWAYS: usize = if cfg!(test) { 1 } else { 64 };
+pub(crate) const UNANSWERED_ALWAYS: usize = if cfg!(test) { 1 } else { 64 };
 
 /// Default of `--buffer-bytes`: how many bytes the daemon keeps for all sessions together, beyond
 /// [`BUFFER_BYTES_ALWAYS`] each, because they are not a whole message yet, or because a client does
 /// not read.
-pub const BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Such bytes of every session, whatever others do: more than most messages have.
-pub const BUFFER_BYTES_ALWAYS: usize = 4096;
+pub(crate) const BUFFER_BYTES_ALWAYS: usize = 4096;
 
 /// Default of `--sessions`: each costs a descriptor, and a few KiB.
-pub const SESSIONS_MAX: usize = 65_536;
+pub(crate) const SESSIONS_MAX: usize = 65_536;
 
 /// Access rules, in the file and with the longest ones: more than an organisation has hosts. They
 /// are read within a second.
-pub const ACCESS_RULES_MAX: usize = 32_768;
+pub(crate) const ACCESS_RULES_MAX: usize = 32_768;
 /// See [`ACCESS_RULES_MAX`].
-pub const ACCESS_BYTES_MAX: u64 = 8 * 1024 * 1024;
+pub(crate) const ACCESS_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// When descriptors are short or the session limit is reached, connections that have not asked
 /// anything for this many milliseconds are closed: a client normally asks at once.
-pub const UNUSED_AFTER_MS: u64 = 3000;
+pub(crate) const UNUSED_AFTER_MS: u64 = 3000;
 
 /// So many of them are closed at once: one connection waits, and others follow.
-pub const UNUSED_AT_ONCE: usize = 64;
+pub(crate) const UNUSED_AT_ONCE: usize = 64;
 
 /// How often they are looked for while there are as many sessions as may be, in milliseconds.
-pub const MAKE_ROOM_EVERY_MS: u64 = 100;
+pub(crate) const MAKE_ROOM_EVERY_MS: u64 = 100;
 
 /// Stamps in a lock directory, each a small file that stays: 44 new names a day, for as long as a
 /// stamp may matter.
-pub const STAMPS_MAX: usize = 16_384;
+pub(crate) const STAMPS_MAX: usize = 16_384;
 
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
-pub const STAMPS_TALLIED: usize = 256;
+pub(crate) const STAMPS_TALLIED: usize = 256;
 
 /// From this many stamps on, a new one makes old ones go.
-pub const STAMPS_MANY: usize = 4096;
+pub(crate) const STAMPS_MANY: usize = 4096;
 
 /// How old a stamp has to be to go, in milliseconds: a year, the longest time that `--once-per`
 /// takes, and a day.
-pub const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
+pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
 
 /// How many stamps are looked at for that, so that the run that waits for it does so for some
 /// milliseconds, and on a file server for a fraction of a second.
-pub const STAMPS_LOOKED_AT: usize = 512;
+pub(crate) const STAMPS_LOOKED_AT: usize = 512;
 
 /// How many of them go: more than come, so that their number falls.
-pub const STAMPS_DELETED_AT_ONCE: usize = 8;
+pub(crate) const STAMPS_DELETED_AT_ONCE: usize = 8;
 
 /// After how many milliseconds a lock is shown to other daemons: whoever asks who holds a lock
 /// waits for a longer time than this, and short holds cost no write.
-pub const BOARD_AFTER_MS: u64 = 1000;
+pub(crate) const BOARD_AFTER_MS: u64 = 1000;
 
 /// How often a daemon writes its board and reads those of others at most, in milliseconds.
-pub const BOARD_EVERY_MS: u64 = 1000;
+pub(crate) const BOARD_EVERY_MS: u64 = 1000;
 
 /// After reading the locks or the other boards, the thread of the board rests this many times as
 /// long as that took.
-pub const BOARD_REST_FACTOR: u32 = 10;
+pub(crate) const BOARD_REST_FACTOR: u32 = 10;
 
 /// How long it rests at most, in milliseconds. What took longer than a tenth of this mostly waited
 /// for the storage: after a minute without a file server, the board must not stay as it is for ten.
-pub const BOARD_REST_MS_MAX: u64 = 5000;
+pub(crate) const BOARD_REST_MS_MAX: u64 = 5000;
 
 /// For how long the boards of others are read again after a list or a refusal has needed them, in
 /// milliseconds. A `peek` causes one reading at most.
-pub const BOARD_ASKED_MS: u64 = 10_000;
+pub(crate) const BOARD_ASKED_MS: u64 = 10_000;
 
 /// What was read from the boards of others is shown for this time, in milliseconds, before a
 /// request that asks for it waits for the next reading.
-pub const BOARD_FRESH_MS: u64 = 1500;
+pub(crate) const BOARD_FRESH_MS: u64 = 1500;
 
 /// How long such a request waits at most, in milliseconds: then it is answered with what is known.
-pub const BOARD_WAIT_MS_MAX: u64 = 1500;
+pub(crate) const BOARD_WAIT_MS_MAX: u64 = 1500;
 
 /// For how long the runs of jobs that were read are shown on pages, in milliseconds. Each is a file
 /// of its own, and there may be thousands on a file server.
-pub const RUNS_FRESH_MS: u64 = 10_000;
+pub(crate) const RUNS_FRESH_MS: u64 = 10_000;
 
 /// For how long they are still shown there while the next reading takes long, in milliseconds.
-pub const RUNS_STALE_MS: u64 = 60_000;
+pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 
 /// After reading all runs, the next such reading waits for as long as that took, but at most this
 /// many milliseconds: well below [`BOARD_WAIT_MS_MAX`], after which the storage seems to hang.
-pub const RUNS_REST_MS_MAX: u64 = 250;
+pub(crate) const RUNS_REST_MS_MAX: u64 = 250;
 
 /// Waiting questions about the runs of one name. Only a hung lock directory lets so many pile up.
 pub(crate) const RUNS_QUESTIONS_MAX: usize = 65_536;
 
 /// Lists whose next page needs no new reading, and for how many milliseconds after the last page.
-pub const LIST_CURSORS_MAX: usize = 256;
+pub(crate) const LIST_CURSORS_MAX: usize = 256;
 /// See [`LIST_CURSORS_MAX`].
-pub const LIST_CURSOR_MS: u64 = 10_000;
+pub(crate) const LIST_CURSOR_MS: u64 = 10_000;
 
 /// A board that shows locks is written again even if nothing has changed, so that it says until
 /// when they were held: after a quarter of the time since the last change, but within these bounds,
 /// in milliseconds.
-pub const BOARD_RENEWED_MS: std::ops::RangeInclusive<u64> = 10_000..=600_000;
+pub(crate) const BOARD_RENEWED_MS: std::ops::RangeInclusive<u64> = 10_000..=600_000;
 
 /// A daemon that is this many milliseconds late in writing its board again is shown as silent.
-pub const BOARD_LATE_MS: u64 = 60_000;
+pub(crate) const BOARD_LATE_MS: u64 = 60_000;
 
 /// How long a request for the list of daemons waits for the next reading, in milliseconds.
-pub const DAEMONS_WAIT_MS_MAX: u64 = 3000;
+pub(crate) const DAEMONS_WAIT_MS_MAX: u64 = 3000;
 
 /// Pools that have metrics, and pauses: each adds series that Prometheus keeps for every daemon.
-pub const METRIC_NAMES_MAX: usize = 4096;
+pub(crate) const METRIC_NAMES_MAX: usize = 4096;
 
 /// Requests of a session that wait for the boards of others. Further ones are answered with what is
 /// known.
-pub const BOARD_QUESTIONS_MAX: usize = 16;
+pub(crate) const BOARD_QUESTIONS_MAX: usize = 16;
 
 /// A board's content, without its first line: some thousand locks.
-pub const BOARD_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const BOARD_BYTES_MAX: usize = 1024 * 1024;
 
 /// Locks on a board, of each shard of the engine, and in all: as many as fit into its bytes.
-pub const BOARD_LOCKS_PER_SHARD_MAX: usize = BOARD_LOCKS_MAX / SHARDS;
+pub(crate) const BOARD_LOCKS_PER_SHARD_MAX: usize = BOARD_LOCKS_MAX / SHARDS;
 /// See [`BOARD_LOCKS_PER_SHARD_MAX`].
-pub const BOARD_LOCKS_MAX: usize = 4096;
+pub(crate) const BOARD_LOCKS_MAX: usize = 4096;
 
 /// Names of a shard that are looked at for its part of the board.
-pub const BOARD_NAMES_MAX: usize = 4096;
+pub(crate) const BOARD_NAMES_MAX: usize = 4096;
 
 /// How often a daemon looks for changed settings of names on a local file system, in milliseconds.
-pub const SETTINGS_POLL_MS: u64 = 1000;
+pub(crate) const SETTINGS_POLL_MS: u64 = 1000;
 
 /// The same where each look is a call to a file server: as seldom as a change still arrives in 3 s.
-pub const SETTINGS_NETWORK_POLL_MS: u64 = 2000;
+pub(crate) const SETTINGS_NETWORK_POLL_MS: u64 = 2000;
 
 /// How soon a local look that has failed is repeated, in milliseconds.
-pub const SETTINGS_RETRY_MS: u64 = 250;
+pub(crate) const SETTINGS_RETRY_MS: u64 = 250;
 
 /// For how long looks may fail before nothing new is granted, in milliseconds: the time that a
 /// change may take to arrive.
-pub const SETTINGS_FAULT_AFTER_MS: u64 = 3000;
+pub(crate) const SETTINGS_FAULT_AFTER_MS: u64 = 3000;
 
 /// After how long without an answer of the file server settings are not relied on, in milliseconds.
 /// It is less than [`SETTINGS_CONFIRMED_WITHIN_MS`]: when a change has given up on a daemon that is
 /// cut off, that daemon grants nothing before it has read the change.
-pub const SETTINGS_STALE_MS: u64 = 5000;
+pub(crate) const SETTINGS_STALE_MS: u64 = 5000;
 
 /// How long a change waits for each daemon to confirm it, in milliseconds: twice the time that it
 /// may take to arrive.
-pub const SETTINGS_CONFIRMED_WITHIN_MS: u64 = 6000;
+pub(crate) const SETTINGS_CONFIRMED_WITHIN_MS: u64 = 6000;
 
 /// How long it waits for the changes of other daemons, in milliseconds; each takes some ten.
-pub const SETTINGS_LOCK_WAIT_MS: u64 = 20_000;
+pub(crate) const SETTINGS_LOCK_WAIT_MS: u64 = 20_000;
 
 /// Names with settings. Each change writes all of them, and each daemon then reads them.
-pub const SETTINGS_NAMES_MAX: usize = 50_000;
+pub(crate) const SETTINGS_NAMES_MAX: usize = 50_000;
 
 /// All settings together, as JSON.
-pub const SETTINGS_BYTES_MAX: usize = 8 << 20;
+pub(crate) const SETTINGS_BYTES_MAX: usize = 8 << 20;
 
 /// The pauses of one name's members, as JSON: a reply has room for them beside the members and the
 /// name's own pause, which is never refused for its size.
-pub const MEMBER_PAUSES_BYTES_MAX: usize = 12 << 10;
+pub(crate) const MEMBER_PAUSES_BYTES_MAX: usize = 12 << 10;
 
 /// Patterns that are paused. Each request on the slow path is compared with all of them.
-pub const PATTERNS_MAX: usize = 64;
+pub(crate) const PATTERNS_MAX: usize = 64;
 
 /// Changes of the settings that are under way at one daemon, each with a thread.
-pub const CONFIGURES_MAX: usize = 64;
+pub(crate) const CONFIGURES_MAX: usize = 64;
 
 /// Requests that one change consists of: enough for [`SETTINGS_BYTES_MAX`] in half-full ones.
-pub const CONFIGURE_PARTS_MAX: u64 = 320;
+pub(crate) const CONFIGURE_PARTS_MAX: u64 = 320;
 
 /// Sessions that have sent only some parts of a change.
-pub const STAGED_MAX: usize = 4;
+pub(crate) const STAGED_MAX: usize = 4;
 
 /// For how long such parts wait for the next one, in milliseconds.
-pub const STAGED_KEPT_MS: u64 = 60_000;
+pub(crate) const STAGED_KEPT_MS: u64 = 60_000;
 
 /// Names of one change that get a line of their own in the journal.
-pub const SETTINGS_LOGGED_MAX: usize = 100;
+pub(crate) const SETTINGS_LOGGED_MAX: usize = 100;
 
 /// Names whose admissions are copied while their shard is locked.
-pub const SWEPT_AT_ONCE: usize = 1024;
+pub(crate) const SWEPT_AT_ONCE: usize = 1024;
 
 /// Sessions that watch at once. Each may keep a snapshot of its own in memory if its client reads
 /// slowly: some MB with the most locks.
-pub const WATCHERS_MAX: usize = 64;
+pub(crate) const WATCHERS_MAX: usize = 64;
 
 /// Locks that they are shown, of each shard of the engine, and in all: more than a person looks
 /// through.
-pub const WATCH_LOCKS_PER_SHARD_MAX: usize = WATCH_LOCKS_MAX / SHARDS;
+pub(crate) const WATCH_LOCKS_PER_SHARD_MAX: usize = WATCH_LOCKS_MAX / SHARDS;
 /// See [`WATCH_LOCKS_PER_SHARD_MAX`].
-pub const WATCH_LOCKS_MAX: usize = 16_384;
+pub(crate) const WATCH_LOCKS_MAX: usize = 16_384;
 
 /// Names that are compared at once for a session that watches: some 100 microseconds.
-pub const WATCH_NAMES_AT_ONCE: usize = 1024;
+pub(crate) const WATCH_NAMES_AT_ONCE: usize = 1024;
 
 /// Names after which the clock is looked at meanwhile: the access rules may take long.
-pub const WATCH_NAMES_PER_LOOK: usize = 64;
+pub(crate) const WATCH_NAMES_PER_LOOK: usize = 64;
 
 /// For how long a page that was made for one session is shown to others who watch, in milliseconds:
 /// ages on it are as much too young.
-pub const WATCH_PAGE_FRESH_MS: u64 = 200;
+pub(crate) const WATCH_PAGE_FRESH_MS: u64 = 200;
 
 /// Pages that are kept for that: some 2 MB, as much as the largest snapshot has.
-pub const WATCH_PAGES_MAX: usize = 64;
+pub(crate) const WATCH_PAGES_MAX: usize = 64;
 
 /// Holders of a lock on a board: those who came first. A board has as many waiters as a reply, but
 /// only this many if it is full; releases up to 0.3 read no more either.
-pub const BOARD_SESSIONS_MAX: usize = 8;
+pub(crate) const BOARD_SESSIONS_MAX: usize = 8;
 
 /// Two waiters at different daemons share a range of places if they came within this many
 /// milliseconds: the queue lets them overtake each other, or their times rest on stamps of files.
-pub const PLACE_DOUBT_MS: i64 = 50;
+pub(crate) const PLACE_DOUBT_MS: i64 = 50;
 
 /// No places are derived from boards that were read longer ago than this, in milliseconds.
-pub const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_REST_MS_MAX;
+pub(crate) const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_REST_MS_MAX;
 
 /// Other daemons' boards that are read: more than there are hosts with one lock directory.
-pub const BOARDS_MAX: usize = 256;
+pub(crate) const BOARDS_MAX: usize = 256;
 
 /// Bytes of other daemons' boards that are read and kept in mind, those of running daemons first.
-pub const BOARDS_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const BOARDS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Boards of daemons that do not run any more, and for how many milliseconds they are kept: a day,
 /// so that the morning knows who held a lock at night.
-pub const BOARDS_KEPT_MAX: usize = 64;
+pub(crate) const BOARDS_KEPT_MAX: usize = 64;
 /// See [`BOARDS_KEPT_MAX`].
-pub const BOARDS_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const BOARDS_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Holders of a name that are last known: the latest ones.
-pub const LAST_KNOWN_MAX: usize = 8;
+pub(crate) const LAST_KNOWN_MAX: usize = 8;
 
 /// A reply to `list` of this size gets no further lock. Even if the last lock's holders and waiters
 /// have long names and notes, the reply stays far below the outbox.
-pub const LIST_BYTES_ENOUGH: usize = 32 * 1024;
+pub(crate) const LIST_BYTES_ENOUGH: usize = 32 * 1024;
 
 /// The details of one lock in a reply. With the next limit, a lock after a full page still fits a
 /// message; it has room for the usual details of all 128 sessions that are listed.
-pub const LIST_DETAILS_BYTES_MAX: usize = 14 * 1024;
+pub(crate) const LIST_DETAILS_BYTES_MAX: usize = 14 * 1024;
 
 /// Each list in the settings of one lock in a reply: a dozen pauses, or a hundred hosts.
-pub const LIST_SETTINGS_BYTES_MAX: usize = 1536;
+pub(crate) const LIST_SETTINGS_BYTES_MAX: usize = 1536;
 
 /// The history records a job that is skipped on a host once in this many milliseconds.
-pub const HISTORY_SKIP_EVERY_MS: u64 = 60 * 60 * 1000;
+pub(crate) const HISTORY_SKIP_EVERY_MS: u64 = 60 * 60 * 1000;
 
 /// It records this many skips in that time, which leaves most of its room to holds.
-pub const HISTORY_SKIPS_MAX: usize = 1024;
+pub(crate) const HISTORY_SKIPS_MAX: usize = 1024;
 
 /// The names of the members in use, of one pool in a reply: 1,024 short ones.
-pub const LIST_MEMBERS_BYTES_MAX: usize = 10 * 1024;
+pub(crate) const LIST_MEMBERS_BYTES_MAX: usize = 10 * 1024;
 
 /// Requests of a connection that are handled in a row before the thread's other connections have
 /// their turn.
-pub const REQUESTS_PER_TURN_MAX: usize = 64;
+pub(crate) const REQUESTS_PER_TURN_MAX: usize = 64;
 
 /// Once work in a row has taken this long, in microseconds, others have their turn before it goes
 /// on: some hundred requests, and little enough that a thread with a thousand busy connections
 /// still looks at each of them every second.
-pub const SLICE_US: u64 = 1000;
+pub(crate) const SLICE_US: u64 = 1000;
 
 /// Locks of a session that are held against new access rules before it looks at the clock.
-pub const CHECKED_AT_ONCE: usize = if cfg!(test) { 2 } else { 64 };
+pub(crate) const CHECKED_AT_ONCE: usize = if cfg!(test) { 2 } else { 64 };
 
 /// Notices of a session that are handled before it looks at the clock.
-pub const NOTICES_AT_ONCE: usize = 16;
+pub(crate) const NOTICES_AT_ONCE: usize = 16;
 
 /// What follows from one input is carried out in a row up to this number of effects, and then until
 /// a time slice is over. The rest is left to the main thread.
-pub const EFFECTS_AT_ONCE: usize = 8;
+pub(crate) const EFFECTS_AT_ONCE: usize = 8;
 
 /// Names that are counted in a shard at once, for STATUS=: some hundred microseconds. Nobody waits
 /// for the shard of a million names meanwhile.
-pub const COUNTED_AT_ONCE: usize = if cfg!(test) { 10 } else { 4096 };
+pub(crate) const COUNTED_AT_ONCE: usize = if cfg!(test) { 10 } else { 4096 };
 
 /// Names that are read from a shard at once when names of all shards are listed in order: twice as
 /// many as each shard has of a full reply, on average.
-pub const NAMES_AT_ONCE: usize = 32;
+pub(crate) const NAMES_AT_ONCE: usize = 32;
 
 /// A session with more requests than this under way keeps indexes of them. Below it, a search costs
 /// no more than an index does.
-pub const FEW_REQUESTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+pub(crate) const FEW_REQUESTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
 /// A turn of a session that is at least this long, in milliseconds, shows in STATUS=: as long as a
 /// time slice, and some hundred times what a request takes.
-pub const STALL_SHOWN_MS: u128 = 1;
+pub(crate) const STALL_SHOWN_MS: u128 = 1;
 
 /// A turn of a session that is longer than this, in milliseconds, is logged: people notice the
 /// pause.
-pub const STALL_LOGGED_MS: u128 = 50;
+pub(crate) const STALL_LOGGED_MS: u128 = 50;
 
 /// How often to check whether a client that does not read its replies has sent FIN, in
 /// milliseconds: its requests stay in the kernel's buffer, with FIN behind them.
-pub const HANG_UP_CHECK_MS: u64 = 250;
+pub(crate) const HANG_UP_CHECK_MS: u64 = 250;
 
 /// TLS handshakes that are under way at once; a new one takes the place of the oldest. Each takes
 /// some 20 KiB, and up to 100 if the client sends as much as it may. They take a few milliseconds
 /// in a network, so that this many mean a flood, in which most will never end.
-pub const HANDSHAKES_MAX: usize = 1024;
+pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
 /// How long a TLS handshake may take, in seconds.
 pub const HANDSHAKE_SECONDS_MAX: u64 = 10;
 
 /// The head of an HTTP request on the WebSocket port; hyper accepts no smaller limit.
-pub const HTTP_HEAD_BYTES_MAX: usize = 8192;
+pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8192;
 
 /// HTTP connections at one address that have not become sessions, which have a limit of their own.
 /// Each takes some 10 KiB. A new one takes the place of the oldest, first of those that have not
 /// sent their request.
-pub const HTTP_CONNECTIONS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
+pub(crate) const HTTP_CONNECTIONS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
 
 /// The same while only the reserve of descriptors is left: enough for those who watch over the
 /// daemon. Each has its descriptor for a moment.
-pub const HTTP_CONNECTIONS_IN_RESERVE_MAX: usize = 4;
+pub(crate) const HTTP_CONNECTIONS_IN_RESERVE_MAX: usize = 4;
 
 /// How long the head of an HTTP request may take to arrive, in seconds: a client that trickles
 /// bytes is not a session yet.
-pub const HTTP_HEAD_SECONDS_MAX: u64 = 10;
+pub(crate) const HTTP_HEAD_SECONDS_MAX: u64 = 10;
 
 /// How long an HTTP request may take from its head to the last byte of its response, in seconds:
 /// the longest responses have some ten KiB, and a client that does not read them goes.
-pub const HTTP_SECONDS_MAX: u64 = 20;
+pub(crate) const HTTP_SECONDS_MAX: u64 = 20;
 
 /// How long the storage is taken to be as it was found, in milliseconds: finding out creates a file
 /// and removes it.
-pub const CHECKUP_EVERY_MS: u64 = 1000;
+pub(crate) const CHECKUP_EVERY_MS: u64 = 1000;
 
 /// How long somebody who asks waits for the storage at most, in milliseconds: well below the 10 s
 /// after which monitoring systems give up.
-pub const CHECKUP_WAIT_MS_MAX: u64 = 2000;
+pub(crate) const CHECKUP_WAIT_MS_MAX: u64 = 2000;
 
 /// For how long a survey of a network file system is reused, in milliseconds: it takes several
 /// calls for each daemon.
-pub const SURVEY_EVERY_MS: u64 = 30_000;
+pub(crate) const SURVEY_EVERY_MS: u64 = 30_000;
 
 /// How many characters the details of a daemon's problem have at most, so that all problems fit
 /// into one message.
-pub const PROBLEM_DETAILS_CHARS_MAX: usize = 600;
+pub(crate) const PROBLEM_DETAILS_CHARS_MAX: usize = 600;
 
 /// Jobs on one page of `/api/v1/jobs`.
-pub const JOBS_PER_PAGE_MAX: usize = 1024;
+pub(crate) const JOBS_PER_PAGE_MAX: usize = 1024;
 
 /// Sessions on one page of `/api/v1/sessions`: with the longest notes and commands, some 200 KiB.
-pub const SESSIONS_PER_PAGE_MAX: usize = 256;
+pub(crate) const SESSIONS_PER_PAGE_MAX: usize = 256;
 
 /// How long sending the last bytes to a peer may take, in milliseconds, once its locks are
 /// released.
-pub const FAREWELL_MS_MAX: u64 = 2000;
+pub(crate) const FAREWELL_MS_MAX: u64 = 2000;
 
 /// Bytes that are read and dropped while the last bytes are on their way: an unread byte at close
 /// would make the kernel send RST (RFC 9293, section 3.10.4), which can destroy them.
-pub const FAREWELL_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const FAREWELL_BYTES_MAX: usize = 256 * 1024;
 
 /// How long closed lock files are watched after the last try for a name that another process holds,
 /// in milliseconds. With many thousand names no try may be due within this time; then the watch
 /// starts again later.
-pub const CLOSE_WATCH_MS: u64 = 2000;
+pub(crate) const CLOSE_WATCH_MS: u64 = 2000;
 
 /// After how many milliseconds of polling a daemon asks who holds a name, so that short waits cost
 /// no message; and the longest time until it asks again.
-pub const HOLDER_ASKED_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
+pub(crate) const HOLDER_ASKED_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 
 /// A daemon that waits for more names than this does not ask: the questions could crowd wake-ups
 /// out of a socket's buffer.
-pub const HOLDERS_ASKED_MAX: usize = 64;
+pub(crate) const HOLDERS_ASKED_MAX: usize = 64;
 
 /// Daemons of the same directory to which a daemon is connected, in each direction: each costs two
 /// descriptors.
-pub const PEERS_MAX: usize = QUEUE_PAGES_MAX;
+pub(crate) const PEERS_MAX: usize = QUEUE_PAGES_MAX;
 
 /// Entries of `.distrilock/` that are looked at: anyone who can write the directory can fill it.
-pub const FOLDER_ENTRIES_MAX: usize = 16_384;
+pub(crate) const FOLDER_ENTRIES_MAX: usize = 16_384;
 
 /// Locks of a dead daemon of which others show why they are closed: a quarter of a MiB of names.
-pub const KEPT_NAMES_MAX: usize = 1024;
+pub(crate) const KEPT_NAMES_MAX: usize = 1024;
 
 /// How long the holders of a killed daemon are waited for if its keeper file does not say, in
 /// milliseconds: the default of `--dead-after`, within which every client stops.
-pub const CRASH_DELAY_UNKNOWN_MS: u64 = 45_000;
+pub(crate) const CRASH_DELAY_UNKNOWN_MS: u64 = 45_000;
 
 /// The longest such wait, whatever the file says: anyone who can write the directory can forge it.
-pub const CRASH_DELAY_MS_MAX: u64 = 60 * 60 * 1000;
+pub(crate) const CRASH_DELAY_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// Daemons that the roster has room for, twice as many as the queue. It is part of the format.
-pub const ROSTER_DAEMONS_MAX: usize = 512;
+pub(crate) const ROSTER_DAEMONS_MAX: usize = 512;
 
 /// How long a daemon that has found no other in the roster grants without looking again, in
 /// milliseconds. A new daemon waits that long, so all releases have to agree on it.
-pub const ALONE_MS: u64 = 10;
+pub(crate) const ALONE_MS: u64 = 10;
 /// [`ALONE_MS`] on a network file system, where each look is a call to the server.
 pub const ALONE_NETWORK_MS: u64 = 250;
 
 /// The least time between two sweeps of released names from the roster, in milliseconds. A name
 /// that is locked again within it costs no write; any other may wait needlessly after a crash.
-pub const SWEEP_MS: u64 = 100;
+pub(crate) const SWEEP_MS: u64 = 100;
 /// [`SWEEP_MS`] on a network file system, where each write waits for the server's disk.
-pub const SWEEP_NETWORK_MS: u64 = 1000;
+pub(crate) const SWEEP_NETWORK_MS: u64 = 1000;
 
 /// How often a daemon looks for dead ones on a local file system, in milliseconds. A delay after a
 /// crash lasts that much longer at most.
-pub const ROSTER_CHECK_MS: u64 = 1000;
+pub(crate) const ROSTER_CHECK_MS: u64 = 1000;
 /// How often it does that on a file server, and writes its heartbeat, in each lease time.
 pub const ROSTER_CHECKS_PER_LEASE: u64 = 30;
 
 /// Messages that are admitted from all other daemons together in a period, and the period in
 /// milliseconds: some 10,000 a second, so that a flood, for example of forged messages, is no busy
 /// loop, and a wake-up does not wait long behind those for 1000 other names.
-pub const MESSAGES_PER_PERIOD_MAX: u32 = 256;
+pub(crate) const MESSAGES_PER_PERIOD_MAX: u32 = 256;
 /// See [`MESSAGES_PER_PERIOD_MAX`].
-pub const MESSAGES_PERIOD_MS: u64 = 25;
+pub(crate) const MESSAGES_PERIOD_MS: u64 = 25;
 
 /// Messages that are admitted from one daemon before it is another's turn: if all that may connect
 /// send without pause, each has a turn every 400 ms.
-pub const MESSAGES_AT_ONCE: u32 = 8;
+pub(crate) const MESSAGES_AT_ONCE: u32 = 8;
 
 /// Threads that make file calls which may take long: all on a network file system, and those that
 /// take a fence on a local one. When the server or the disk hangs, each requested name takes one,
 /// and the others wait in a queue, which has one entry for each name at most. More threads would
 /// only hang as well. Fences that wait for the mark share one raise, however many threads ask.
-pub const STORAGE_THREADS_MAX: usize = 32;
+pub(crate) const STORAGE_THREADS_MAX: usize = 32;
 
 /// How many of these threads delete released files at once. A deletion on a network file system
 /// takes a dozen calls and a process, and thousands can become due at the same time.
-pub const RETIRING_THREADS_MAX: usize = STORAGE_THREADS_MAX / 2;
+pub(crate) const RETIRING_THREADS_MAX: usize = STORAGE_THREADS_MAX / 2;
 
 /// How long a deletion on NFS may take before its process is killed, in milliseconds: measured to
 /// be safe with leases of 10 s and more. A third of the tolerated silence applies if that is less.
-pub const UNLINK_MS_MAX: u64 = 3000;
+pub(crate) const UNLINK_MS_MAX: u64 = 3000;
 
 /// How often to check whether a call that may take long takes too long, in milliseconds: the
 /// precision of `--storage-timeout`.
-pub const STORAGE_CHECK_MS: u64 = 250;
+pub(crate) const STORAGE_CHECK_MS: u64 = 250;
 
 /// How long a daemon waits for others that bind or remove a Unix socket in the same directory, in
 /// milliseconds: each takes far less than one. If it takes longer, it is no daemon that has locked
 /// the directory.
-pub const SOCKET_FOLDER_WAIT_MS_MAX: u64 = 1000;
+pub(crate) const SOCKET_FOLDER_WAIT_MS_MAX: u64 = 1000;
 
 /// How long the lock directory may fail to say on which file system it is, in milliseconds, before
 /// the daemon ends: a file server that restarts may refuse it for a while. A lack of resources does
 /// not count.
-pub const MOUNT_UNKNOWN_MS_MAX: u64 = if cfg!(test) { 100 } else { 60_000 };
+pub(crate) const MOUNT_UNKNOWN_MS_MAX: u64 = if cfg!(test) { 100 } else { 60_000 };
 
 /// How many held locks are proven in the background per second: with 10 s between rounds, 1000
 /// locks in each.
-pub const PROBES_PER_SECOND_MAX: u64 = 100;
+pub(crate) const PROBES_PER_SECOND_MAX: u64 = 100;
 
 /// Default of `--linger` on a local file system, where opening a file again costs a few
 /// microseconds.
-pub const LINGER: Duration = Duration::from_secs(2);
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// Default of `--linger` on a network file system, where opening a file again costs four round
 /// trips to the server.
-pub const NETWORK_LINGER: Duration = Duration::from_secs(60);
+pub(crate) const NETWORK_LINGER: Duration = Duration::from_secs(60);
 
 /// How many descriptors of released locks are kept at most: one in this many of the descriptor
 /// limit, and no more than [`LINGER_FILES_MAX`].
-pub const LINGER_SHARE_OF_DESCRIPTORS: u64 = 4;
+pub(crate) const LINGER_SHARE_OF_DESCRIPTORS: u64 = 4;
 /// See [`LINGER_SHARE_OF_DESCRIPTORS`].
-pub const LINGER_FILES_MAX: u64 = 4096;
+pub(crate) const LINGER_FILES_MAX: u64 = 4096;
 
 /// Descriptors that are kept for lock files and for the daemon itself: one in this many of the
 /// descriptor limit. Once only these are left, new connections wait, so that idle connections of a
 /// stranger do not keep the sessions that live from taking locks.
-pub const RESERVE_SHARE_OF_DESCRIPTORS: u64 = 8;
+pub(crate) const RESERVE_SHARE_OF_DESCRIPTORS: u64 = 8;
 
 /// What is kept beside that for those who ask for the daemon's health meanwhile: one in this many,
 /// and at most [`WATCHERS_RESERVE_MAX`].
-pub const WATCHERS_SHARE_OF_DESCRIPTORS: u64 = 64;
+pub(crate) const WATCHERS_SHARE_OF_DESCRIPTORS: u64 = 64;
 
 /// Enough for two addresses.
-pub const WATCHERS_RESERVE_MAX: u64 = 2 * HTTP_CONNECTIONS_IN_RESERVE_MAX as u64;
+pub(crate) const WATCHERS_RESERVE_MAX: u64 = 2 * HTTP_CONNECTIONS_IN_RESERVE_MAX as u64;
 
 /// Descriptors from this number on are the reserve.
 #[must_use]
-pub fn reserve_from(descriptors_max: u64) -> u64 {
+pub(crate) fn reserve_from(descriptors_max: u64) -> u64 {
     let for_watchers = (descriptors_max / WATCHERS_SHARE_OF_DESCRIPTORS).min(WATCHERS_RESERVE_MAX);
     descriptors_max - descriptors_max / RESERVE_SHARE_OF_DESCRIPTORS - for_watchers
 }
 
 /// The period of the budgets below, in milliseconds.
-pub const LOG_PERIOD_MS: u64 = 60_000;
+pub(crate) const LOG_PERIOD_MS: u64 = 60_000;
 
 /// Lines a minute about one kind of thing that clients or other daemons do, such as breaking the
 /// protocol: enough to see who and how. journald drops what a service logs beyond 10,000 lines in
 /// 30 s, lost locks among it.
-pub const LINES_PER_MINUTE_MAX: u32 = 10;
+pub(crate) const LINES_PER_MINUTE_MAX: u32 = 10;
 
 /// Lines a minute about locks that were lost: each may matter, but a client that may write into the
 /// lock directory can lose as many of its own as it likes.
-pub const LOSSES_PER_MINUTE_MAX: u32 = 100;
+pub(crate) const LOSSES_PER_MINUTE_MAX: u32 = 100;
 
 /// Default of `--audit`, locks: what was held or waited for this long, in milliseconds, is in the
 /// history. A hot lock, which thousands take in turn each second, adds nothing to it.
-pub const HISTORY_FROM_MS: u64 = 1000;
+pub(crate) const HISTORY_FROM_MS: u64 = 1000;
 
 /// Lines a minute of each of the five kinds of events of the history. The lines of two minutes can
 /// come at once, at the end of one and the beginning of the next: 9,000 of the 10,000 that journald
 /// accepts from a service in 30 s. The rest is for everything else.
-pub const HISTORY_PER_MINUTE_MAX: u32 = 900;
+pub(crate) const HISTORY_PER_MINUTE_MAX: u32 = 900;
 
 /// Default of `--history-bytes`: the history of all daemons in the lock directory. A hold takes two
 /// lines of some 300 bytes, so this is a week with ten holds a minute.
-pub const HISTORY_BYTES: u64 = 64 * 1024 * 1024;
+pub(crate) const HISTORY_BYTES: u64 = 64 * 1024 * 1024;
 /// What it can be set to. A daemon that is asked for all of the history has it in memory.
-pub const HISTORY_BYTES_RANGE: std::ops::RangeInclusive<u64> = 256 * 1024..=1024 * 1024 * 1024;
+pub(crate) const HISTORY_BYTES_RANGE: std::ops::RangeInclusive<u64> = 256 * 1024..=1024 * 1024 * 1024;
 
 /// Files of the history. Each process that records anything leaves one, and a reader opens all.
-pub const HISTORY_SEGMENTS_MAX: usize = 4096;
+pub(crate) const HISTORY_SEGMENTS_MAX: usize = 4096;
 /// What such a file counts at least: a block of most file systems.
-pub const HISTORY_SEGMENT_BYTES_MIN: u64 = 4096;
+pub(crate) const HISTORY_SEGMENT_BYTES_MIN: u64 = 4096;
 /// A line in it. The longest texts and 1,024 slots fit, and a page with such a line fits a frame.
-pub const HISTORY_LINE_BYTES_MAX: usize = 32 * 1024;
+pub(crate) const HISTORY_LINE_BYTES_MAX: usize = 32 * 1024;
 
 /// A daemon writes to the history no more often than this, in milliseconds.
-pub const HISTORY_EVERY_MS: u64 = 1000;
+pub(crate) const HISTORY_EVERY_MS: u64 = 1000;
 /// After a failure, it tries again after this time. A question waits no longer for a write.
-pub const HISTORY_RETRY_MS: u64 = 5000;
+pub(crate) const HISTORY_RETRY_MS: u64 = 5000;
 /// A daemon that writes looks this often for daemons of earlier releases, and records them.
-pub const HISTORY_RELEASES_EVERY_MS: u64 = 600_000;
+pub(crate) const HISTORY_RELEASES_EVERY_MS: u64 = 600_000;
 
 /// Ends of holds and waits that are kept for the next write. The history has a gap for the others.
-pub const HISTORY_BACKLOG_MAX: usize = 4096;
+pub(crate) const HISTORY_BACKLOG_MAX: usize = 4096;
 /// Holds and waits of a daemon that are in the history while they go on. The others come with
 /// their ends.
-pub const HISTORY_OPEN_MAX: usize = 4096;
+pub(crate) const HISTORY_OPEN_MAX: usize = 4096;
 
 /// For how long the holds of a closed file count as going on, in milliseconds, until the next file
 /// has them: a restart, and a second.
-pub const HISTORY_CONTINUED_MS: u64 = 30_000;
+pub(crate) const HISTORY_CONTINUED_MS: u64 = 30_000;
 
 /// Questions about the history that wait in a daemon.
-pub const HISTORY_QUESTIONS_MAX: usize = 256;
+pub(crate) const HISTORY_QUESTIONS_MAX: usize = 256;
 /// How long each may wait, in milliseconds: less than an HTTP request may take.
-pub const HISTORY_ANSWER_MS_MAX: u64 = 15_000;
+pub(crate) const HISTORY_ANSWER_MS_MAX: u64 = 15_000;
 /// For how long after the last one the daemon keeps in memory what it has read, in milliseconds.
-pub const HISTORY_READ_KEPT_MS: u64 = 20_000;
+pub(crate) const HISTORY_READ_KEPT_MS: u64 = 20_000;
 /// A page of the history over HTTP, where each page costs a connection: about a millisecond of a
 /// session thread.
-pub const HISTORY_HTTP_PAGE_BYTES: usize = 512 * 1024;
+pub(crate) const HISTORY_HTTP_PAGE_BYTES: usize = 512 * 1024;
 /// Users in the summary of a name.
-pub const HISTORY_USERS_MAX: usize = 5;
+pub(crate) const HISTORY_USERS_MAX: usize = 5;
 
 /// Ends of holds and of waits in vain that the daemon remembers, for people who look at a lock.
 /// With the longest texts of their sessions, these take 5 MB.
-pub const RECENT_ENDS_MAX: usize = 4096;
+pub(crate) const RECENT_ENDS_MAX: usize = 4096;
 
 /// How many of them can be of one lock: a day of an hourly job, and some more.
-pub const RECENT_ENDS_PER_LOCK_MAX: usize = 32;
+pub(crate) const RECENT_ENDS_PER_LOCK_MAX: usize = 32;
 
 /// How many released files are closed and deleted, at most, so that one file operation can be
 /// tried again that has failed for lack of a descriptor or of space: each takes some ten
 /// microseconds, and if that many do not help, more are unlikely to.
-pub const SHEDS_PER_CALL_MAX: u32 = 16;
+pub(crate) const SHEDS_PER_CALL_MAX: u32 = 16;
 
 /// How long a thread waits for another one to delete such a file on a network file system, which
 /// takes a dozen calls and a process. If that was too short, one more file goes than had to.
-pub const SHED_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const SHED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lock that was held for this long on a local file system, in milliseconds, is looked at when it
 /// is released: if its file was deleted meanwhile, that is logged.
-pub const LOOK_AFTER_MS: u64 = 1000;
+pub(crate) const LOOK_AFTER_MS: u64 = 1000;
 /// How long the deadlock detector waits before it looks, in milliseconds: sessions that begin to
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
-pub const DEADLOCK_BATCH_MS: u64 = 20;
+pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;
 
 /// How many times as long as a search took the deadlock detector rests after it: searches take at
 /// most a tenth of a core, whatever clients do.
-pub const DEADLOCK_REST_FACTOR: u32 = 10;
+pub(crate) const DEADLOCK_REST_FACTOR: u32 = 10;
 
 /// How often the detector looks at other daemons and at jobs while a session may be part of a
 /// cycle: for [`DEADLOCK_EAGER_MS`] after a wait began, and while it suspects something.
-pub const DEADLOCK_ROUND_MS: u64 = 250;
+pub(crate) const DEADLOCK_ROUND_MS: u64 = 250;
 
 /// See [`DEADLOCK_ROUND_MS`]. By then the boards show what was there when the wait began.
-pub const DEADLOCK_EAGER_MS: u64 = 8000;
+pub(crate) const DEADLOCK_EAGER_MS: u64 = 8000;
 
 /// How often it looks otherwise. Each look reads all boards.
-pub const DEADLOCK_CALM_ROUND_MS: u64 = 5000;
+pub(crate) const DEADLOCK_CALM_ROUND_MS: u64 = 5000;
 
 /// How long a cycle across daemons has to stay the same: longer than a lock takes to pass from one
 /// daemon to another, or a waiter at a silent daemon to be passed over.
-pub const DEADLOCK_CONFIRM_MS: u64 = 4000;
+pub(crate) const DEADLOCK_CONFIRM_MS: u64 = 4000;
 
 /// After how long a daemon writes its board again while one of its sessions may be part of a cycle:
 /// in every second round.
-pub const DEADLOCK_BEAT_MS: u64 = 1500;
+pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 
 /// How long a request waits for an enclosing session that may be about to release the lock.
-pub const RELEASE_GRACE_MS: u64 = 2000;
+pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
 
 /// By how much boards can be wrong about when a request came.
-pub const ORDER_DOUBT_MS: i64 = 1000;
+pub(crate) const ORDER_DOUBT_MS: i64 = 1000;
 
 /// How many holds and waits a board shows for the search for deadlocks: as many as locks.
-pub const BOARD_WAITS_MAX: usize = BOARD_LOCKS_MAX;
+pub(crate) const BOARD_WAITS_MAX: usize = BOARD_LOCKS_MAX;
 
 /// Requests that the deadlock detector refuses in one search; then it searches again. Finding each
 /// takes time in proportion to the length of its cycle.
-pub const DEADLOCKS_PER_SWEEP_MAX: usize = 64;
+pub(crate) const DEADLOCKS_PER_SWEEP_MAX: usize = 64;
 
 /// Names, holders and waiters that the deadlock detector reads while it keeps a shard locked: some
 /// ten microseconds. One name's queue is not divided. It has at most one entry for each session:
 /// with 65,536 sessions a millisecond or two.
-pub const QUEUE_ENTRIES_PER_READ: usize = 256;
+pub(crate) const QUEUE_ENTRIES_PER_READ: usize = 256;
 
 /// Sessions of a cycle that a refusal names: fixing a deadlock takes only the first few.
-pub const CYCLE_SHOWN_MAX: usize = 8;
+pub(crate) const CYCLE_SHOWN_MAX: usize = 8;
 
 /// How long taking a fence may wait for other processes that take one, in milliseconds, before a
 /// request that does not wait is refused. Each of them needs a write or two to the disk, and a busy
 /// disk may take hundreds of milliseconds for one. A request for slots keeps its turn meanwhile:
 /// the engine's `DISTURBED_MS_MAX` is longer than this.
-pub const FENCE_WAIT_MS_MAX: u64 = 2000;
+pub(crate) const FENCE_WAIT_MS_MAX: u64 = 2000;
 
 /// How long raising the mark of the fences may wait for another process that raises it, in
 /// milliseconds. It concerns the fences of all names, and few fences in a hundred need it, so it is
 /// shorter: threads that wait cannot serve others.
-pub const MARK_WAIT_MS_MAX: u64 = 500;
+pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
 
 /// The same right after a wait in vain. Requests that may wait try again and again, and must not
 /// keep the threads from others for as long as that process is paused.
-pub const MARK_WAIT_MS_MIN: u64 = 10;
+pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;
 
 /// The descriptors that a daemon without sessions needs, with some to spare. With fewer it does not
 /// start, since parts of it would panic or work without what they need.
-pub const START_DESCRIPTORS: usize = 22;
+pub(crate) const START_DESCRIPTORS: usize = 22;
 
 /// For this many descriptors the kernel's table has room from the start, if the limit allows as
 /// many: it takes 2 MiB of the kernel's memory. Beyond that it grows when it has to.
-pub const DESCRIPTORS_READY: u64 = 262_144;
+pub(crate) const DESCRIPTORS_READY: u64 = 262_144;
 
 /// With fewer descriptors than this, the daemon explains at start how to raise the limit: a session
 /// with one lock takes two.
-pub const DESCRIPTORS_LOW: u64 = 4096;
+pub(crate) const DESCRIPTORS_LOW: u64 = 4096;
 
 /// The page of a daemon in the file of the queues: some ninety names. Twenty pages are one read.
-pub const QUEUE_PAGE_BYTES: usize = 4096;
+pub(crate) const QUEUE_PAGE_BYTES: usize = 4096;
 
 /// Daemons that have a page there at a time. Each locks a byte, and some file servers allow only
 /// 250 locks on a file.
-pub const QUEUE_PAGES_MAX: usize = 240;
+pub(crate) const QUEUE_PAGES_MAX: usize = 240;
 
 /// Bytes of the overflow files of other daemons that are read, all together: 700,000 names or more.
 /// Of the further daemons, only the pages count.
-pub const QUEUE_OVERFLOW_BYTES_MAX: u32 = 32 * 1024 * 1024;
+pub(crate) const QUEUE_OVERFLOW_BYTES_MAX: u32 = 32 * 1024 * 1024;
 
 /// Releases for which other daemons are woken in one round of the queue. They poll for the rest.
-pub const QUEUE_RELEASES_MAX: usize = 16_384;
+pub(crate) const QUEUE_RELEASES_MAX: usize = 16_384;
 
 /// On a network file system, what was read of the queues is read again before a grant to a waiter
 /// if it is older than this, in milliseconds: nobody is overtaken who has waited for 2 s.
-pub const QUEUE_FRESH_MS: u64 = 1200;
+pub(crate) const QUEUE_FRESH_MS: u64 = 1200;
 
 /// How long such a grant waits for that, in milliseconds.
-pub const QUEUE_WAIT_MS_MAX: u64 = 500;
+pub(crate) const QUEUE_WAIT_MS_MAX: u64 = 500;
 
 /// When the next reading of the queues is this late, in milliseconds, waiters compete without them.
-pub const QUEUE_LATE_MS_MAX: u64 = 2000;
+pub(crate) const QUEUE_LATE_MS_MAX: u64 = 2000;
 
 /// How often the engine is told again of all remote waiters at most, in milliseconds. If the queue
 /// hangs, waiters may defer for that much longer.
-pub const QUEUE_RENEWED_MS: u64 = 1500;
+pub(crate) const QUEUE_RENEWED_MS: u64 = 1500;
 
 /// For how long other daemons can learn of a request that replaces older ones, in milliseconds:
 /// many times as long as they need.
-pub const NEWER_KEPT_MS: u64 = 10_000;
+pub(crate) const NEWER_KEPT_MS: u64 = 10_000;
 
 /// How many such requests are kept for them: 64 requests with as many names as one can have.
 /// Each round of the queue looks at all of them.
-pub const NEWER_KEPT_MAX: usize = 4096;
+pub(crate) const NEWER_KEPT_MAX: usize = 4096;
 
 /// The longest description of who has sent one: enough for a user, a host and a process.
-pub const NEWER_BY_BYTES_MAX: usize = 96;
+pub(crate) const NEWER_BY_BYTES_MAX: usize = 96;
 
 /// Threads that read and write the records of the newest requests, while there is work for them.
-pub const NEWEST_THREADS_MAX: usize = 4;
+pub(crate) const NEWEST_THREADS_MAX: usize = 4;
 
 /// Tasks that may wait for these threads. Only a lock directory that hangs lets so many pile up.
-pub const NEWEST_TASKS_MAX: usize = 65_536;
+pub(crate) const NEWEST_TASKS_MAX: usize = 65_536;
 
 /// How often the recorded sequence numbers are read for requests that wait, in milliseconds.
-pub const SEQUENCE_POLL_MS: u64 = 2000;
+pub(crate) const SEQUENCE_POLL_MS: u64 = 2000;
 
 /// How long a new request may hold off replacing others until it is known not to be refused, in
 /// milliseconds: its first try, and a search for deadlocks, take a small part of that.
-pub const ARRIVAL_WAIT_MS_MAX: u64 = 500;
+pub(crate) const ARRIVAL_WAIT_MS_MAX: u64 = 500;
 
 /// How long a daemon waits for another one that writes the same record, in milliseconds.
-pub const RECORD_WAIT_MS_MAX: u64 = 2000;
+pub(crate) const RECORD_WAIT_MS_MAX: u64 = 2000;
 
 /// The pages of the table of granted requests that replace others, and the entries of each. The
 /// file is sparse, 4 MiB at most, and an entry lasts until some 16,000 other names have had one.
-pub const ARRIVAL_PAGES: u64 = 1024;
+pub(crate) const ARRIVAL_PAGES: u64 = 1024;
 
 /// See [`ARRIVAL_PAGES`].
-pub const ARRIVALS_PER_PAGE: usize = 16;
+pub(crate) const ARRIVALS_PER_PAGE: usize = 16;

@@ -30,7 +30,7 @@ use distrilock_engine::SessionId;
 /// `health_check` and `deadlocks` know `locks`, and all of them can tell what happens. None knows
 /// this value.
 #[derive(Debug)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// The command line.
     pub settings: Settings,
     /// The host's name, which clients see.
@@ -165,7 +165,7 @@ impl Shared {
 
     /// How often sessions have been handed from one process of the daemon to the next.
     #[must_use]
-    pub fn hand_overs(&self) -> u64 {
+    pub(crate) fn hand_overs(&self) -> u64 {
         self.hand_overs.load(Ordering::Relaxed)
     }
 
@@ -177,7 +177,7 @@ impl Shared {
     /// Whether a descriptor that was just opened belongs to the reserve for lock files. The kernel
     /// gives out the lowest number that is free (open(2)), so all below it are in use.
     #[must_use]
-    pub fn in_reserve(&self, descriptor: BorrowedFd<'_>) -> bool {
+    pub(crate) fn in_reserve(&self, descriptor: BorrowedFd<'_>) -> bool {
         u64::try_from(descriptor.as_raw_fd()).is_ok_and(|number| number >= self.reserve_from)
     }
 }

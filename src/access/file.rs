@@ -218,7 +218,7 @@ impl Rules {
     ///
     /// # Errors
     /// What is wrong, and in which line.
-    pub fn parse(text: &str) -> Result<Self, RulesError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, RulesError> {
         let lines = LineStarts::of(text);
         let wrong = |span: Range<usize>, what: String| RulesError { line: lines.of_place(span.start), what };
         // What is no TOML is described without quoting it.

@@ -17,7 +17,7 @@ use distrilock_client::names::{self, User};
 
 /// Who a session verifiably is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Where it connects from.
     pub origin: Origin,
     /// Whether nobody in between can read the connection: it speaks TLS.
@@ -40,7 +40,7 @@ pub struct Identity {
 
 /// Where a session connects from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// A Unix socket: the kernel knows the process.
     Unix(UnixPeer),
     /// An address of this host: any process of it.
@@ -54,7 +54,7 @@ pub enum Origin {
 /// The process at the other end of a Unix socket, as it was when it connected (unix(7),
 /// SO_PEERCRED).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnixPeer {
+pub(crate) struct UnixPeer {
     /// Its user.
     pub uid: u32,
     /// Its group.
@@ -84,20 +84,20 @@ impl Identity {
     /// The client at the other end of a TLS connection, by the name in its certificate if it has
     /// shown one. `is_host` says whether it is the name of a host.
     #[must_use]
-    pub fn of_tls_peer(is_local: bool, certificate: Option<Box<str>>, is_host: bool) -> Arc<Self> {
+    pub(crate) fn of_tls_peer(is_local: bool, certificate: Option<Box<str>>, is_host: bool) -> Arc<Self> {
         Arc::new(Self { is_encrypted: true, certificate, is_host, ..Self::clone(&Self::of_address(is_local)) })
     }
 
     /// Nobody in particular, of this host or of another one.
     #[must_use]
-    pub fn of_address(is_local: bool) -> Arc<Self> {
+    pub(crate) fn of_address(is_local: bool) -> Arc<Self> {
         Arc::clone(if is_local { &LOOPBACK } else { &NETWORK })
     }
 
     /// The process at the other end of a Unix socket; nobody in particular if the kernel does not
     /// say.
     #[must_use]
-    pub fn of_unix_peer(socket: &impl AsFd) -> Arc<Self> {
+    pub(crate) fn of_unix_peer(socket: &impl AsFd) -> Arc<Self> {
         let Ok(peer) = getsockopt(&socket.as_fd(), sockopt::PeerCredentials) else { return Self::of_address(true) };
         let through_private_socket = is_private(socket);
         let peer = UnixPeer { uid: peer.uid(), gid: peer.gid(), through_private_socket };
@@ -106,7 +106,7 @@ impl Identity {
 
     /// The client of a reverse proxy, if the proxy is at the other end.
     #[must_use]
-    pub fn behind_proxy(self: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn behind_proxy(self: &Arc<Self>) -> Arc<Self> {
         match self.origin {
             Origin::Unix(_) | Origin::Loopback => Arc::new(Self { origin: Origin::Proxy, ..Self::clone(self) }),
             Origin::Proxy | Origin::Network => Arc::clone(self),
@@ -115,7 +115,7 @@ impl Identity {
 
     /// Whether more than an address is known.
     #[must_use]
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.token.is_some() || self.certificate.is_some() || matches!(self.origin, Origin::Unix(_))
     }
 
@@ -143,7 +143,7 @@ impl Identity {
     ///
     /// # Errors
     /// What may be written instead.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let unix = |user: User| {
             let peer = UnixPeer { uid: user.uid, gid: user.gid, through_private_socket: false };
             Self::of(Origin::Unix(peer))
@@ -170,7 +170,7 @@ impl Identity {
 
     /// Finds out what its user is called, which may take long where a directory server has to be
     /// asked.
-    pub fn look_up_user(&self) {
+    pub(crate) fn look_up_user(&self) {
         let Origin::Unix(peer) = &self.origin else { return };
         match names::user_of(peer.uid) {
             Ok(user) => {
@@ -185,7 +185,7 @@ impl Identity {
     /// Whether it is the first of its user, who has to be looked up to be called by a name. Until
     /// that is done, the number stands for the name, and nobody else looks.
     #[must_use]
-    pub fn is_first_of_user(&self) -> bool {
+    pub(crate) fn is_first_of_user(&self) -> bool {
         let Origin::Unix(peer) = &self.origin else { return false };
         let mut users = locked(&USERS);
         let is_first = !users.contains_key(&peer.uid);

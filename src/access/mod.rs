@@ -25,12 +25,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-pub use file::RulesError;
-pub use identity::{Identity, Origin};
+pub(crate) use file::RulesError;
+pub(crate) use identity::{Identity, Origin};
 use nix::unistd::Uid;
 use quota::Quota;
-pub use quota::Share;
-pub use rules::{Demand, Picked, RIGHTS, Right, Rules};
+pub(crate) use quota::Share;
+pub(crate) use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
 
 use crate::base::sync::locked;
@@ -43,7 +43,7 @@ use distrilock_protocol::v1::Token;
 use distrilock_protocol::want::Want;
 
 /// Where the rules are if no option says so.
-pub const DEFAULT_FILE: &str = "/etc/distrilock/access.toml";
+pub(crate) const DEFAULT_FILE: &str = "/etc/distrilock/access.toml";
 
 /// Why the access rules cannot be used. Each message names the file, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -65,14 +65,14 @@ pub enum AccessError {
 
 /// What the rules that are in force allow somebody.
 #[derive(Debug)]
-pub struct Allowed {
+pub(crate) struct Allowed {
     rules: Arc<Rules>,
     picked: Arc<Picked>,
 }
 
 /// What is allowed to whom, now.
 #[derive(Debug)]
-pub struct Access {
+pub(crate) struct Access {
     path: PathBuf,
     /// Whether an option names the file: then it has to be there.
     is_named: bool,
@@ -91,7 +91,7 @@ impl Access {
     ///
     /// # Errors
     /// If they cannot be read, mean nothing, or belong to others.
-    pub fn open(settings: &Settings) -> Result<Self, AccessError> {
+    pub(crate) fn open(settings: &Settings) -> Result<Self, AccessError> {
         let access = Self {
             path: settings.access.clone().unwrap_or_else(|| DEFAULT_FILE.into()),
             is_named: settings.access.is_some(),
@@ -111,7 +111,7 @@ impl Access {
     ///
     /// # Errors
     /// As for [`open`](Self::open).
-    pub fn reload(&self) -> Result<bool, AccessError> {
+    pub(crate) fn reload(&self) -> Result<bool, AccessError> {
         // What cannot be looked at counts as there: reading it says why.
         let is_there = || std::fs::exists(&self.path).unwrap_or(true);
         if !self.is_named && !self.has_rules() && !is_there() {
@@ -136,7 +136,7 @@ impl Access {
 
     /// Whether there are rules.
     #[must_use]
-    pub fn has_rules(&self) -> bool {
+    pub(crate) fn has_rules(&self) -> bool {
         locked(&self.rules).is_some()
     }
 
@@ -147,7 +147,7 @@ impl Access {
 
     /// Which rules are in force. Whoever has asked before under the same number need not ask again.
     #[must_use]
-    pub fn generation(&self) -> u32 {
+    pub(crate) fn generation(&self) -> u32 {
         self.generation.load(Ordering::Relaxed)
     }
 
@@ -158,7 +158,7 @@ impl Access {
     /// What the rules allow somebody; `None`: there are none. What was `picked` for it before is
     /// used if it is from the rules that are in force.
     #[must_use]
-    pub fn allowed(&self, who: &Identity, picked: Option<&Arc<Picked>>) -> Option<Allowed> {
+    pub(crate) fn allowed(&self, who: &Identity, picked: Option<&Arc<Picked>>) -> Option<Allowed> {
         let rules = self.rules()?;
         let picked = picked.filter(|picked| rules.has(picked)).cloned();
         let picked = picked.unwrap_or_else(|| rules.picked(who));
@@ -167,19 +167,19 @@ impl Access {
 
     /// The name under which somebody's requests replace each other, at whichever daemon.
     #[must_use]
-    pub fn name_on_all_hosts(&self, who: &Identity) -> String {
+    pub(crate) fn name_on_all_hosts(&self, who: &Identity) -> String {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
     }
 
     /// For how long somebody may hold a lock, if that is limited.
     #[must_use]
-    pub fn hold_max(&self, who: &Identity) -> Option<Duration> {
+    pub(crate) fn hold_max(&self, who: &Identity) -> Option<Duration> {
         self.allowed(who, None)?.picked().limits()?.hold_max
     }
 
     /// The shortest time for which anybody may hold a lock.
     #[must_use]
-    pub fn hold_max_least(&self) -> Option<Duration> {
+    pub(crate) fn hold_max_least(&self) -> Option<Duration> {
         self.rules()?.limits.iter().filter_map(|limits| limits.hold_max).min()
     }
 
@@ -187,7 +187,7 @@ impl Access {
     ///
     /// # Errors
     /// Why not, and whom to ask.
-    pub fn check(&self, who: &Identity, picked: Option<&Arc<Picked>>, demand: Demand<'_>) -> Result<(), String> {
+    pub(crate) fn check(&self, who: &Identity, picked: Option<&Arc<Picked>>, demand: Demand<'_>) -> Result<(), String> {
         let Some(allowed) = self.allowed(who, picked) else {
             return check_without_rules(who, demand.right, self.socket.as_deref());
         };
@@ -222,7 +222,7 @@ impl Access {
     ///
     /// # Errors
     /// If nobody has it, or it came over a network where others can read it.
-    pub fn identify(&self, who: &Identity, token: &Token) -> Result<Arc<Identity>, String> {
+    pub(crate) fn identify(&self, who: &Identity, token: &Token) -> Result<Arc<Identity>, String> {
         if who.origin == Origin::Network && !who.is_encrypted && !self.tokens_in_clear {
             return Err(
                 "a token must not cross a network in the clear, and this one has: replace it, and connect with \
@@ -237,7 +237,7 @@ impl Access {
 
     /// Whether the rules list any token.
     #[must_use]
-    pub fn has_tokens(&self) -> bool {
+    pub(crate) fn has_tokens(&self) -> bool {
         self.rules().is_some_and(|rules| !rules.tokens.is_empty())
     }
 
@@ -246,7 +246,7 @@ impl Access {
     ///
     /// # Errors
     /// If there are as many as may be, and the session had no place before.
-    pub fn share(
+    pub(crate) fn share(
         &self,
         who: &Identity,
         picked: Option<&Arc<Picked>>,
@@ -283,13 +283,13 @@ impl Access {
 impl Allowed {
     /// What was picked of the rules, for the next time.
     #[must_use]
-    pub fn picked(&self) -> &Arc<Picked> {
+    pub(crate) fn picked(&self) -> &Arc<Picked> {
         &self.picked
     }
 
     /// Whether it may do something.
     #[must_use]
-    pub fn allows(&self, demand: Demand<'_>) -> bool {
+    pub(crate) fn allows(&self, demand: Demand<'_>) -> bool {
         self.rules.allows(&self.picked, demand).is_some()
     }
 
@@ -304,19 +304,19 @@ impl Allowed {
 
     /// Whether it may see who holds a lock.
     #[must_use]
-    pub fn sees(&self, lock: &LockName) -> bool {
+    pub(crate) fn sees(&self, lock: &LockName) -> bool {
         self.allows(Demand { right: Right::Look, lock: Some(lock), want: None })
     }
 
     /// Whether it may acquire every lock, in every way.
     #[must_use]
-    pub fn frees(&self) -> bool {
+    pub(crate) fn frees(&self) -> bool {
         self.rules.frees(&self.picked, None)
     }
 
     /// Whether it may acquire a lock in every way.
     #[must_use]
-    pub fn frees_lock(&self, lock: &LockName) -> bool {
+    pub(crate) fn frees_lock(&self, lock: &LockName) -> bool {
         self.rules.frees(&self.picked, Some(lock))
     }
 }
@@ -353,7 +353,7 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
 ///
 /// # Errors
 /// If it cannot be used.
-pub fn read(path: &Path) -> Result<Rules, AccessError> {
+pub(crate) fn read(path: &Path) -> Result<Rules, AccessError> {
     const OTHERS_WRITE: u32 = 0o022;
     let failed = |error| AccessError::Read { path: path.into(), error };
     let file = std::fs::metadata(path).map_err(failed)?;

@@ -9,7 +9,7 @@ use crate::base::sync::locked;
 
 /// The limits of an identity; what is absent is not limited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Sessions at once.
     pub sessions: Option<usize>,
     /// Locks that they hold or are acquiring.
@@ -35,7 +35,7 @@ pub(super) struct Quota {
 
 /// The place of one session in its quota.
 #[derive(Debug)]
-pub struct Share {
+pub(crate) struct Share {
     quota: std::sync::Arc<Quota>,
     locks: usize,
     waits: usize,
@@ -91,12 +91,12 @@ impl Share {
 
     /// Whether the identity may have only so many sessions.
     #[must_use]
-    pub fn limits_sessions(&self) -> bool {
+    pub(crate) fn limits_sessions(&self) -> bool {
         self.quota.limits.sessions.is_some()
     }
 
     /// Brings the session's part up to date.
-    pub fn charge(&mut self, locks: usize, waits: usize) {
+    pub(crate) fn charge(&mut self, locks: usize, waits: usize) {
         for (all, part, now) in
             [(&self.quota.locks, &mut self.locks, locks), (&self.quota.waits, &mut self.waits, waits)]
         {
@@ -111,7 +111,7 @@ impl Share {
 
     /// Why the session may not acquire so many more locks, or wait, if it may not.
     #[must_use]
-    pub fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
+    pub(crate) fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
         let Limits { locks: locks_max, waits: waits_max, .. } = self.quota.limits;
         let (locks, waiting) = (self.quota.locks.load(Ordering::Relaxed), self.quota.waits.load(Ordering::Relaxed));
         match (locks_max, waits_max) {
@@ -127,7 +127,7 @@ impl Share {
 
     /// Whether another request may come now.
     #[must_use]
-    pub fn admits_request(&self) -> bool {
+    pub(crate) fn admits_request(&self) -> bool {
         self.quota.limits.requests_per_second.is_none() || self.quota.admits_request(Instant::now())
     }
 }

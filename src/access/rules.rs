@@ -28,7 +28,7 @@ use distrilock_protocol::v1::Token;
 /// What a session may be allowed to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Right {
+pub(crate) enum Right {
     /// See who holds locks and who waits.
     Look,
     /// Acquire locks, and see who holds them.
@@ -42,7 +42,7 @@ pub enum Right {
 }
 
 /// All rights, by their words.
-pub const RIGHTS: [(&str, Right); 5] = [
+pub(crate) const RIGHTS: [(&str, Right); 5] = [
     ("look", Right::Look),
     ("lock", Right::Lock),
     ("kick", Right::Kick),
@@ -59,7 +59,7 @@ impl fmt::Display for Right {
 
 /// What somebody wants to do.
 #[derive(Clone, Copy, Debug)]
-pub struct Demand<'a> {
+pub(crate) struct Demand<'a> {
     /// The right that it takes.
     pub right: Right,
     /// With which lock; `None`: with all of them, or with none in particular.
@@ -92,7 +92,7 @@ pub(super) struct Rule {
 
 /// What is allowed to whom.
 #[derive(Debug)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// Tells these rules from others.
     pub(super) id: RulesId,
     /// Whom to ask, for those who are refused.
@@ -125,7 +125,7 @@ impl Default for RulesId {
 
 /// The rules of an identity. All who count as the same share them.
 #[derive(Debug)]
-pub struct Picked {
+pub(crate) struct Picked {
     of: RulesId,
     rules: Bits,
     limits: Option<Limits>,
@@ -135,7 +135,7 @@ impl Rules {
     /// The name and the hash of a token, if the file lists it. A wrong token takes as long as a
     /// right one.
     #[must_use]
-    pub fn token(&self, token: &Token) -> Option<(Box<str>, TokenHash)> {
+    pub(crate) fn token(&self, token: &Token) -> Option<(Box<str>, TokenHash)> {
         let hash = TokenHash::of(token.secret());
         // All are compared, so that the time does not say which one fits.
         let fits = |known: &(Box<str>, TokenHash)| known.1.is(&hash).then(|| known.clone());
@@ -145,7 +145,7 @@ impl Rules {
     /// An identity as these rules see it. A token that they no longer list proves nothing, even if
     /// another one has its name.
     #[must_use]
-    pub fn known<'a>(&self, who: &'a Identity) -> Cow<'a, Identity> {
+    pub(crate) fn known<'a>(&self, who: &'a Identity) -> Cow<'a, Identity> {
         let Some(name) = &who.token else { return Cow::Borrowed(who) };
         // They are in the order of their names.
         let first = self.tokens.partition_point(|(known, _)| known < name);
@@ -158,13 +158,13 @@ impl Rules {
 
     /// Whether the file has a token of this name.
     #[must_use]
-    pub fn has_token(&self, name: &str) -> bool {
+    pub(crate) fn has_token(&self, name: &str) -> bool {
         self.tokens.iter().any(|(known, _)| **known == *name)
     }
 
     /// The rules of an identity.
     #[must_use]
-    pub fn picked(&self, who: &Identity) -> Arc<Picked> {
+    pub(crate) fn picked(&self, who: &Identity) -> Arc<Picked> {
         let subjects = self.subjects.of(&self.known(who));
         if let Some(picked) = locked(&self.picked).get(&subjects).and_then(Weak::upgrade) {
             return picked;
@@ -186,21 +186,21 @@ impl Rules {
 
     /// Whether rules were picked from these ones.
     #[must_use]
-    pub fn has(&self, picked: &Picked) -> bool {
+    pub(crate) fn has(&self, picked: &Picked) -> bool {
         self.id == picked.of
     }
 
     /// Which rule allows something, by its line in the file: the first of those that were
     /// [picked](Self::picked) from these rules.
     #[must_use]
-    pub fn allows(&self, picked: &Picked, demand: Demand<'_>) -> Option<usize> {
+    pub(crate) fn allows(&self, picked: &Picked, demand: Demand<'_>) -> Option<usize> {
         let Demand { right, lock, want } = demand;
         self.first(picked, lock, |rule| rule.gives(right) && rule.fits(want))
     }
 
     /// Whether an identity may acquire a lock in every way; `None`: every lock.
     #[must_use]
-    pub fn frees(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
+    pub(crate) fn frees(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
         let in_every_way =
             |rule: &Rule| rule.modes.is_none() && rule.slots_max.is_none() && rule.priority_max.is_none();
         self.first(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
@@ -229,7 +229,7 @@ impl Rules {
 
     /// Whom to ask.
     #[must_use]
-    pub fn contact(&self) -> Option<&str> {
+    pub(crate) fn contact(&self) -> Option<&str> {
         self.contact.as_deref()
     }
 }
@@ -237,7 +237,7 @@ impl Rules {
 impl Picked {
     /// The limits of the identity: the first that the file has for it.
     #[must_use]
-    pub fn limits(&self) -> Option<Limits> {
+    pub(crate) fn limits(&self) -> Option<Limits> {
         self.limits
     }
 }

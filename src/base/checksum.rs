@@ -2,32 +2,32 @@
 
 /// FNV-1a with 32 bits (RFC 9923).
 #[must_use]
-pub fn fnv1a(bytes: &[u8]) -> u32 {
+pub(crate) fn fnv1a(bytes: &[u8]) -> u32 {
     fnv1a_after(0x811c_9dc5, bytes)
 }
 
 /// Extends the checksum `before` over more bytes.
 #[must_use]
-pub fn fnv1a_after(before: u32, bytes: &[u8]) -> u32 {
+pub(crate) fn fnv1a_after(before: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(before, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
 /// FNV-1a with 64 bits.
 #[must_use]
-pub fn fnv1a_64(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a_64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
 /// A number as a line of 30 bytes: 20 digits, a space, their checksum, a line feed.
 #[must_use]
-pub fn checked_line(number: u64) -> String {
+pub(crate) fn checked_line(number: u64) -> String {
     let digits = format!("{number:020}");
     format!("{digits} {:08x}\n", fnv1a(digits.as_bytes()))
 }
 
 /// The number of such a line, if it is whole.
 #[must_use]
-pub fn number_of(line: &[u8]) -> Option<u64> {
+pub(crate) fn number_of(line: &[u8]) -> Option<u64> {
     // Without formatting: each fence from a block reads such a line.
     let (digits, [b' ', sum @ .., b'\n']) = line.split_at_checked(20)? else { return None };
     let expected = fnv1a(digits);

@@ -9,7 +9,7 @@ use nix::time::{ClockId, clock_gettime};
 
 /// Milliseconds since the host started.
 #[must_use]
-pub fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had CLOCK_BOOTTIME since 2.6.39");
     let (seconds, nanos) = (now.tv_sec(), now.tv_nsec());
     u64::try_from(seconds * 1000 + nanos / 1_000_000).expect("the time since a start is not negative")
@@ -18,12 +18,12 @@ pub fn now_ms() -> u64 {
 /// The time until this clock's next full second. The main thread's periodic tasks and the engine's
 /// fallback tries all run then, since waking a thread costs more than their work.
 #[must_use]
-pub fn until_next_second() -> Duration {
+pub(crate) fn until_next_second() -> Duration {
     Duration::from_millis(1000 - now_ms() % 1000)
 }
 
 /// A time in whole milliseconds, as this clock counts.
 #[must_use]
-pub fn millis(time: Duration) -> u64 {
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,7 +9,7 @@ use nix::sys::socket::{SockaddrStorage, UnixAddr, getpeername, getsockname};
 /// Whether the `address` of a `timing` (docs/reference/protocol.md, chapter 3) is what the daemon
 /// sees of the connection. If that cannot be told, it is not.
 #[must_use]
-pub fn is_direct(socket: RawFd, address: &str) -> bool {
+pub(crate) fn is_direct(socket: RawFd, address: &str) -> bool {
     match address.strip_prefix("unix:") {
         Some(file) => socket_file(socket).is_some_and(|own| own == file),
         None => is_direct_tcp(socket, address) == Some(true),

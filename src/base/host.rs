@@ -5,14 +5,14 @@ use nix::unistd::gethostname;
 
 /// The host's name; `unknown` if it cannot be read.
 #[must_use]
-pub fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     gethostname().map_or_else(|_| "unknown".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
 /// All names of this host that can be found without asking a server: its name, the first part of
 /// it, and what /etc/hosts lists next to it (hosts(5)).
 #[must_use]
-pub fn own_names() -> Vec<String> {
+pub(crate) fn own_names() -> Vec<String> {
     gethostname().map_or_else(
         |_| Vec::new(),
         |name| names_beside(&name.to_string_lossy(), &std::fs::read_to_string("/etc/hosts").unwrap_or_default()),
@@ -21,7 +21,7 @@ pub fn own_names() -> Vec<String> {
 
 /// How many descriptors this process has open, if /proc says so.
 #[must_use]
-pub fn open_descriptors() -> Option<usize> {
+pub(crate) fn open_descriptors() -> Option<usize> {
     const FOLDER: &str = "/proc/self/fd";
     // Linux has their number as the directory's size since 6.2; before, it is 0.
     match std::fs::metadata(FOLDER).map(|folder| usize::try_from(folder.len())) {
@@ -32,7 +32,7 @@ pub fn open_descriptors() -> Option<usize> {
 
 /// How many descriptors this process may have open.
 #[must_use]
-pub fn descriptors_max() -> Option<u64> {
+pub(crate) fn descriptors_max() -> Option<u64> {
     getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| soft).ok()
 }
 

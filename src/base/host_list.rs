@@ -7,11 +7,11 @@ use distrilock_client::host_names::{normalized, of_this_host};
 
 /// A host as lists know it: its names in lower case, its own first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Host(Vec<String>);
+pub(crate) struct Host(Vec<String>);
 
 /// What a list says about a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict<'a> {
+pub(crate) enum Verdict<'a> {
     /// An entry matches the host.
     Listed,
     /// No entry matches the host.
@@ -23,19 +23,19 @@ pub enum Verdict<'a> {
 impl Host {
     /// The host of this process.
     #[must_use]
-    pub fn local() -> Self {
+    pub(crate) fn local() -> Self {
         Self(of_this_host())
     }
 
     /// The host with these names, its own first.
     #[must_use]
-    pub fn named(names: &[impl AsRef<str>]) -> Self {
+    pub(crate) fn named(names: &[impl AsRef<str>]) -> Self {
         Self(names.iter().map(|name| normalized(name.as_ref())).collect())
     }
 
     /// The name that `hostname` prints there.
     #[must_use]
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.0.first().map_or("", String::as_str)
     }
 
@@ -50,7 +50,7 @@ impl Host {
     /// Compares the host with entries in lower case, which may have `*` and `?` as wildcards. An
     /// entry matches one of its names, or the part of its own name before the first dot.
     #[must_use]
-    pub fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> Verdict<'a> {
+    pub(crate) fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> Verdict<'a> {
         let (short, has_domain) = (self.short_name(), self.name_with_domain().is_some());
         let mut verdict = Verdict::Unlisted;
         for entry in entries.into_iter().filter(|_| !self.0.is_empty()) {

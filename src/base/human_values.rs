@@ -30,7 +30,7 @@ const SIZE_UNITS: [(f64, &[&str]); 6] = [
 
 /// Why a text is not what was expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HumanValueError {
+pub(crate) enum HumanValueError {
     /// No time, or a longer one.
     #[error(
         "expected a time of at most {} d: seconds, as in 90 or 0.5, or with units, as in 500ms, 10s, 5 min, 1h30m",
@@ -55,7 +55,7 @@ pub enum HumanValueError {
 ///
 /// # Errors
 /// If it is none.
-pub fn time(text: &str, max: Duration) -> Result<Duration, HumanValueError> {
+pub(crate) fn time(text: &str, max: Duration) -> Result<Duration, HumanValueError> {
     any_time(text).filter(|time| *time <= max).ok_or(HumanValueError::Time { max })
 }
 
@@ -88,7 +88,7 @@ fn unit_and_rest<'a>(text: &'a str, units: &[(f64, &[&str])]) -> Option<(f64, &'
 ///
 /// # Errors
 /// If it is none.
-pub fn bytes(text: &str) -> Result<usize, HumanValueError> {
+pub(crate) fn bytes(text: &str) -> Result<usize, HumanValueError> {
     let text = text.trim();
     if let Ok(count) = text.parse() {
         return Ok(count);
@@ -115,7 +115,10 @@ fn number_and_rest(text: &str) -> Option<(f64, &str)> {
 ///
 /// # Errors
 /// If it is none.
-pub fn number<T: FromStr + PartialOrd + Display>(text: &str, range: &RangeInclusive<T>) -> Result<T, HumanValueError> {
+pub(crate) fn number<T: FromStr + PartialOrd + Display>(
+    text: &str,
+    range: &RangeInclusive<T>,
+) -> Result<T, HumanValueError> {
     let wrong = || HumanValueError::Number { range: format!(" from {} to {}", range.start(), range.end()) };
     text.trim().parse().ok().filter(|number| range.contains(number)).ok_or_else(wrong)
 }
@@ -124,13 +127,13 @@ pub fn number<T: FromStr + PartialOrd + Display>(text: &str, range: &RangeInclus
 ///
 /// # Errors
 /// If it is none.
-pub fn count(text: &str) -> Result<usize, HumanValueError> {
+pub(crate) fn count(text: &str) -> Result<usize, HumanValueError> {
     text.trim().parse().map_err(|_| HumanValueError::Number { range: ", as in 1000".into() })
 }
 
 /// A duration for people, in at most two units.
 #[must_use]
-pub fn time_in_words(milliseconds: u64) -> String {
+pub(crate) fn time_in_words(milliseconds: u64) -> String {
     match milliseconds / 1000 {
         seconds @ 0..60 => format!("{seconds} s"),
         seconds @ 60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),

@@ -4,7 +4,7 @@ use std::os::fd::RawFd;
 
 /// What a descriptor is to the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub(crate) enum Kept {
     /// A lock file that is locked.
     LockFile,
     /// The daemon's keeper file.
@@ -31,7 +31,7 @@ const KIND_BITS: u32 = 3;
 impl Kept {
     /// The tag for [`distrilock_keeper::tag`], which is never 0.
     #[must_use]
-    pub fn tag(self) -> u32 {
+    pub(crate) fn tag(self) -> u32 {
         match self {
             Self::LockFile => 1,
             Self::KeeperFile => 2,
@@ -45,7 +45,7 @@ impl Kept {
 
     /// What has this tag.
     #[must_use]
-    pub fn of_tag(tag: u32) -> Option<Self> {
+    pub(crate) fn of_tag(tag: u32) -> Option<Self> {
         match tag % (1 << KIND_BITS) {
             1 => Some(Self::LockFile),
             2 => Some(Self::KeeperFile),
@@ -59,14 +59,14 @@ impl Kept {
 
 /// Tells the keeper what a descriptor is, or that it does not matter. This takes no system call.
 #[inline]
-pub fn keep(descriptor: RawFd, kept: Option<Kept>) {
+pub(crate) fn keep(descriptor: RawFd, kept: Option<Kept>) {
     distrilock_keeper::tag(descriptor, kept.map_or(0, Kept::tag));
 }
 
 /// Takes the tag of a descriptor away when it is dropped, which has to be before the descriptor is
 /// closed.
 #[derive(Debug)]
-pub struct KeptUntilDropped(pub RawFd);
+pub(crate) struct KeptUntilDropped(pub RawFd);
 
 impl Drop for KeptUntilDropped {
     fn drop(&mut self) {

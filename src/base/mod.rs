@@ -1,25 +1,25 @@
 //! What every module may use: clocks, mutexes, texts, and the numbers that people write. None of it
 //! knows a lock.
 
-pub mod budget;
+pub(crate) mod budget;
 pub(crate) mod cached;
-pub mod checksum;
-pub mod clock;
-pub mod direct;
-pub mod host;
-pub mod host_list;
-pub mod human_values;
-pub mod kept;
-pub mod moment;
-pub mod name_pattern;
-pub mod omit;
-pub mod origin;
-pub mod pem;
-pub mod session_label;
-pub mod shortage;
-pub mod sync;
+pub(crate) mod checksum;
+pub(crate) mod clock;
+pub(crate) mod direct;
+pub(crate) mod host;
+pub(crate) mod host_list;
+pub(crate) mod human_values;
+pub(crate) mod kept;
+pub(crate) mod moment;
+pub(crate) mod name_pattern;
+pub(crate) mod omit;
+pub(crate) mod origin;
+pub(crate) mod pem;
+pub(crate) mod session_label;
+pub(crate) mod shortage;
+pub(crate) mod sync;
 pub(crate) mod time_namespace;
-pub mod time_slice;
-pub mod wall_clock;
-pub mod wildcard;
+pub(crate) mod time_slice;
+pub(crate) mod wall_clock;
+pub(crate) mod wildcard;
 pub(crate) mod worker;

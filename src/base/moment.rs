@@ -12,7 +12,7 @@ use super::human_values;
 
 /// Where an option looks, which decides what a bare duration or time of day means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     /// `2h` is two hours ago, and `08:00` is today.
     Past,
     /// `2h` is in two hours, and `08:00` is the next one.
@@ -21,7 +21,7 @@ pub enum Direction {
 
 /// Parses a point in time. Without a zone of its own, it is in the zone of `now`.
 #[must_use]
-pub fn parse(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
+pub(crate) fn parse(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
     let text = text.trim();
     if let Ok(at) = text.parse::<Timestamp>() {
         // An offset must agree with a zone in brackets (RFC 9557, section 3.4).

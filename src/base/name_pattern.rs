@@ -6,12 +6,12 @@ use distrilock_client::{path_of_name, text_of_name};
 
 /// Whether a pattern matches a lock name.
 #[must_use]
-pub fn matches(pattern: &str, name: &str) -> bool {
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     matcher(name)(pattern)
 }
 
 /// Returns a function that tests patterns against a lock name, which is decoded only once.
-pub fn matcher(name: &str) -> impl Fn(&str) -> bool {
+pub(crate) fn matcher(name: &str) -> impl Fn(&str) -> bool {
     let is_encoded = name.starts_with('_');
     let decoded = is_encoded.then(|| text_of_name(name).or_else(|| path_of_name(name))).flatten();
     move |pattern| {

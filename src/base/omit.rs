@@ -4,6 +4,6 @@
 /// Whether `DISTRILOCK_OMIT` names this step.
 #[inline]
 #[must_use]
-pub fn is_omitted(step: &str) -> bool {
+pub(crate) fn is_omitted(step: &str) -> bool {
     cfg!(feature = "omit-steps") && std::env::var_os("DISTRILOCK_OMIT").is_some_and(|omitted| omitted == step)
 }

@@ -1,8 +1,8 @@
 //! Files with certificates and keys, as the client library reads them, and what is wrong with them.
 
-pub use distrilock_client::certificate::{about, about_key, is_of_authority, unsupported_key};
-pub use distrilock_client::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
-pub use distrilock_client::pem::{Contents, PemError, certificates, key};
+pub(crate) use distrilock_client::certificate::{about, about_key, is_of_authority, unsupported_key};
+pub(crate) use distrilock_client::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
+pub(crate) use distrilock_client::pem::{Contents, PemError, certificates, key};
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 /// Whether the system has no resources just now, or a signal came in between: trying again later
 /// may succeed. Such an error is never mistaken for a fact about a file, a mount or a peer.
 #[must_use]
-pub fn is_shortage(error: &io::Error) -> bool {
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|errno| {
         use Errno::{EAGAIN, EINTR, EMFILE, ENFILE, ENOBUFS, ENOMEM};
         [EMFILE, ENFILE, ENOMEM, ENOBUFS, EINTR, EAGAIN].contains(&Errno::from_raw(errno))
@@ -18,7 +18,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
 
 /// What to do about an error that is a shortage, at the end of a message; nothing if it is none.
 #[must_use]
-pub fn remedy(error: &io::Error) -> &'static str {
+pub(crate) fn remedy(error: &io::Error) -> &'static str {
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EMFILE | Errno::ENFILE) => "; raise LimitNOFILE= of the service, or ulimit -n",
         Some(Errno::EAGAIN) => "; raise TasksMax= and LimitNPROC= of the service, or ulimit -u",
@@ -32,7 +32,7 @@ pub fn remedy(error: &io::Error) -> &'static str {
 ///
 /// # Errors
 /// If there are fewer.
-pub fn check_descriptors(count: usize) -> io::Result<()> {
+pub(crate) fn check_descriptors(count: usize) -> io::Result<()> {
     // The standard library opens the first three if the caller has closed them.
     let all: io::Result<Vec<OwnedFd>> = (0..count).map(|_| io::stdin().as_fd().try_clone_to_owned()).collect();
     all.map(drop)
@@ -42,7 +42,7 @@ pub fn check_descriptors(count: usize) -> io::Result<()> {
 ///
 /// # Errors
 /// If the error [is a shortage](is_shortage).
-pub fn unless_short<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn unless_short<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if is_shortage(&error) => Err(error),
         found => Ok(found.ok()),

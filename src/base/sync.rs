@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// From now on a panic in any thread ends the process, whatever the build profile: nothing
 /// continues with half of the facts.
-pub fn abort_on_panic() {
+pub(crate) fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -16,6 +16,6 @@ pub fn abort_on_panic() {
 }
 
 /// Locks a mutex, poisoned or not.
-pub fn locked<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,7 +8,7 @@ use crate::limits::SLICE_US;
 /// The time for a piece of work, which consists of steps. The clock is first read after the first
 /// step: a piece of one step, as most are, costs nothing.
 #[derive(Debug)]
-pub struct TimeSlice {
+pub(crate) struct TimeSlice {
     ends: Option<Instant>,
     is_bounded: bool,
 }
@@ -16,13 +16,13 @@ pub struct TimeSlice {
 impl TimeSlice {
     /// A piece of work begins.
     #[must_use]
-    pub fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         Self { ends: None, is_bounded: true }
     }
 
     /// All of the work has to be done at once: nobody is served meanwhile.
     #[must_use]
-    pub fn endless() -> Self {
+    pub(crate) fn endless() -> Self {
         Self { ends: None, is_bounded: false }
     }
 
@@ -33,7 +33,7 @@ impl TimeSlice {
     }
 
     /// A step is done. Returns whether the next one has to wait until others have had their turn.
-    pub fn is_over(&mut self) -> bool {
+    pub(crate) fn is_over(&mut self) -> bool {
         if !self.is_bounded {
             return false;
         }

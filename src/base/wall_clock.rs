@@ -6,6 +6,6 @@ use super::clock::millis;
 
 /// Milliseconds since 1970.
 #[must_use]
-pub fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis)
 }

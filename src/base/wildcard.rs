@@ -4,7 +4,7 @@ use wildcard::WildcardBuilder;
 
 /// Whether the whole name matches. No pattern takes longer than its length times that of the name.
 #[must_use]
-pub fn matches(pattern: &str, name: &str) -> bool {
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     if name.is_ascii() {
         return WildcardBuilder::new(pattern.as_bytes())
             .without_escape()
@@ -23,7 +23,7 @@ pub fn matches(pattern: &str, name: &str) -> bool {
 /// A text that is compared with many patterns. None takes long, whatever wildcards it has:
 /// `*aaa...ab*` takes 1 µs against 255 bytes, where the crate `wildcard` takes 48 µs for each rule.
 #[derive(Debug)]
-pub struct Text<'a> {
+pub(crate) struct Text<'a> {
     text: &'a str,
     /// For each byte, the places at which the text has it, one bit each.
     places: Box<[Bitset; 256]>,
@@ -38,7 +38,7 @@ const PLACES_MAX: usize = 255;
 impl<'a> Text<'a> {
     /// Prepares a text.
     #[must_use]
-    pub fn new(text: &'a str) -> Self {
+    pub(crate) fn new(text: &'a str) -> Self {
         let mut places = Box::new([Bitset::default(); 256]);
         for (place, byte) in text.bytes().enumerate().take(PLACES_MAX) {
             places[usize::from(byte)][place / 64] |= 1 << (place % 64);
@@ -48,7 +48,7 @@ impl<'a> Text<'a> {
 
     /// Whether all of the text matches.
     #[must_use]
-    pub fn matches(&self, pattern: &str) -> bool {
+    pub(crate) fn matches(&self, pattern: &str) -> bool {
         let end = self.text.len();
         if end > PLACES_MAX || !self.text.is_ascii() {
             return matches(pattern, self.text);

@@ -34,7 +34,7 @@ use text::{hint, output, stderr};
 
 /// Does what the command line says.
 #[must_use]
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let status = act();
     stderr::finish();
     status

@@ -182,7 +182,7 @@ pub fn run(settings: Settings) -> Result<(), StartError> {
 
 /// What a process does instead of [`run`] if its command line is wrong, or asks for something else:
 /// the locks that the previous process has handed over must not wait for ever.
-pub fn decline() {
+pub(crate) fn decline() {
     let (_, attempt) = Attempt::begin(&Settings::for_directory(None));
     attempt.failed(None);
 }

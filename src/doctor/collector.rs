@@ -16,7 +16,7 @@ use distrilock_protocol::name::LockName;
 
 /// Why nothing was collected, or not everything. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum CollectError {
+pub(crate) enum CollectError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(
@@ -42,7 +42,7 @@ pub enum CollectError {
 ///
 /// # Errors
 /// If the directory is not one of daemons, cannot be used, or not be read to its end.
-pub fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Result<String, CollectError> {
+pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Result<String, CollectError> {
     let directory = Directory::find(&Settings::for_directory(Some(directory)))?;
     if let Mount::Nfs4(nfs) = &directory.mount
         && nfs.minor == 0

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub(crate) enum Level {
     /// As it should be.
     Ok,
     /// It cannot be seen from here, and is right unless somebody has changed a default. The exit
@@ -22,7 +22,7 @@ pub enum Level {
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// What was checked.
     pub check: &'static str,
     /// How bad it is.
@@ -38,12 +38,12 @@ pub struct Finding {
 
 impl Finding {
     /// All is well.
-    pub fn ok(check: &'static str, why: &'static str, found: impl Into<String>) -> Self {
+    pub(crate) fn ok(check: &'static str, why: &'static str, found: impl Into<String>) -> Self {
         Self { check, level: Level::Ok, found: found.into(), why, remedy: None }
     }
 
     /// It cannot be seen from here; with how to check it.
-    pub fn unknown(
+    pub(crate) fn unknown(
         check: &'static str,
         why: &'static str,
         found: impl Into<String>,
@@ -53,7 +53,7 @@ impl Finding {
     }
 
     /// It works, but could work better; with the remedy.
-    pub fn warning(
+    pub(crate) fn warning(
         check: &'static str,
         why: &'static str,
         found: impl Into<String>,
@@ -63,7 +63,12 @@ impl Finding {
     }
 
     /// It has to be fixed; with the remedy.
-    pub fn wrong(check: &'static str, why: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn wrong(
+        check: &'static str,
+        why: &'static str,
+        found: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self { check, level: Level::Wrong, found: found.into(), why, remedy: Some(remedy.into()) }
     }
 }
@@ -73,7 +78,12 @@ impl Finding {
 ///
 /// # Errors
 /// If writing to `out` fails.
-pub fn report(directory: Option<&Path>, findings: &[Finding], json: bool, out: &mut impl Write) -> io::Result<u8> {
+pub(crate) fn report(
+    directory: Option<&Path>,
+    findings: &[Finding],
+    json: bool,
+    out: &mut impl Write,
+) -> io::Result<u8> {
     // The level of the whole is the exit status in words.
     let worst = findings
         .iter()

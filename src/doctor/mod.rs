@@ -21,8 +21,8 @@ use crate::storage::directory::{Directory, DirectoryError, default_path};
 use crate::storage::run_as_unlink_helper;
 use crate::tls::{self, Tls};
 
-pub use collector::{CollectError, collect};
-pub use finding::{Finding, report};
+pub(crate) use collector::{CollectError, collect};
+pub(crate) use finding::{Finding, report};
 
 /// This directory exists if systemd is the service manager (sd_booted(3)).
 const SYSTEMD_RUNS: &str = "/run/systemd/system";
@@ -31,14 +31,14 @@ const SYSTEMD_RUNS: &str = "/run/systemd/system";
 /// deletion, does that and returns the exit status. Programs that use lock files call this before
 /// anything else.
 #[must_use]
-pub fn run_as_helper() -> Option<ExitCode> {
+pub(crate) fn run_as_helper() -> Option<ExitCode> {
     run_as_unlink_helper().or_else(locks::run_as_helper)
 }
 
 /// Examines the lock directory that the settings mean. `peer` is the address of another host's
 /// daemon on the same directory.
 #[must_use]
-pub fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
+pub(crate) fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
     let mut findings = vec![descriptors(), access(settings)];
     if let Some(certificate) = certificate(settings) {
         findings.extend([certificate, kernel_tls()]);
@@ -63,7 +63,7 @@ pub fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
 /// Finds the lock directory of a daemon on this host that was started without one, and makes sure
 /// that the daemon at this address, HOST:PORT, uses it. `None` if it does not.
 #[must_use]
-pub fn default_directory_of(daemon: &str) -> Option<PathBuf> {
+pub(crate) fn default_directory_of(daemon: &str) -> Option<PathBuf> {
     let path = default_path().filter(|path| path.is_dir())?;
     let directory = Directory::find(&Settings::for_directory(Some(path))).ok()?;
     locks::is_used_by(&directory, daemon).is_ok_and(|used| used).then_some(directory.path)

@@ -12,7 +12,7 @@ use distrilock_protocol::v1::Timing;
 
 /// What is known of a session's connection. The session writes it, and anybody may read it.
 #[derive(Debug)]
-pub struct ConnectionFacts {
+pub(crate) struct ConnectionFacts {
     /// When it connected, on the clock that all processes share.
     since_ms: AtomicU64,
     locks: AtomicU32,
@@ -41,7 +41,7 @@ enum Route {
 
 /// How a session is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConnectionKind {
+pub(crate) enum ConnectionKind {
     /// By TCP.
     Tcp,
     /// By TCP with TLS.
@@ -59,7 +59,7 @@ const CONNECTION_KINDS: [ConnectionKind; 4] =
 impl ConnectionKind {
     /// The word for lists and metrics.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
             Self::Tls => "tls",
@@ -98,7 +98,7 @@ impl ConnectionFacts {
     }
 
     /// The session is connected in this way.
-    pub fn connected(&self, transport: ConnectionKind) {
+    pub(crate) fn connected(&self, transport: ConnectionKind) {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
@@ -109,7 +109,7 @@ impl ConnectionFacts {
 
     /// When it connected, in milliseconds on the clock that all processes share.
     #[must_use]
-    pub fn since_ms(&self) -> u64 {
+    pub(crate) fn since_ms(&self) -> u64 {
         self.since_ms.load(Ordering::Relaxed)
     }
 
@@ -201,13 +201,13 @@ impl ConnectionFacts {
 
     /// How many locks it holds.
     #[must_use]
-    pub fn locks(&self) -> u32 {
+    pub(crate) fn locks(&self) -> u32 {
         self.locks.load(Ordering::Relaxed)
     }
 
     /// What it speaks, and how it is connected.
     #[must_use]
-    pub fn kind(&self) -> (Dialect, ConnectionKind) {
+    pub(crate) fn kind(&self) -> (Dialect, ConnectionKind) {
         let index = |index: &AtomicU8| usize::from(index.load(Ordering::Relaxed));
         (Dialect::ALL[index(&self.dialect)], CONNECTION_KINDS[index(&self.transport)])
     }

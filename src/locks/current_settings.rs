@@ -15,7 +15,7 @@ use distrilock_protocol::name::LockName;
 
 /// The latest settings.
 #[derive(Debug, Default)]
-pub struct CurrentSettings {
+pub(crate) struct CurrentSettings {
     table: RwLock<Arc<SettingsTable>>,
     /// Whether the table says anything.
     any: AtomicBool,
@@ -32,13 +32,13 @@ pub struct CurrentSettings {
 impl CurrentSettings {
     /// The table. This never waits for the storage.
     #[must_use]
-    pub fn current(&self) -> Arc<SettingsTable> {
+    pub(crate) fn current(&self) -> Arc<SettingsTable> {
         Arc::clone(&self.table.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Whether any name has settings, or may have.
     #[must_use]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 

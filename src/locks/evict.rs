@@ -14,7 +14,7 @@ use distrilock_engine::Input;
 impl Locks {
     /// Closes and deletes the released file that is oldest in some shard. Returns false if there is
     /// none.
-    pub fn shed(self: &Arc<Self>) -> bool {
+    pub(crate) fn shed(self: &Arc<Self>) -> bool {
         Shards::all().any(|shard| self.submit_to_shard(shard, Input::Shed, Source::Daemon))
     }
 

@@ -22,7 +22,7 @@ use distrilock_protocol::v1::{ErrorWord, Introduction, RecordedSequence};
 
 /// What a session learns from the engine or from the daemon.
 #[derive(Debug)]
-pub enum Notice {
+pub(crate) enum Notice {
     /// The engine answers a request.
     Answer {
         /// The name that the request was about.
@@ -75,11 +75,11 @@ pub enum Notice {
 
 /// Identifies one wait of a session for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket(pub(crate) u64);
+pub(crate) struct Ticket(pub(crate) u64);
 
 /// Which request is replaced, and by whom.
 #[derive(Debug)]
-pub struct Replacement {
+pub(crate) struct Replacement {
     pub(crate) lock: LockName,
     pub(crate) request: RequestId,
     /// Whether it is replaced even if it has been granted.
@@ -89,7 +89,7 @@ pub struct Replacement {
 
 /// What the records of the newest requests say (`peers::newest`).
 #[derive(Debug)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// An acquire may wait. These recorded arrivals, by their keys, say nothing about it: they are
     /// of the future, so of another clock.
     MayWait(Vec<(u64, i64)>),
@@ -105,7 +105,7 @@ pub enum Verdict {
 
 /// One session's mailbox.
 #[derive(Debug, Default)]
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     /// What is known of its connection.
     pub facts: ConnectionFacts,
     inbox: Mutex<Inbox>,
@@ -142,7 +142,7 @@ impl Mailbox {
 
     /// Moves the first notices out, in their order, at most `count`. Returns whether others stay.
     /// An empty mailbox keeps no room: most sessions are idle, or take the fast path.
-    pub fn drain_into(&self, into: &mut Vec<Notice>, count: usize) -> bool {
+    pub(crate) fn drain_into(&self, into: &mut Vec<Notice>, count: usize) -> bool {
         let mut inbox = self.inbox();
         if inbox.notices.len() > count {
             into.extend(inbox.notices.drain(..count));
@@ -154,7 +154,7 @@ impl Mailbox {
     }
 
     /// Ready when there are notices.
-    pub fn poll(&self, cx: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         let mut inbox = self.inbox();
         if !inbox.notices.is_empty() {
             return Poll::Ready(());
@@ -168,13 +168,13 @@ impl Mailbox {
 
     /// How the session introduced itself.
     #[must_use]
-    pub fn introduction(&self) -> Option<Box<Introduction>> {
+    pub(crate) fn introduction(&self) -> Option<Box<Introduction>> {
         self.inbox().introduction.clone()
     }
 
     /// Whether there are notices.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.inbox().notices.is_empty()
     }
 
@@ -215,7 +215,7 @@ impl Mailbox {
 
     /// Why its locks are delayed, and until when, if they are.
     #[must_use]
-    pub fn delay(&self) -> Option<Delay> {
+    pub(crate) fn delay(&self) -> Option<Delay> {
         self.inbox().revocation.as_deref().map(Delay::from)
     }
 
@@ -247,14 +247,14 @@ impl Mailbox {
     }
 
     /// Keeps how the session introduces itself.
-    pub fn introduce(&self, introduction: Box<Introduction>) {
+    pub(crate) fn introduce(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction);
     }
 }
 
 /// The mailboxes of all sessions.
 #[derive(Debug)]
-pub struct Mailboxes {
+pub(crate) struct Mailboxes {
     /// In the order of their sessions, for those who list them.
     pub(super) shards: [Mutex<BTreeMap<u64, Arc<Mailbox>>>; SHARDS],
     pub(crate) stop_keys: StopKeys,
@@ -271,14 +271,14 @@ pub struct Mailboxes {
 /// The session limit is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this daemon already serves {sessions_max} sessions, its limit; try again later, or raise --sessions")]
-pub struct TooManySessionsError {
+pub(crate) struct TooManySessionsError {
     /// The limit.
     pub sessions_max: usize,
 }
 
 /// A mailbox for a new session.
 #[derive(Debug)]
-pub struct OpenedMailbox {
+pub(crate) struct OpenedMailbox {
     /// The session's number.
     pub id: SessionId,
     /// Its mailbox.
@@ -304,7 +304,7 @@ impl Mailboxes {
     ///
     /// # Errors
     /// If the session limit is reached.
-    pub fn open(&self) -> Result<OpenedMailbox, TooManySessionsError> {
+    pub(crate) fn open(&self) -> Result<OpenedMailbox, TooManySessionsError> {
         if self.open.fetch_add(1, Ordering::SeqCst) >= self.open_max {
             self.uncount();
             return Err(self.full());
@@ -325,7 +325,7 @@ impl Mailboxes {
     /// Makes the mailbox of a session that the previous process opened. The limit does not apply:
     /// these sessions are already there.
     #[must_use]
-    pub fn reopen(&self, session: SessionId, introduction: Option<Box<Introduction>>) -> Arc<Mailbox> {
+    pub(crate) fn reopen(&self, session: SessionId, introduction: Option<Box<Introduction>>) -> Arc<Mailbox> {
         self.open.fetch_add(1, Ordering::SeqCst);
         self.next.fetch_max(session.0 + 1, Ordering::Relaxed);
         let mailbox: Arc<Mailbox> = Arc::default();
@@ -336,7 +336,7 @@ impl Mailboxes {
 
     /// Whether the session lives.
     #[must_use]
-    pub fn is_open(&self, session: SessionId) -> bool {
+    pub(crate) fn is_open(&self, session: SessionId) -> bool {
         self.shard(session).contains_key(&session.0)
     }
 
@@ -355,7 +355,7 @@ impl Mailboxes {
     ///
     /// # Errors
     /// If the session limit is reached.
-    pub fn check_room(&self) -> Result<(), TooManySessionsError> {
+    pub(crate) fn check_room(&self) -> Result<(), TooManySessionsError> {
         if self.count() < self.open_max { Ok(()) } else { Err(self.full()) }
     }
 
@@ -372,7 +372,7 @@ impl Mailboxes {
     }
 
     /// The session has ended.
-    pub fn close(&self, session: SessionId) {
+    pub(crate) fn close(&self, session: SessionId) {
         if self.shard(session).remove(&session.0).is_some() {
             self.uncount();
         }
@@ -386,7 +386,7 @@ impl Mailboxes {
 
     /// How many sessions there are.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.open.load(Ordering::SeqCst)
     }
 
@@ -460,7 +460,7 @@ impl Mailboxes {
 
     /// Why a session's locks are delayed, and until when, if they are.
     #[must_use]
-    pub fn delay(&self, session: SessionId) -> Option<Delay> {
+    pub(crate) fn delay(&self, session: SessionId) -> Option<Delay> {
         self.find(session)?.delay()
     }
 

@@ -16,15 +16,15 @@
 //! A mistake in this module can grant a lock twice. Code that only shows, counts or wakes is
 //! elsewhere, and cannot: it reads [`Shards`], or submits inputs, which the engine judges.
 
-pub mod connection_facts;
-pub mod current_settings;
+pub(crate) mod connection_facts;
+pub(crate) mod current_settings;
 mod evict;
 mod fast_path;
 pub(crate) mod gathering;
 mod hand_over;
 pub(crate) mod jobs;
 pub(crate) mod lease_watch;
-pub mod mailbox;
+pub(crate) mod mailbox;
 mod member_queues;
 mod name_settings;
 pub(crate) mod peers;
@@ -33,11 +33,11 @@ pub(crate) mod remount;
 pub(crate) mod replacements;
 mod revocation;
 mod session_list;
-pub mod settings_table;
+pub(crate) mod settings_table;
 mod shards;
 mod stalled;
 mod stop_keys;
-pub mod storage;
+pub(crate) mod storage;
 mod storage_threads;
 
 use std::cell::RefCell;
@@ -69,13 +69,13 @@ use member_queues::MemberQueues;
 use peers::Peers;
 use replacements::Replacements;
 use shards::Shard;
-pub use shards::Shards;
+pub(crate) use shards::Shards;
 pub(crate) use shards::{CountFrom, ShardIndex};
 use storage::Storage;
 use storage_threads::{StorageThreads, Task};
 
 /// An input to the engine.
-pub type LockInput = Input<OpenFile>;
+pub(crate) type LockInput = Input<OpenFile>;
 
 type LockEffect = Effect<OpenFile>;
 
@@ -95,7 +95,7 @@ thread_local! {
 
 /// Where an input comes from.
 #[derive(Clone, Copy, Debug)]
-pub enum Source<'a> {
+pub(crate) enum Source<'a> {
     /// From a session, whose task reads its mailbox next: it is not woken for its own notices.
     Session(SessionId, &'a Mailbox),
     /// From the daemon itself: a timer, a hint, a watch.
@@ -104,7 +104,7 @@ pub enum Source<'a> {
 
 /// The locks of a daemon, and all that it takes to grant them.
 #[derive(Debug)]
-pub struct Locks {
+pub(crate) struct Locks {
     /// The engine.
     pub shards: Shards,
     /// The lock directory and what is known of its file system.
@@ -179,7 +179,7 @@ impl Locks {
 
     /// Gives the engine an input about a name and carries out everything that follows. Every notice
     /// goes into a mailbox.
-    pub fn submit(self: &Arc<Self>, name: &LockName, input: LockInput, source: Source<'_>) {
+    pub(crate) fn submit(self: &Arc<Self>, name: &LockName, input: LockInput, source: Source<'_>) {
         match self.member_queues.redirect(&input) {
             Some((pool, input)) => self.submit_to_shard(self.shards.index_of(&pool), input, source),
             None => self.submit_to_shard(self.shards.index_of(name), input, source),

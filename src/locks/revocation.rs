@@ -110,7 +110,7 @@ impl Locks {
 
     /// Whether the daemon grants nothing new, since somebody wants to stop it without harm.
     #[must_use]
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::SeqCst)
     }
 

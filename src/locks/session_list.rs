@@ -13,7 +13,7 @@ use distrilock_engine::SessionId;
 impl Mailboxes {
     /// The first sessions after `after`, at most `count`, in the order in which they connected.
     #[must_use]
-    pub fn page(&self, after: Option<SessionId>, count: usize) -> Vec<(SessionId, Arc<Mailbox>)> {
+    pub(crate) fn page(&self, after: Option<SessionId>, count: usize) -> Vec<(SessionId, Arc<Mailbox>)> {
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
         let mut ids: Vec<u64> = Vec::new();
         for shard in &self.shards {
@@ -27,7 +27,7 @@ impl Mailboxes {
 
     /// What sessions speak, and how they are connected: how many there are of each kind, piece by
     /// piece. Nobody waits meanwhile for a session's mailbox.
-    pub fn kinds(&self) -> impl Iterator<Item = BTreeMap<(&'static str, ConnectionKind), usize>> {
+    pub(crate) fn kinds(&self) -> impl Iterator<Item = BTreeMap<(&'static str, ConnectionKind), usize>> {
         let (mut shards, mut after) = (self.shards.iter().peekable(), None);
         std::iter::from_fn(move || {
             let shard = shards.peek()?;

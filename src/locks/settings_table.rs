@@ -11,7 +11,7 @@ use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
 
 /// The settings of all names, without the pauses that have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SettingsTable {
+pub(crate) struct SettingsTable {
     /// How many changes the settings have had.
     pub revision: u64,
     names: BTreeMap<String, NameSettings>,
@@ -25,7 +25,7 @@ pub struct SettingsTable {
 impl SettingsTable {
     /// These settings at a time in milliseconds since 1970.
     #[must_use]
-    pub fn new(revision: u64, names: impl IntoIterator<Item = NameSettings>, now_unix_ms: u64) -> Self {
+    pub(crate) fn new(revision: u64, names: impl IntoIterator<Item = NameSettings>, now_unix_ms: u64) -> Self {
         let current = |mut settings: NameSettings| {
             settings.pauses.retain(|pause| pause.until_unix_ms.is_none_or(|until_ms| until_ms > now_unix_ms));
             (settings.is_defined() || !settings.pauses.is_empty()).then(|| (settings.name.clone(), settings))
@@ -43,48 +43,48 @@ impl SettingsTable {
 
     /// The same as what was last known, since the settings cannot be read for this reason.
     #[must_use]
-    pub fn with_fault(self, fault: Option<String>) -> Self {
+    pub(crate) fn with_fault(self, fault: Option<String>) -> Self {
         Self { fault, ..self }
     }
 
     /// Why the settings are unknown, with the remedy. Any name may then be paused.
     #[must_use]
-    pub fn fault(&self) -> Option<&str> {
+    pub(crate) fn fault(&self) -> Option<&str> {
         self.fault.as_deref()
     }
 
     /// The settings of a name, or of a pattern as it is written.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<&NameSettings> {
+    pub(crate) fn get(&self, name: &str) -> Option<&NameSettings> {
         self.names.get(name)
     }
 
     /// All settings, in the order of their names.
-    pub fn iter(&self) -> impl Iterator<Item = &NameSettings> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &NameSettings> {
         self.names.values()
     }
 
     /// Those after a name.
-    pub fn after(&self, after: Option<&str>) -> impl Iterator<Item = &NameSettings> {
+    pub(crate) fn after(&self, after: Option<&str>) -> impl Iterator<Item = &NameSettings> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.names.range::<str, _>((start, Bound::Unbounded)).map(|(_, settings)| settings)
     }
 
     /// Whether it says nothing about any name.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.fault.is_none()
     }
 
     /// The pause of a lock: of its own and those of patterns, the one that ends last.
     #[must_use]
-    pub fn pause(&self, lock: &LockName) -> Option<Pause> {
+    pub(crate) fn pause(&self, lock: &LockName) -> Option<Pause> {
         self.pauses_of(lock).into_iter().next()
     }
 
     /// All pauses of a whole lock, its own and those of patterns. The one that ends last is first.
     #[must_use]
-    pub fn pauses_of(&self, lock: &LockName) -> Vec<Pause> {
+    pub(crate) fn pauses_of(&self, lock: &LockName) -> Vec<Pause> {
         let with_pattern = |(name, pause): (&str, &Pause)| {
             let mut pause = pause.clone();
             pause.pattern = is_pattern(name).then(|| name.to_owned());
@@ -97,7 +97,7 @@ impl SettingsTable {
 
     /// The names of the pools that have a member of this name, in order.
     #[must_use]
-    pub fn pools_of_member(&self, member: &str) -> &[String] {
+    pub(crate) fn pools_of_member(&self, member: &str) -> &[String] {
         self.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -112,7 +112,7 @@ impl SettingsTable {
 
     /// When the next pause ends by itself, in milliseconds since 1970.
     #[must_use]
-    pub fn next_end_unix_ms(&self) -> Option<u64> {
+    pub(crate) fn next_end_unix_ms(&self) -> Option<u64> {
         self.iter().flat_map(|settings| &settings.pauses).filter_map(|pause| pause.until_unix_ms).min()
     }
 
@@ -128,7 +128,7 @@ impl SettingsTable {
 
     /// Whether only some hosts may hold a lock.
     #[must_use]
-    pub fn has_hosts(&self, lock: &LockName) -> bool {
+    pub(crate) fn has_hosts(&self, lock: &LockName) -> bool {
         self.get(lock.as_str()).is_some_and(|settings| !settings.hosts.is_empty())
     }
 }

@@ -39,7 +39,7 @@ impl CountFrom {
 
 /// The engine's shards. A name belongs to the one that its hash says.
 #[derive(Debug)]
-pub struct Shards {
+pub(crate) struct Shards {
     shards: Box<[Mutex<Shard>]>,
     /// How often each of them may have changed.
     changes: [AtomicU64; SHARDS],
@@ -143,13 +143,13 @@ impl Shards {
 
     /// How many locks are held, and how many requests wait.
     #[must_use]
-    pub fn count(&self) -> (usize, usize) {
+    pub(crate) fn count(&self) -> (usize, usize) {
         let all = self.counts().fold(Totals::default(), Totals::with);
         (all.held, all.waiting)
     }
 
     /// The totals over all names, in pieces: no shard is locked in between.
-    pub fn counts(&self) -> impl Iterator<Item = Totals> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = Totals> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let (totals, rest) = self.count_from(next.take()?);
@@ -167,7 +167,7 @@ impl Shards {
 
     /// The first names after `after` that are held or waited for, at most `count`, in order.
     #[must_use]
-    pub fn names(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
+    pub(crate) fn names(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
         self.first(after, count, |shard, after| shard.names(after).take(NAMES_AT_ONCE).cloned().collect())
     }
 
@@ -292,7 +292,7 @@ impl Shards {
 
     /// What is known of a name without asking the file system.
     #[must_use]
-    pub fn view(&self, name: &LockName) -> Option<View> {
+    pub(crate) fn view(&self, name: &LockName) -> Option<View> {
         self.of(name).view(name)
     }
 }

@@ -14,7 +14,7 @@ use distrilock_engine::FileOp;
 
 /// What is known of a file server that grants leases, in milliseconds, as HTTP shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Server {
+pub(crate) struct Server {
     /// The minor version of NFSv4, if it is that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub minor: Option<u8>,
@@ -28,7 +28,7 @@ pub struct Server {
 
 /// The lock directory.
 #[derive(Debug)]
-pub struct Storage {
+pub(crate) struct Storage {
     pub(crate) files: Files,
     /// The kind of file system, as the protocol calls it.
     kind: &'static str,
@@ -66,21 +66,21 @@ impl Storage {
 
     /// The kind of file system under the lock directory, as the protocol calls it.
     #[must_use]
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         self.kind
     }
 
     /// How long a holder may take to stop when its lock is lost, in milliseconds; `None` where
     /// silence loses no locks.
     #[must_use]
-    pub fn stop_ms(&self) -> Option<u64> {
+    pub(crate) fn stop_ms(&self) -> Option<u64> {
         self.timing.map(|timing| millis(timing.stop))
     }
 
     /// The least that [`valid_ms`](Self::valid_ms) is while the file server answers; `None` where
     /// that is `None`.
     #[must_use]
-    pub fn valid_ms_min(&self) -> Option<u64> {
+    pub(crate) fn valid_ms_min(&self) -> Option<u64> {
         let timing = self.timing().filter(|_| self.on_silence == OnSilence::Fence)?;
         Some(millis(timing.valid_min()))
     }
@@ -88,14 +88,14 @@ impl Storage {
     /// For how many milliseconds from now all locks are certain to be held, unless a session is
     /// told otherwise; `None`: as long as the daemon lives, or nothing is known.
     #[must_use]
-    pub fn valid_ms(&self) -> Option<u64> {
+    pub(crate) fn valid_ms(&self) -> Option<u64> {
         let lease = self.lease()?;
         (self.on_silence == OnSilence::Fence).then(|| lease.valid_ms(now_ms()))
     }
 
     /// What is known of the file server, if the directory is on one that grants leases.
     #[must_use]
-    pub fn server(&self) -> Option<Server> {
+    pub(crate) fn server(&self) -> Option<Server> {
         let (lease, timing) = (self.lease()?, self.timing()?);
         let now_ms = now_ms();
         Some(Server {
@@ -109,13 +109,13 @@ impl Storage {
     /// How many calls that may wait are under way or in the queue, and for how many milliseconds
     /// the oldest of them has been.
     #[must_use]
-    pub fn pending(&self) -> (usize, u64) {
+    pub(crate) fn pending(&self) -> (usize, u64) {
         self.threads.pending()
     }
 
     /// The path of a name's lock file, for messages.
     #[must_use]
-    pub fn lock_path(&self, name: &str) -> String {
+    pub(crate) fn lock_path(&self, name: &str) -> String {
         self.files.path(name).to_string_lossy().into_owned()
     }
 

@@ -5,5 +5,5 @@
 pub(crate) mod clash_watch;
 pub(crate) mod deadlocks;
 pub(crate) mod hold_limits;
-pub mod storage_health;
+pub(crate) mod storage_health;
 pub(crate) mod survey;

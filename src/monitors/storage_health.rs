@@ -18,7 +18,7 @@ use crate::locks::Locks;
 
 /// The latest checkup, and the one under way.
 #[derive(Debug)]
-pub struct HealthCheck {
+pub(crate) struct HealthCheck {
     locks: Arc<Locks>,
     /// A second thread can check the storage while the first one surveys it.
     worker: Arc<Worker<(), ()>>,
@@ -39,7 +39,7 @@ struct CheckState {
 
 /// What a checkup has found.
 #[derive(Clone, Debug)]
-pub struct Health {
+pub(crate) struct Health {
     /// How long it took to create a file in the lock directory and to remove it; or why that is not
     /// possible.
     pub storage: Result<Duration, Arc<str>>,

@@ -13,7 +13,7 @@
 //!
 //! `locks` sees all of it through one trait, `Peers`, which `state` implements.
 
-pub mod board;
+pub(crate) mod board;
 mod clock;
 pub(crate) mod history;
 pub(crate) mod newest;

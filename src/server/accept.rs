@@ -25,7 +25,7 @@ use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
 
 /// What the connections of a listener speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
+pub(crate) enum Transport {
     /// Bytes, over TCP or a Unix socket.
     Stream,
     /// HTTP, which may be upgraded to WebSocket.
@@ -44,7 +44,7 @@ const HTTP_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A listener, and what its connections begin with.
 #[derive(Debug)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// The listener.
     pub listening: Listening,
     /// What its connections speak.
@@ -54,7 +54,7 @@ pub struct Endpoint {
 }
 
 /// Accepts connections for ever.
-pub async fn accept(shared: Arc<Shared>, threads: Arc<SessionThreads>, endpoint: Endpoint) {
+pub(crate) async fn accept(shared: Arc<Shared>, threads: Arc<SessionThreads>, endpoint: Endpoint) {
     let acceptor = Acceptor {
         site: Arc::new(Site::new(Arc::clone(&shared))),
         spare: Arc::new(Spare::new(endpoint.transport)),
@@ -243,7 +243,7 @@ fn exhausted(error: &io::Error) -> bool {
 }
 
 /// Continues a connection of the previous process.
-pub fn resume(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, frozen: Frozen) {
+pub(crate) fn resume(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, frozen: Frozen) {
     threads.spawn(Connection::resume(Arc::clone(shared), frozen.into()));
 }
 

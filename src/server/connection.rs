@@ -283,7 +283,7 @@ impl Connection {
                 }
                 let until = session.keeps_locks_until().filter(|_| !session.hands_over());
                 let Some(until) = until else { return Poll::Ready(()) };
-                timer.as_mut().reset(until.into());
+                timer.as_mut().reset(tokio::time::Instant::from_std(until));
                 timer.as_mut().poll(cx)
             })
             .await;

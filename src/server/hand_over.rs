@@ -21,7 +21,7 @@ use distrilock_protocol::v1::Introduction;
 
 /// A connection that is no longer served. Its socket belongs to no runtime.
 #[derive(Debug)]
-pub struct Frozen {
+pub(crate) struct Frozen {
     /// Its session.
     pub session: Session,
     mailbox: Arc<Mailbox>,
@@ -36,7 +36,7 @@ pub struct Frozen {
 
 /// The state of a connection, apart from its descriptor and its bytes.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct HandedConnection {
+pub(crate) struct HandedConnection {
     session: HandedSession,
     /// How many bytes of input, and then of output, it has among the bytes of all connections.
     input: usize,
@@ -63,7 +63,7 @@ impl Frozen {
     }
 
     /// Handles the notices in the mailbox. Returns whether there were any.
-    pub fn read_notices(&mut self) -> bool {
+    pub(crate) fn read_notices(&mut self) -> bool {
         let any = !self.mailbox.is_empty() || self.session.has_work();
         if any {
             // Nobody is served meanwhile.
@@ -80,14 +80,14 @@ impl Frozen {
 
     /// What is known of its session.
     #[must_use]
-    pub fn mailbox(&self) -> &Mailbox {
+    pub(crate) fn mailbox(&self) -> &Mailbox {
         &self.mailbox
     }
 
     /// Its state and its socket for the next process. Its bytes are appended to those of the other
     /// connections.
     #[must_use]
-    pub fn hand_over(self, bytes: &mut Vec<u8>) -> (HandedConnection, OwnedFd) {
+    pub(crate) fn hand_over(self, bytes: &mut Vec<u8>) -> (HandedConnection, OwnedFd) {
         let Self { session, mailbox, socket, is_tls, input, output } = self;
         bytes.extend_from_slice(&input);
         bytes.extend_from_slice(&output);
@@ -100,7 +100,7 @@ impl Frozen {
 
     /// Ends it, since calls on the files of the `hung` names do not come back. Its client learns
     /// why if that can be written at once. Returns it if its session keeps other locks for a while.
-    pub fn end(mut self, reason: &str, hung: &BTreeSet<LockName>) -> Option<Self> {
+    pub(crate) fn end(mut self, reason: &str, hung: &BTreeSet<LockName>) -> Option<Self> {
         let keeps_locks = self.session.end_keeping(reason, hung, &mut self.output);
         if !keeps_locks {
             self.session.leave(&mut TimeSlice::endless());
@@ -115,13 +115,13 @@ impl Frozen {
 #[cfg(test)]
 impl Frozen {
     /// A connection whose client is gone.
-    pub fn of(session: Session, mailbox: Arc<Mailbox>, output: Vec<u8>) -> Self {
+    pub(crate) fn of(session: Session, mailbox: Arc<Mailbox>, output: Vec<u8>) -> Self {
         let (socket, _) = std::os::unix::net::UnixStream::pair().unwrap();
         Self { session, mailbox, socket: socket.into(), is_tls: false, input: Vec::new(), output }
     }
 
     /// What will be sent to its client.
-    pub fn output(&self) -> &str {
+    pub(crate) fn output(&self) -> &str {
         std::str::from_utf8(&self.output).unwrap()
     }
 }
@@ -129,26 +129,26 @@ impl Frozen {
 impl HandedConnection {
     /// Its session.
     #[must_use]
-    pub fn session(&self) -> SessionId {
+    pub(crate) fn session(&self) -> SessionId {
         self.session.id()
     }
 
     /// What its session says of itself, and who it verifiably is, if the socket does not say that.
     #[must_use]
-    pub fn into_who(mut self) -> (Introduction, Option<String>) {
+    pub(crate) fn into_who(mut self) -> (Introduction, Option<String>) {
         let introduction = self.session.introduction().map(|introduction| *introduction).unwrap_or_default();
         (introduction, self.tls.or(self.identity).map(|identity| identity.to_string()))
     }
 
     /// How many bytes it has among those of all connections.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.input.saturating_add(self.output)
     }
 
     /// Opens the session's mailbox, so that notices find it.
     #[must_use]
-    pub fn open(&mut self, shared: &Shared) -> Arc<Mailbox> {
+    pub(crate) fn open(&mut self, shared: &Shared) -> Arc<Mailbox> {
         let introduction = self.session.introduction();
         let mailbox = shared.locks.mailboxes.reopen(self.session.id(), introduction);
         mailbox.set_host_names(self.session.host_names());
@@ -158,7 +158,13 @@ impl HandedConnection {
     /// Makes the connection again. Its bytes are taken from the front of `bytes`, which must have
     /// enough of them.
     #[must_use]
-    pub fn revive(self, shared: &Arc<Shared>, mailbox: Arc<Mailbox>, socket: OwnedFd, bytes: &mut &[u8]) -> Frozen {
+    pub(crate) fn revive(
+        self,
+        shared: &Arc<Shared>,
+        mailbox: Arc<Mailbox>,
+        socket: OwnedFd,
+        bytes: &mut &[u8],
+    ) -> Frozen {
         let mut take = |count: usize| {
             let (taken, rest) = bytes.split_at(count);
             *bytes = rest;

@@ -51,7 +51,7 @@ enum HandshakeError {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Handshakes {
+pub(crate) struct Handshakes {
     tls: Arc<Tls>,
     thread: Handle,
     slots: Arc<HandshakeSlots>,
@@ -75,7 +75,7 @@ impl Handshakes {
     ///
     /// # Errors
     /// If the system refuses it.
-    pub fn start(tls: Arc<Tls>) -> io::Result<Self> {
+    pub(crate) fn start(tls: Arc<Tls>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let thread = runtime.handle().clone();
         let serve = move || runtime.block_on(std::future::pending::<()>());

@@ -12,9 +12,9 @@ mod threads;
 mod tls;
 mod write_batch;
 
-pub use accept::{Endpoint, Transport, accept, resume};
-pub use hand_over::{Frozen, HandedConnection};
-pub use handshake::Handshakes;
-pub use stream::Listening;
-pub use threads::SessionThreads;
-pub use tls::{KernelTlsEvidence, try_kernel_tls};
+pub(crate) use accept::{Endpoint, Transport, accept, resume};
+pub(crate) use hand_over::{Frozen, HandedConnection};
+pub(crate) use handshake::Handshakes;
+pub(crate) use stream::Listening;
+pub(crate) use threads::SessionThreads;
+pub(crate) use tls::{KernelTlsEvidence, try_kernel_tls};

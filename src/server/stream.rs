@@ -23,7 +23,7 @@ use crate::systemd::sockets::Listener;
 
 /// A listening socket that the runtime watches.
 #[derive(Debug)]
-pub enum Listening {
+pub(crate) enum Listening {
     /// TCP over IPv4 or IPv6.
     Tcp(TcpListener),
     /// A Unix stream socket.
@@ -35,7 +35,7 @@ impl Listening {
     ///
     /// # Errors
     /// If the runtime cannot watch it.
-    pub fn new(listener: Listener) -> io::Result<Self> {
+    pub(crate) fn new(listener: Listener) -> io::Result<Self> {
         match listener {
             Listener::Tcp(listener) => {
                 listener.set_nonblocking(true)?;
@@ -121,7 +121,7 @@ pub(super) fn peer_of(accepted: &Accepted) -> String {
 
 /// A connected socket.
 #[derive(Debug)]
-pub enum Stream {
+pub(crate) enum Stream {
     /// TCP over IPv4 or IPv6.
     Tcp(TcpStream),
     /// A TCP socket with TLS.

@@ -21,7 +21,7 @@ const EVENT_INTERVAL: u32 = 1000;
 
 /// The threads that serve connections, and the connections that they no longer serve.
 #[derive(Debug)]
-pub struct SessionThreads {
+pub(crate) struct SessionThreads {
     threads: Box<[SessionThread]>,
     /// Connections on their way to the next process of the daemon.
     frozen: Mutex<Vec<Frozen>>,
@@ -51,19 +51,19 @@ impl SessionThreads {
     ///
     /// # Errors
     /// If the system refuses one.
-    pub fn start(telemetry: Arc<Telemetry>) -> io::Result<Self> {
+    pub(crate) fn start(telemetry: Arc<Telemetry>) -> io::Result<Self> {
         let threads = (0..telemetry.stalls.threads().len()).map(SessionThread::start).collect::<io::Result<_>>()?;
         Ok(Self { threads, frozen: Mutex::default(), pending: AtomicUsize::new(0), telemetry })
     }
 
     /// Each thread's runtime.
-    pub fn runtimes(&self) -> impl Iterator<Item = &Handle> {
+    pub(crate) fn runtimes(&self) -> impl Iterator<Item = &Handle> {
         self.threads.iter().map(|thread| &thread.runtime)
     }
 
     /// How many connections are served, including those that are not a session yet, or no longer.
     #[must_use]
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         let pending = self.pending.load(Ordering::SeqCst);
         pending + self.threads.iter().map(|thread| thread.connections.load(Ordering::Relaxed)).sum::<usize>()
     }
@@ -76,13 +76,13 @@ impl SessionThreads {
 
     /// How many connections are on their way to the next process.
     #[must_use]
-    pub fn frozen(&self) -> usize {
+    pub(crate) fn frozen(&self) -> usize {
         locked(&self.frozen).len()
     }
 
     /// Takes the connections that are on their way to the next process.
     #[must_use]
-    pub fn take_frozen(&self) -> Vec<Frozen> {
+    pub(crate) fn take_frozen(&self) -> Vec<Frozen> {
         std::mem::take(&mut *locked(&self.frozen))
     }
 

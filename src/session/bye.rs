@@ -47,7 +47,7 @@ impl Session {
 
     /// Releases everything, unanswered, as much as the time allows. Returns whether that was all.
     /// The session is not used for anything else after that.
-    pub fn leave(&mut self, slice: &mut TimeSlice) -> bool {
+    pub(crate) fn leave(&mut self, slice: &mut TimeSlice) -> bool {
         if !matches!(self.work.front(), Some(Work::Leave(_))) {
             self.bye = None;
             self.end_all_consents();

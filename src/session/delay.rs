@@ -47,7 +47,7 @@ pub(super) struct Revoked {
 
 /// How the connection of a session has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disconnect {
+pub(crate) enum Disconnect {
     /// The other end has closed it.
     Closed,
     /// It has failed, which says nothing of the client.
@@ -165,7 +165,7 @@ impl Session {
     /// Ends a session that cannot be handed over, since calls on the files of the `hung` names do
     /// not come back. Returns whether it keeps other locks until its work has stopped. It then
     /// gives up those names and all that it asks for, and can be handed over after all.
-    pub fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
         let delay_max_ms = self.shared.settings.lock_delay_ms();
         let may_work = self.is_left() && self.bye.is_none() && delay_max_ms > 0;
         self.finish(End::Stop, CloseCode::Away, reason, out);
@@ -224,7 +224,7 @@ impl Session {
 
     /// The connection is over. A client that has asked for a lock delay gets it, unless its work is
     /// known to have stopped: it has said goodbye, or has closed a direct connection.
-    pub fn disconnected(&mut self, how: Disconnect) {
+    pub(crate) fn disconnected(&mut self, how: Disconnect) {
         let step = if self.end == Some(End::Stop) { "stop" } else { "connection" };
         let Some(timing) = self.mailbox.facts.timing().filter(|_| !is_omitted(step)) else { return };
         if self.held.is_empty() || self.bye.is_some() || (how == Disconnect::Closed && timing.is_direct) {
@@ -256,7 +256,7 @@ impl Session {
 
     /// Until when a session that is over keeps its locks.
     #[must_use]
-    pub fn keeps_locks_until(&self) -> Option<Instant> {
+    pub(crate) fn keeps_locks_until(&self) -> Option<Instant> {
         let revoked = self.revoked.as_ref().filter(|revoked| revoked.is_keeping && !self.held.is_empty())?;
         (revoked.until > Instant::now()).then_some(revoked.until)
     }
@@ -264,7 +264,7 @@ impl Session {
     /// Whether a session that keeps its locks may leave, now that its connection has ended so. Of a
     /// client that did not ask for a lock delay, any end says that it has noticed.
     #[must_use]
-    pub fn has_stopped(&self, how: Disconnect) -> bool {
+    pub(crate) fn has_stopped(&self, how: Disconnect) -> bool {
         self.mailbox.facts.timing().is_none_or(|timing| timing.is_direct && how == Disconnect::Closed)
     }
 

@@ -19,7 +19,7 @@ use distrilock_protocol::v1::{Listed, Listing, WithDelay};
 /// A page of locks that is being made. Finding out what somebody may see can take long, and is done
 /// in pieces.
 #[derive(Debug, Default)]
-pub struct PartialListing {
+pub(crate) struct PartialListing {
     /// The last name that was looked at.
     after: Option<LockName>,
     /// The one name that it is about, if it is not about all.
@@ -39,7 +39,7 @@ pub struct PartialListing {
 impl PartialListing {
     /// The first locks after this name: those of this daemon, or of `all`.
     #[must_use]
-    pub fn after(after: Option<LockName>, all: bool) -> Self {
+    pub(crate) fn after(after: Option<LockName>, all: bool) -> Self {
         Self { after, all, ..Self::default() }
     }
 
@@ -88,7 +88,7 @@ impl PartialListing {
     /// Adds locks that `sees` says may be seen. Returns the page, or `None` if the time is over and
     /// there is more to look at.
     #[must_use]
-    pub fn go_on(
+    pub(crate) fn go_on(
         &mut self,
         shared: &Shared,
         sees: impl Fn(&LockName) -> bool,

@@ -55,22 +55,22 @@ use acquire::replace::Consent;
 use agreement::Agreement;
 use budgets::Charged;
 use bye::Bye;
-pub use delay::Disconnect;
+pub(crate) use delay::Disconnect;
 use delay::Revoked;
 use distrilock_engine::{Answer, Asked, Input, RequestId, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Event, Rejected};
 use distrilock_protocol::{Codec, Dialect, Incoming, Violation};
-pub use hand_over::HandedSession;
+pub(crate) use hand_over::HandedSession;
 use held::Held;
 use job::Nesting;
-pub use listing::PartialListing;
+pub(crate) use listing::PartialListing;
 use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
 use question::Question;
 use rights::{Rights, is_about_held};
-pub use turn::{Next, WaitsFor, Wake};
+pub(crate) use turn::{Next, WaitsFor, Wake};
 use watch::Watching;
-pub use work::Needs;
+pub(crate) use work::Needs;
 use work::Work;
 
 thread_local! {
@@ -80,7 +80,7 @@ thread_local! {
 
 /// A session and what is on its way between its client and the engine.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     id: SessionId,
     shared: Arc<Shared>,
     mailbox: Arc<Mailbox>,
@@ -131,7 +131,7 @@ enum Reading {
 
 /// Why a session ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// The peer closed, or said bye.
     Goodbye,
     /// The peer broke the protocol.
@@ -153,7 +153,7 @@ pub enum End {
 impl Session {
     /// A session that has just connected.
     #[must_use]
-    pub fn new(id: SessionId, shared: Arc<Shared>, mailbox: Arc<Mailbox>, codec: Codec) -> Self {
+    pub(crate) fn new(id: SessionId, shared: Arc<Shared>, mailbox: Arc<Mailbox>, codec: Codec) -> Self {
         Self {
             id,
             shared,
@@ -183,25 +183,25 @@ impl Session {
 
     /// Its identity.
     #[must_use]
-    pub fn id(&self) -> SessionId {
+    pub(crate) fn id(&self) -> SessionId {
         self.id
     }
 
     /// What it shares with all sessions.
     #[must_use]
-    pub fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
     /// Its connection's framing and dialect.
     #[must_use]
-    pub fn codec(&self) -> &Codec {
+    pub(crate) fn codec(&self) -> &Codec {
         &self.codec
     }
 
     /// Why it ends, if it does: nothing more may be read.
     #[must_use]
-    pub fn ended(&self) -> Option<&End> {
+    pub(crate) fn ended(&self) -> Option<&End> {
         self.end.as_ref()
     }
 
@@ -263,7 +263,7 @@ impl Session {
     }
 
     /// Ends a session whose client does not read its replies.
-    pub fn give_up(&mut self, bytes: usize, bytes_max: usize) {
+    pub(crate) fn give_up(&mut self, bytes: usize, bytes_max: usize) {
         self.end_by(End::Violation(Violation::SlowReader { bytes, bytes_max }));
     }
 

@@ -9,7 +9,7 @@ use crate::limits::{OUTBOX_BYTES_PAUSE, REQUESTS_PER_TURN_MAX};
 
 /// Why a session has a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wake {
+pub(crate) enum Wake {
     /// Its client has sent something, or what it has sent before may be handled now.
     Input,
     /// There are notices in its mailbox.
@@ -22,7 +22,7 @@ pub enum Wake {
 
 /// What becomes of a session after a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub(crate) enum Next {
     /// It goes on when it gets what it waits for.
     Waits(WaitsFor),
     /// The next process of the daemon continues it.
@@ -33,7 +33,7 @@ pub enum Next {
 
 /// What a session waits for, beside notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WaitsFor {
+pub(crate) struct WaitsFor {
     /// Its client's next message.
     pub message: bool,
     /// There may be one in the input already: the turn was over, or the client has to read first.
@@ -46,12 +46,12 @@ pub struct WaitsFor {
 
 impl WaitsFor {
     /// Only its client's next message, which has not come yet.
-    pub const MESSAGE: Self = Self { message: true, held_back: false, work: None, deadline: None };
+    pub(crate) const MESSAGE: Self = Self { message: true, held_back: false, work: None, deadline: None };
 }
 
 impl Session {
     /// Has a turn. Takes every whole message from the front of `input`, unless it has to wait.
-    pub fn turn(&mut self, wake: Wake, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> Next {
+    pub(crate) fn turn(&mut self, wake: Wake, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> Next {
         match wake {
             Wake::Input => {}
             Wake::Notices => self.read_notices(slice, out),
@@ -77,7 +77,7 @@ impl Session {
 
     /// What it waits for, if all of its input is handled.
     #[must_use]
-    pub fn waits_for(&self) -> WaitsFor {
+    pub(crate) fn waits_for(&self) -> WaitsFor {
         if self.is_quiet() {
             return WaitsFor::MESSAGE;
         }

@@ -43,7 +43,7 @@ pub(super) struct Showing {
 
 /// What unfinished work needs to go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub(crate) enum Needs {
     /// The session's next turn.
     TimeSlice,
     /// A client that reads, too: it may write as much as a list has.

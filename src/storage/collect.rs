@@ -25,7 +25,7 @@ use distrilock_protocol::name::LockName;
 
 /// What a collector did with one lock file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Collected {
+pub(crate) enum Collected {
     /// Nobody used it, and it is gone.
     Deleted,
     /// Nobody uses it, but the collector was told to delete nothing.
@@ -36,7 +36,7 @@ pub enum Collected {
 
 /// Who uses a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum User {
+pub(crate) enum User {
     /// Daemons have created `.distrilock/` in it.
     Daemons,
     /// Nothing is in it. Perhaps no daemon has needed it yet.
@@ -52,7 +52,7 @@ impl Files {
     ///
     /// # Errors
     /// If the directory cannot be read.
-    pub fn collect(&self) -> Result<usize, Fault> {
+    pub(crate) fn collect(&self) -> Result<usize, Fault> {
         let mut collected = 0;
         self.each_file(|name, metadata| {
             if self.is_ours(name, metadata) && self.collect_one(name) {
@@ -68,7 +68,7 @@ impl Files {
     ///
     /// # Errors
     /// If the directory cannot be read or written.
-    pub fn sweep(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
+    pub(crate) fn sweep(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
         self.crashed().into_iter().for_each(Crashed::outwait);
         let now = self.time_ms().map_err(|error| self.failed(Operation::Write, &error))?.div_euclid(1000);
         self.each_file(|name, metadata| {
@@ -82,7 +82,7 @@ impl Files {
     ///
     /// # Errors
     /// If the directory cannot be read.
-    pub fn survey(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
+    pub(crate) fn survey(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         self.each_file(|name, metadata| {
@@ -95,7 +95,7 @@ impl Files {
     ///
     /// # Errors
     /// If the directory cannot be read.
-    pub fn user(&self) -> io::Result<User> {
+    pub(crate) fn user(&self) -> io::Result<User> {
         if self.dir.path.is_dir() {
             return Ok(User::Daemons);
         }

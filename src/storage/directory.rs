@@ -31,14 +31,14 @@ const RECONNECT_ASSUMED: &str = "the cluster's mds_reconnect_timeout cannot be r
 const ALL_ASSUMED: &str = "the cluster's timeouts cannot be read, and are assumed to be 45 s or more";
 
 /// What to do about a lease time that is [assumed](Directory::assumed).
-pub const STATE_LEASE: &str =
+pub(crate) const STATE_LEASE: &str =
     "look them up on the cluster, and give the daemons the shortest as --storage-lease (docs/operating/cephfs.md)";
 
 /// What it means if a directory [hides restarts](Directory::hides_restarts).
-pub const RESTARTS_HIDDEN: &str = "/proc/self/mountstats does not show when the file server restarts";
+pub(crate) const RESTARTS_HIDDEN: &str = "/proc/self/mountstats does not show when the file server restarts";
 
 /// What to do if the kernel [recovers lost locks](Nfs4::recovers_lost_locks).
-pub const STOP_RECOVERING: &str =
+pub(crate) const STOP_RECOVERING: &str =
     "set nfs.recover_lost_locks=N (/etc/modprobe.d: options nfs recover_lost_locks=0) and reboot";
 
 /// Why a directory cannot be used. Each message says what is wrong and what to do.
@@ -67,7 +67,7 @@ pub enum DirectoryError {
 
 /// The lock directory, and what is known about it.
 #[derive(Debug)]
-pub struct Directory {
+pub(crate) struct Directory {
     /// Where it is, without symbolic links.
     pub path: PathBuf,
     /// The file system that it is on.
@@ -88,7 +88,7 @@ impl Directory {
     ///
     /// # Errors
     /// If it does not exist, cannot be written, or locks in it cannot be trusted.
-    pub fn find(settings: &Settings) -> Result<Self, DirectoryError> {
+    pub(crate) fn find(settings: &Settings) -> Result<Self, DirectoryError> {
         if let Some(call) = system_calls::missing() {
             return Err(DirectoryError::Kernel(call));
         }
@@ -114,7 +114,7 @@ impl Directory {
 
     /// Whether it is on an NFS server whose restarts the kernel does not show.
     #[must_use]
-    pub fn hides_restarts(&self) -> bool {
+    pub(crate) fn hides_restarts(&self) -> bool {
         self.restarts.as_ref().is_some_and(|restarts| !restarts.are_counted())
     }
 
@@ -122,7 +122,7 @@ impl Directory {
     ///
     /// # Errors
     /// If its mode cannot be read.
-    pub fn files(&self) -> io::Result<Files> {
+    pub(crate) fn files(&self) -> io::Result<Files> {
         if self.mount == Mount::Local {
             return Ok(Files::new(self.path.clone()));
         }
@@ -139,14 +139,14 @@ impl Directory {
     ///
     /// # Errors
     /// If there is one.
-    pub fn exclude_earlier_releases(&self) -> Result<(), DirectoryError> {
+    pub(crate) fn exclude_earlier_releases(&self) -> Result<(), DirectoryError> {
         let Mount::Ceph(_) = self.mount else { return Ok(()) };
         earlier_releases::exclude(&self.daemon_dir())
             .map_err(|error| DirectoryError::Gate { path: self.path.clone(), error })
     }
 
     /// Logs what an administrator should know about the file system when the daemon starts.
-    pub fn log(&self) {
+    pub(crate) fn log(&self) {
         if let Some(Doubt { found, remedy }) = &self.doubt {
             tracing::warn!(MESSAGE_ID = ids::STORAGE_UNPROVEN, "{found}; {remedy}");
         }
@@ -281,7 +281,7 @@ fn parent_of_missing(path: &Path) -> Option<&Path> {
 
 /// The directory of a daemon that was started by hand without one.
 #[must_use]
-pub fn default_path() -> Option<PathBuf> {
+pub(crate) fn default_path() -> Option<PathBuf> {
     Some(state_folder()?.join("distrilock"))
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The device and inode of a file. A hand-over writes it as an array of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileId(pub(crate) u64, pub(crate) u64);
+pub(crate) struct FileId(pub(crate) u64, pub(crate) u64);
 
 impl From<&FileStat> for FileId {
     fn from(stat: &FileStat) -> Self {

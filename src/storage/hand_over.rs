@@ -16,7 +16,7 @@ use distrilock_protocol::name::LockName;
 
 /// What the next process has to know of an open file, apart from its descriptor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HandedFile {
+pub(crate) struct HandedFile {
     #[serde(rename = "identity")]
     id: FileId,
     slots: Box<[u16]>,
@@ -27,7 +27,7 @@ pub struct HandedFile {
 impl OpenFile {
     /// Takes it apart for the next process.
     #[must_use]
-    pub fn hand_over(self) -> (HandedFile, OwnedFd) {
+    pub(crate) fn hand_over(self) -> (HandedFile, OwnedFd) {
         // The next process goes on above the block, whichever release it is of.
         let Self {
             kept,
@@ -53,7 +53,7 @@ impl Files {
     /// Puts an open file of the previous process together again. Returns `None` if the descriptor
     /// is another file's.
     #[must_use]
-    pub fn take_over(
+    pub(crate) fn take_over(
         &self,
         name: &LockName,
         handed: HandedFile,

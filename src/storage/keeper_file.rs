@@ -81,7 +81,7 @@ impl KeeperRecord {
 
 /// This daemon's own keeper file.
 #[derive(Debug)]
-pub struct KeeperFile {
+pub(crate) struct KeeperFile {
     /// `None` once it is removed.
     file: Mutex<Option<OwnedFile>>,
     delay_ms: AtomicU64,
@@ -99,7 +99,7 @@ impl KeeperFile {
     /// A holder may work on for this long. The file says so soon: a thread of its own writes it,
     /// which is seldom needed and may wait for a file server. If that fails, a later holder tries
     /// again.
-    pub fn raise_to(self: &Arc<Self>, delay_ms: u64) {
+    pub(crate) fn raise_to(self: &Arc<Self>, delay_ms: u64) {
         let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
         if has_risen || self.is_retry_due() {
             self.in_thread(Self::write_and_sync).unwrap_or_else(|_| self.write_later());
@@ -108,7 +108,7 @@ impl KeeperFile {
 
     /// Tells other daemons that this one honours a revision of the settings. This may wait for a
     /// file server.
-    pub fn confirm_settings(&self, revision: u64) {
+    pub(crate) fn confirm_settings(&self, revision: u64) {
         let has_changed = self.settings.swap(revision, Ordering::Relaxed) != revision;
         if has_changed || revision > 0 && self.is_retry_due() {
             self.write();
@@ -117,7 +117,7 @@ impl KeeperFile {
 
     /// Records whether the daemon is in the roster, and has had names there. This may wait for the
     /// disk or a file server.
-    pub fn follow_roster(&self, files: &Files) {
+    pub(crate) fn follow_roster(&self, files: &Files) {
         let changes = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
         if changes(&self.in_roster, files.is_in_roster()) | changes(&self.unused, files.is_unused()) {
             self.write_and_sync();
@@ -190,7 +190,7 @@ impl KeeperFile {
     }
 
     /// No holder is left, or the next process has them all.
-    pub fn remove(&self) {
+    pub(crate) fn remove(&self) {
         let own = locked(&self.file).take();
         own.into_iter().for_each(give_up);
     }
@@ -206,7 +206,7 @@ fn give_up(owned: OwnedFile) {
 
 /// The keeper file of a daemon that has died, in its keeper.
 #[derive(Debug)]
-pub struct KeptFile {
+pub(crate) struct KeptFile {
     file: File,
     until_ms: u64,
     in_roster: bool,
@@ -216,7 +216,7 @@ impl KeptFile {
     /// Shows other daemons which lock files are kept, and until when at most. That is only for
     /// show, and needs /proc.
     #[must_use]
-    pub fn announce(file: OwnedFd, lock_files: &[OwnedFd], until_ms: u64, in_roster: bool) -> Self {
+    pub(crate) fn announce(file: OwnedFd, lock_files: &[OwnedFd], until_ms: u64, in_roster: bool) -> Self {
         let kept = Self { file: file.into(), until_ms, in_roster };
         if kept.write(lock_files).is_ok()
             && let Some(path) = path_of(&kept.file)
@@ -234,14 +234,14 @@ impl KeptFile {
     }
 
     /// Closes the lock files whose delay an administrator has ended.
-    pub fn release_kicked(&self, lock_files: &mut Vec<OwnedFd>) {
+    pub(crate) fn release_kicked(&self, lock_files: &mut Vec<OwnedFd>) {
         let Some(kicked) = self.with_name(kick_marker::keys).filter(|keys| !keys.is_empty()) else { return };
         lock_files.retain(|file| !name_of(file).is_some_and(|name| kicked.contains(&Key::of(&name))));
         let _ = self.write(lock_files);
     }
 
     /// All holders have stopped.
-    pub fn remove(self) {
+    pub(crate) fn remove(self) {
         self.with_name(kick_marker::remove_all);
         let path = path_of(&self.file);
         // Emptied and closed first, as in `give_up`.
@@ -263,7 +263,7 @@ fn name_of(lock_file: &OwnedFd) -> Option<LockName> {
 
 /// Locks that stay closed since their daemon has died.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptLocks {
+pub(crate) struct KeptLocks {
     /// Which, as far as they are known.
     pub locks: Vec<LockName>,
     /// For how many more milliseconds at most.
@@ -272,7 +272,7 @@ pub struct KeptLocks {
 
 /// The keeper files of daemons that were killed together with their keepers.
 #[derive(Debug)]
-pub struct Crashed {
+pub(crate) struct Crashed {
     paths: Vec<PathBuf>,
     /// How long their holders may still work, in milliseconds.
     delay_ms: u64,
@@ -300,7 +300,7 @@ impl Crashed {
 
     /// Waits until the holders have stopped, and removes the files. No lock file may be collected
     /// before: a daemon that starts learns from them which names to withhold.
-    pub fn outwait(self) {
+    pub(crate) fn outwait(self) {
         std::thread::sleep(Duration::from_millis(self.delay_ms));
         self.paths.iter().for_each(|path| daemon_dir::remove(path));
     }
@@ -321,7 +321,7 @@ impl Files {
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
-    pub fn create_keeper_file(&self, delay_ms: u64) -> io::Result<KeeperFile> {
+    pub(crate) fn create_keeper_file(&self, delay_ms: u64) -> io::Result<KeeperFile> {
         Ok(KeeperFile {
             file: Some(self.locked_keeper_file(delay_ms)?).into(),
             delay_ms: delay_ms.into(),
@@ -337,7 +337,7 @@ impl Files {
     ///
     /// # Errors
     /// If the new one cannot be created, locked or written.
-    pub fn renew_keeper_file(&self, own: &KeeperFile) -> io::Result<()> {
+    pub(crate) fn renew_keeper_file(&self, own: &KeeperFile) -> io::Result<()> {
         let fresh = self.locked_keeper_file(own.delay_ms.load(Ordering::Relaxed))?;
         let spare = match &mut *locked(&own.file) {
             Some(old) => std::mem::replace(old, fresh),
@@ -374,7 +374,7 @@ impl Files {
     /// Looks for daemons that were killed together with their keepers. What cannot be read may be
     /// of such a one.
     #[must_use]
-    pub fn crashed(&self) -> Option<Crashed> {
+    pub(crate) fn crashed(&self) -> Option<Crashed> {
         let own = KeeperRecord::of_this_host(0);
         let orphans = self.is_in_roster().then(|| self.orphaned_name_lists().ok()).flatten();
         let has_roster = orphans.as_ref().is_some_and(Vec::is_empty);
@@ -427,7 +427,7 @@ impl Files {
     ///
     /// Its replacement withholds every name, since others may have deleted its lock files by now.
     /// Other hosts may find its file weeks later, and withhold only names whose lock files exist.
-    pub fn withhold(&self, crashed: &Crashed, delay_ms: u64) {
+    pub(crate) fn withhold(&self, crashed: &Crashed, delay_ms: u64) {
         let names = self.lock_names().and_then(Iterator::collect);
         let all = crashed.is_of_this_host || names.is_err();
         self.withheld.begin(WithheldNames { with_files: names.unwrap_or_default(), all }, now_ms() + delay_ms);
@@ -435,14 +435,14 @@ impl Files {
 
     /// For how many more milliseconds this daemon withholds a name, if it does.
     #[must_use]
-    pub fn withheld_ms(&self, name: &LockName) -> Option<u64> {
+    pub(crate) fn withheld_ms(&self, name: &LockName) -> Option<u64> {
         self.withheld.left_ms(name).max(self.roster.withheld_ms(name))
     }
 
     /// What the keepers of dead daemons keep, and what this daemon withholds. It is for show, and
     /// may wait for a file server.
     #[must_use]
-    pub fn kept_locks(&self) -> Vec<KeptLocks> {
+    pub(crate) fn kept_locks(&self) -> Vec<KeptLocks> {
         let mut kept: Vec<_> =
             self.roster.withheld().into_iter().map(|(locks, left_ms)| KeptLocks { locks, left_ms }).collect();
         if let Some((WithheldNames { with_files: names, .. }, left_ms)) = self.withheld.now() {

@@ -13,7 +13,7 @@ use crate::base::host::host_name;
 
 /// A daemon that runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LiveDaemon {
+pub(crate) struct LiveDaemon {
     /// Its host; empty if its file cannot be read just now.
     pub node: String,
     /// Its process, if that is known.
@@ -31,7 +31,7 @@ impl Files {
     ///
     /// # Errors
     /// If there may be more.
-    pub fn live_daemons(&self) -> io::Result<Vec<LiveDaemon>> {
+    pub(crate) fn live_daemons(&self) -> io::Result<Vec<LiveDaemon>> {
         // A daemon's socket comes after its keeper file and goes before it.
         let names = self.dir.names(&[""])?;
         let keepers = self.dir.names(&[KEEPER_PREFIX])?;
@@ -62,7 +62,7 @@ impl Files {
 
     /// What a daemon of this release says now; `None` if it has ended.
     #[must_use]
-    pub fn daemon_again(&self, daemon: LiveDaemon) -> Option<LiveDaemon> {
+    pub(crate) fn daemon_again(&self, daemon: LiveDaemon) -> Option<LiveDaemon> {
         let now = self.daemon_of(daemon.file.clone())?;
         Some(if now.node.is_empty() { daemon } else { now })
     }

@@ -26,7 +26,7 @@ const SUFFIX: &str = ".lck";
 
 /// The lock files of a directory.
 #[derive(Debug)]
-pub struct Files {
+pub(crate) struct Files {
     pub(crate) dir: DaemonDir,
     /// What is known of the server, if the directory is on a network file system.
     network: Option<Network>,
@@ -40,7 +40,7 @@ impl Files {
     /// directory is replaced, or a file system is mounted over it, the checks notice that instead
     /// of locking files that nobody else sees.
     #[must_use]
-    pub fn new(directory: PathBuf) -> Self {
+    pub(crate) fn new(directory: PathBuf) -> Self {
         Self::on(DaemonDir::new(directory, &Mount::Local), None)
     }
 
@@ -53,7 +53,7 @@ impl Files {
     /// What is known of the server, if the directory is on a network file system. There, every call
     /// may take as long as the server does not answer.
     #[must_use]
-    pub fn network(&self) -> Option<&Network> {
+    pub(crate) fn network(&self) -> Option<&Network> {
         self.network.as_ref()
     }
 
@@ -87,13 +87,13 @@ impl Files {
     ///
     /// # Errors
     /// If no file can be created.
-    pub fn time_ms(&self) -> io::Result<i64> {
+    pub(crate) fn time_ms(&self) -> io::Result<i64> {
         self.dir.time_ms()
     }
 
     /// The settings of names.
     #[must_use]
-    pub fn settings(&self) -> SettingsFiles<'_> {
+    pub(crate) fn settings(&self) -> SettingsFiles<'_> {
         SettingsFiles::new(&self.dir)
     }
 
@@ -104,7 +104,7 @@ impl Files {
 
     /// The lock directory.
     #[must_use]
-    pub fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.dir.lock_directory
     }
 
@@ -112,7 +112,7 @@ impl Files {
     ///
     /// # Errors
     /// Those of stat(2).
-    pub fn directory_id(&self) -> io::Result<FileId> {
+    pub(crate) fn directory_id(&self) -> io::Result<FileId> {
         Ok(FileId::from(&stat(self.directory())?))
     }
 
@@ -122,7 +122,7 @@ impl Files {
     ///
     /// # Errors
     /// Those of stat(2), also if there is no such directory yet.
-    pub fn shared_id(&self) -> io::Result<String> {
+    pub(crate) fn shared_id(&self) -> io::Result<String> {
         let place = match self.network {
             Some(_) => {
                 let (directory, folder) = (stat(self.directory())?, stat(&self.dir.path)?);
@@ -140,7 +140,7 @@ impl Files {
 
     /// The path of a name's lock file.
     #[must_use]
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         // With room for a slash and a NUL byte: a path is allocated once.
         let mut path = OsString::with_capacity(self.directory().as_os_str().len() + name.len() + SUFFIX.len() + 2);
         path.push(self.directory());
@@ -157,7 +157,7 @@ impl Files {
 
     /// The lock whose file has this name, if it is the name of a lock file.
     #[must_use]
-    pub fn name_of(file: &[u8]) -> Option<LockName> {
+    pub(crate) fn name_of(file: &[u8]) -> Option<LockName> {
         LockName::parse(file.strip_suffix(SUFFIX.as_bytes())?).ok()
     }
 }

@@ -26,13 +26,13 @@ static REFUSED: AtomicI32 = AtomicI32::new(-1);
 
 /// A descriptor is about to be closed, and something else needs its number more than a lock file.
 /// Without one, lock files may have any number again.
-pub fn refuse_to_locks(descriptor: Option<BorrowedFd<'_>>) {
+pub(crate) fn refuse_to_locks(descriptor: Option<BorrowedFd<'_>>) {
     REFUSED.store(descriptor.map_or(-1, |descriptor| descriptor.as_raw_fd()), Ordering::SeqCst);
 }
 
 /// An open lock file. Dropping it closes it, and the kernel drops its lock.
 #[derive(Debug)]
-pub struct OpenFile {
+pub(crate) struct OpenFile {
     /// Before the descriptor, so that it is dropped first.
     pub(super) kept: KeptUntilDropped,
     pub(super) descriptor: OwnedFd,
@@ -75,7 +75,7 @@ impl LockedSlots {
 
 /// What became of an operation on a lock file.
 #[derive(Debug)]
-pub struct Performed {
+pub(crate) struct Performed {
     /// The file, if it is open afterwards.
     pub file: Option<OpenFile>,
     /// What the engine learns.
@@ -192,7 +192,7 @@ impl OpenFile {
 
     /// Whether it has a lock, in whichever mode.
     #[must_use]
-    pub fn is_locked(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         self.locked.is_some()
     }
 
@@ -214,7 +214,7 @@ impl OpenFile {
 
     /// The mode of its lock.
     #[must_use]
-    pub fn locked(&self) -> Option<Mode> {
+    pub(crate) fn locked(&self) -> Option<Mode> {
         self.locked
     }
 }
@@ -259,7 +259,7 @@ impl OpenFile {
 /// the operation has to be carried out, and finds out why.
 impl OpenFile {
     /// Locks the file exclusively, if the name still means it.
-    pub fn lock_at_once(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn lock_at_once(&mut self, now_ms: u64) -> bool {
         if self.is_locked() || self.lock(Some(Mode::Exclusive), ALL, now_ms) != CallResult::Yes {
             return false;
         }
@@ -273,7 +273,7 @@ impl OpenFile {
 
     /// Unlocks the file. If the client asks or the lock was held for long, it first `looks` whether
     /// the file is still there.
-    pub fn unlock_at_once(&mut self, now_ms: u64, looks: bool) -> bool {
+    pub(crate) fn unlock_at_once(&mut self, now_ms: u64, looks: bool) -> bool {
         let looks = looks || self.was_locked_for_long(now_ms);
         let is_there = !looks || self.linked() == CallResult::Yes;
         is_there && self.lock(None, ALL, now_ms) == CallResult::Yes

@@ -16,7 +16,7 @@ use distrilock_protocol::name::LockName;
 impl Files {
     /// Carries out one operation: microseconds on a local file system, unless it takes a fence.
     #[must_use]
-    pub fn perform(&self, name: &LockName, op: FileOp, file: Option<OpenFile>) -> (Option<OpenFile>, Outcome) {
+    pub(crate) fn perform(&self, name: &LockName, op: FileOp, file: Option<OpenFile>) -> (Option<OpenFile>, Outcome) {
         let Performed { file, outcome, .. } = self.perform_and_look(name, op, file, None);
         (file, outcome)
     }
@@ -24,7 +24,7 @@ impl Files {
     /// Carries out one operation, and reports a file that was deleted although it was locked. A
     /// take of a pool follows its `plan`.
     #[must_use]
-    pub fn perform_and_look(
+    pub(crate) fn perform_and_look(
         &self,
         name: &LockName,
         op: FileOp,

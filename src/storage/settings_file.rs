@@ -30,13 +30,13 @@ const PAUSE_MS: RangeInclusive<u64> = 5..=49;
 
 /// The settings of a lock directory.
 #[derive(Clone, Copy, Debug)]
-pub struct SettingsFiles<'a> {
+pub(crate) struct SettingsFiles<'a> {
     dir: &'a DaemonDir,
 }
 
 /// Differs after each change, unless two come within one tick of the file system's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileVersion {
+pub(crate) struct FileVersion {
     inode: u64,
     bytes: u64,
     changed: (i64, u32),
@@ -44,7 +44,7 @@ pub struct FileVersion {
 
 /// What a whole copy says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Content {
+pub(crate) struct Content {
     /// Rises with each change; 0 before the first.
     pub revision: u64,
     /// Empty before the first change.
@@ -53,7 +53,7 @@ pub struct Content {
 
 /// What both copies say.
 #[derive(Debug)]
-pub struct Copies {
+pub(crate) struct Copies {
     /// The newest whole one; `None` if both are damaged.
     pub content: Option<Content>,
     /// Which one is damaged, missing or behind the other.
@@ -70,7 +70,7 @@ enum Found {
 
 /// The settings, locked against other writers.
 #[derive(Debug)]
-pub struct SettingsWriter<'a> {
+pub(crate) struct SettingsWriter<'a> {
     files: SettingsFiles<'a>,
     first: SharedFile,
     /// What they said when they were locked.
@@ -84,13 +84,13 @@ impl<'a> SettingsFiles<'a> {
 
     /// Where a copy is.
     #[must_use]
-    pub fn path(&self, copy: usize) -> PathBuf {
+    pub(crate) fn path(&self, copy: usize) -> PathBuf {
         self.dir.path.join(SETTINGS[copy])
     }
 
     /// Why names are refused if both copies are damaged, and what to do.
     #[must_use]
-    pub fn damage(&self) -> String {
+    pub(crate) fn damage(&self) -> String {
         format!(
             "{} and {} are both damaged, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
              delete both to do without pools and hosts",
@@ -103,7 +103,7 @@ impl<'a> SettingsFiles<'a> {
     ///
     /// # Errors
     /// Those of statx(2).
-    pub fn version(&self) -> io::Result<Option<FileVersion>> {
+    pub(crate) fn version(&self) -> io::Result<Option<FileVersion>> {
         let look = || version_of(&self.path(0))?.map_or_else(|| version_of(&self.path(1)), |found| Ok(Some(found)));
         match look()? {
             None if self.dir.is_remote => self.forget_absences().and_then(|()| look()),
@@ -113,26 +113,26 @@ impl<'a> SettingsFiles<'a> {
 
     /// The version of the second copy on a local file system, so that damage to it is noticed.
     #[must_use]
-    pub fn local_copy_version(&self) -> Option<FileVersion> {
+    pub(crate) fn local_copy_version(&self) -> Option<FileVersion> {
         if self.dir.is_remote { None } else { version_of(&self.path(1)).ok()? }
     }
 
     /// Whether the folder of the files exists.
     #[must_use]
-    pub fn has_folder(&self) -> bool {
+    pub(crate) fn has_folder(&self) -> bool {
         self.dir.folder().is_ok()
     }
 
     /// Whether settings were written, and both copies are gone.
     #[must_use]
-    pub fn have_vanished(&self) -> bool {
+    pub(crate) fn have_vanished(&self) -> bool {
         // In this order, since the first change writes the note last.
         self.is_noted() && matches!(self.version(), Ok(None))
     }
 
     /// What a daemon says that finds the settings gone, and has never read them.
     #[must_use]
-    pub fn loss(&self) -> String {
+    pub(crate) fn loss(&self) -> String {
         format!(
             "the settings have vanished, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
              delete {} to do without them",
@@ -147,7 +147,7 @@ impl<'a> SettingsFiles<'a> {
 
     /// Accepts that both copies were deleted. Returns whether there was a note of them. The note is
     /// emptied, because only its owner could delete it from a sticky directory.
-    pub fn clear_note(&self) -> bool {
+    pub(crate) fn clear_note(&self) -> bool {
         self.is_noted() && self.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(0)).is_ok()
     }
 
@@ -161,7 +161,7 @@ impl<'a> SettingsFiles<'a> {
     ///
     /// # Errors
     /// If one cannot be read, and may be the newer one.
-    pub fn read(&self) -> io::Result<Copies> {
+    pub(crate) fn read(&self) -> io::Result<Copies> {
         let copies = self.read_both(None)?;
         if copies.content.is_some() {
             return Ok(copies);
@@ -202,7 +202,7 @@ impl<'a> SettingsFiles<'a> {
     ///
     /// # Errors
     /// If they cannot be opened or read, or another writer takes too long.
-    pub fn lock(self) -> io::Result<SettingsWriter<'a>> {
+    pub(crate) fn lock(self) -> io::Result<SettingsWriter<'a>> {
         if self.version()?.is_none() {
             self.clear_note();
         }
@@ -228,7 +228,7 @@ impl SettingsWriter<'_> {
     ///
     /// # Errors
     /// If the first one could not be written.
-    pub fn write(self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
+    pub(crate) fn write(self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
         let framed = framed_text::text(HEAD, &[checked_line(revision).as_bytes(), text].concat());
         let write = |copy| match copy {
             0 => self.first.replace(&framed),

@@ -18,7 +18,7 @@ use distrilock_engine::Mode;
 ///
 /// # Errors
 /// If the file cannot be opened or locked.
-pub fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
+pub(crate) fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
     // Otherwise the lock might stay on this host, and prove nothing of the server.
     let mount = match path.parent().map(Mount::under) {
         Some(Err(MountError::Unreadable(error))) if is_shortage(&error) => return Err(error),
@@ -39,7 +39,7 @@ pub fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
 ///
 /// # Errors
 /// If it cannot be opened to read and write.
-pub fn open(path: &Path, mount: &Mount) -> io::Result<()> {
+pub(crate) fn open(path: &Path, mount: &Mount) -> io::Result<()> {
     // A delegation would outlive this descriptor, and cover the daemon's locks.
     safe_options(mount.open_flags()).write(true).open(path).map(drop)
 }

@@ -5,7 +5,7 @@
 //! sessions or messages.
 
 pub mod ids;
-pub mod journal;
-pub mod notify;
-pub mod sockets;
-pub mod store;
+pub(crate) mod journal;
+pub(crate) mod notify;
+pub(crate) mod sockets;
+pub(crate) mod store;

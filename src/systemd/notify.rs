@@ -43,7 +43,7 @@ const EXTEND_FOR_MAX: Duration = Duration::from_secs(600);
 
 /// Informs the service manager about the daemon; does nothing without one.
 #[derive(Debug, Default)]
-pub struct Notifier {
+pub(crate) struct Notifier {
     manager: Option<Manager>,
 }
 
@@ -65,7 +65,7 @@ impl Notifier {
     ///
     /// # Errors
     /// If the system has no resources for it just now.
-    pub fn from_env() -> io::Result<Self> {
+    pub(crate) fn from_env() -> io::Result<Self> {
         match std::env::var_os("NOTIFY_SOCKET") {
             Some(path) if !path.is_empty() => Self::to(Path::new(&path)),
             _ => Ok(Self::default()),
@@ -80,7 +80,7 @@ impl Notifier {
     /// # Errors
     /// If the system has no resources for it just now: a notifier that did nothing for that reason
     /// would lose `READY=1`, and the manager would end the daemon.
-    pub fn to(path: &Path) -> io::Result<Self> {
+    pub(crate) fn to(path: &Path) -> io::Result<Self> {
         match Manager::new(path) {
             Ok(manager) => Ok(Self { manager: Some(manager) }),
             Err(error) if is_shortage(&error) => Err(error),
@@ -92,19 +92,19 @@ impl Notifier {
     }
 
     /// Sends `READY=1`: the daemon serves. Waits for room for two seconds at most.
-    pub fn ready(&self) {
+    pub(crate) fn ready(&self) {
         self.send(&NotifyState::Ready);
     }
 
     /// Runs a part of the start that may take long, and meanwhile asks the manager for more time:
     /// `EXTEND_TIMEOUT_USEC=`, which takes effect when the service's TimeoutStartSec= has run out
     /// (sd_notify(3)).
-    pub fn while_starting<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn while_starting<T>(&self, work: impl FnOnce() -> T) -> T {
         self.ask_every(EXTEND_EVERY, work)
     }
 
     /// Asks the manager for more time to stop, likewise.
-    pub fn still_stopping(&self) {
+    pub(crate) fn still_stopping(&self) {
         self.send(&NotifyState::ExtendTimeoutUsec(EXTEND_BY_USEC));
     }
 
@@ -131,7 +131,7 @@ impl Notifier {
     }
 
     /// Sends `RELOADING=1`: the daemon reads files anew. [`ready`](Self::ready) follows.
-    pub fn reloading(&self) {
+    pub(crate) fn reloading(&self) {
         // Without the time, newer versions of systemd do not take it (sd_notify(3)).
         if let (Some(manager), Ok(now)) = (&self.manager, NotifyState::monotonic_usec_now())
             && let Err(error) = manager.send(&joined(&[NotifyState::Reloading, now]))
@@ -141,13 +141,13 @@ impl Notifier {
     }
 
     /// Sends `STOPPING=1`: the daemon has begun to stop.
-    pub fn stopping(&self) {
+    pub(crate) fn stopping(&self) {
         self.send(&NotifyState::Stopping);
     }
 
     /// Sends a line for `systemctl status`. Control characters become spaces, because a line break
     /// would begin another message.
-    pub fn status(&self, text: &str) {
+    pub(crate) fn status(&self, text: &str) {
         let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         self.send(&NotifyState::Status(&line));
     }
@@ -156,7 +156,7 @@ impl Notifier {
     /// systemd does not say how many it keeps (`FDSTORE`, systemd.exec(5)); the daemon then assumes
     /// that it keeps them, as its unit says.
     #[must_use]
-    pub fn keeps_descriptors(&self) -> bool {
+    pub(crate) fn keeps_descriptors(&self) -> bool {
         self.manager.is_some() && std::env::var_os("FDSTORE").is_none_or(|count| count != "0" && count != "1")
     }
 
@@ -165,7 +165,7 @@ impl Notifier {
     ///
     /// # Errors
     /// If the message cannot be sent.
-    pub fn keep(&self, name: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    pub(crate) fn keep(&self, name: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
         let message = joined(&[NotifyState::FdStore, NotifyState::FdName(name), NotifyState::Custom("FDPOLL=0")]);
         self.manager.as_ref().map_or(Ok(()), |manager| manager.send_and_wait(&message, descriptors))
     }
@@ -174,13 +174,13 @@ impl Notifier {
     ///
     /// # Errors
     /// If the message cannot be sent.
-    pub fn drop_kept(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn drop_kept(&self, name: &str) -> io::Result<()> {
         let message = joined(&[NotifyState::FdStoreRemove, NotifyState::FdName(name)]);
         self.manager.as_ref().map_or(Ok(()), |manager| manager.send_and_wait(&message, &[]))
     }
 
     /// Asks the manager to drop descriptors that the daemon does not know: `FDSTOREREMOVE=1`.
-    pub fn forget(&self, names: &[String]) {
+    pub(crate) fn forget(&self, names: &[String]) {
         for name in names {
             tracing::warn!("the service manager kept {name:?}, which this daemon does not know; it has been closed");
             if let Some(manager) = &self.manager
@@ -196,7 +196,7 @@ impl Notifier {
     ///
     /// # Errors
     /// If it cannot be asked, or does not answer in time.
-    pub fn barrier(&self) -> io::Result<()> {
+    pub(crate) fn barrier(&self) -> io::Result<()> {
         let Some(manager) = &self.manager else { return Ok(()) };
         let kept = locked(&manager.barrier).take();
         let (ours, theirs) = kept.map_or_else(|| pipe2(OFlag::O_CLOEXEC), Ok)?;
@@ -211,7 +211,7 @@ impl Notifier {
     }
 
     /// Sends `WATCHDOG=1`: the daemon is alive.
-    pub fn watchdog(&self) {
+    pub(crate) fn watchdog(&self) {
         self.send(&NotifyState::Watchdog);
     }
 
@@ -278,7 +278,7 @@ fn joined(states: &[NotifyState<'_>]) -> String {
 /// The interval of watchdog pings: half of `WATCHDOG_USEC`, as sd_watchdog_enabled(3) advises. None
 /// without a watchdog, or if it watches another process (`WATCHDOG_PID`).
 #[must_use]
-pub fn watchdog_interval() -> Option<Duration> {
+pub(crate) fn watchdog_interval() -> Option<Duration> {
     half(sd_notify::watchdog_enabled())
 }
 

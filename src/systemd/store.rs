@@ -31,7 +31,7 @@ use crate::base::clock::millis;
 use crate::base::sync::locked;
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.
-pub const NAME: &str = "store";
+pub(crate) const NAME: &str = "store";
 
 /// How many descriptors a message carries: the kernel takes 253 (SCM_MAX_FD).
 const DESCRIPTORS_PER_MESSAGE: usize = 250;
@@ -55,7 +55,7 @@ const STARTED_MODE: u32 = 0o400;
 
 /// The pair that the service manager keeps.
 #[derive(Debug)]
-pub struct Store {
+pub(crate) struct Store {
     ends: [OwnedFd; 2],
     /// Will have the bytes. It is made at the start, since descriptors may have run out at the end.
     memory: Mutex<Option<File>>,
@@ -72,7 +72,7 @@ fn memory() -> io::Result<File> {
 
 /// What is in the store.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Contents {
+pub(crate) enum Contents {
     /// Nothing that a process could continue.
     Nothing,
     /// What the previous process left.
@@ -91,7 +91,7 @@ pub enum Contents {
 
 /// The contents of the store cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// The previous process was killed in the middle.
     #[error("the previous process ended while it was handing over")]
     Cut,
@@ -108,7 +108,7 @@ impl Store {
     ///
     /// # Errors
     /// The names of everything that was passed, if it is not exactly one pair; all of it is closed.
-    pub fn of(stored: Vec<(String, OwnedFd)>) -> Result<Option<Self>, Vec<String>> {
+    pub(crate) fn of(stored: Vec<(String, OwnedFd)>) -> Result<Option<Self>, Vec<String>> {
         if stored.is_empty() {
             return Ok(None);
         }
@@ -118,7 +118,7 @@ impl Store {
 
     /// Opens the store only to inspect it; `None` if `stored` is not exactly one pair.
     #[must_use]
-    pub fn to_look_at(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
+    pub(crate) fn to_look_at(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
         Some(Self { ends: pair(stored)?, memory: Mutex::default() })
     }
 
@@ -131,7 +131,7 @@ impl Store {
     ///
     /// # Errors
     /// If the system refuses the pair, or the manager does not take the message.
-    pub fn new(notifier: &Notifier) -> io::Result<Option<Self>> {
+    pub(crate) fn new(notifier: &Notifier) -> io::Result<Option<Self>> {
         if !notifier.keeps_descriptors() {
             return Ok(None);
         }
@@ -147,7 +147,7 @@ impl Store {
     /// # Errors
     /// If the system refuses: too many descriptors of this user are in flight (RLIMIT_NOFILE), or
     /// the queue is full. The next process then gets [`StoreError::Cut`].
-    pub fn leave(
+    pub(crate) fn leave(
         &self,
         bytes: &[u8],
         sockets: &[OwnedFd],
@@ -175,7 +175,7 @@ impl Store {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn look(&self) -> io::Result<Contents> {
+    pub(crate) fn look(&self) -> io::Result<Contents> {
         let mut contents = Contents::Nothing;
         for end in &self.ends {
             let Some(first) = peek(end)? else { continue };
@@ -194,7 +194,7 @@ impl Store {
 
     /// Notes in what was left that a process begins to start. Returns whether one has before.
     #[must_use]
-    pub fn note_start(&self) -> bool {
+    pub(crate) fn note_start(&self) -> bool {
         let Some(memory) = self.ends.iter().find_map(|end| peek(end).ok()??.into_memory()) else {
             // What is there, if anything, has been given up.
             return true;
@@ -210,7 +210,7 @@ impl Store {
     ///
     /// # Errors
     /// If the system refuses.
-    pub fn hang_up(&self, free_at_ms: u64) -> io::Result<()> {
+    pub(crate) fn hang_up(&self, free_at_ms: u64) -> io::Result<()> {
         let Some(end) = self.ends.iter().find(|end| matches!(peek(end), Ok(Some(_)))) else { return Ok(()) };
         let _ = set_socket_send_buffer_size(end, QUEUE_BYTES);
         send(end, &[UNTIL, &free_at_ms.to_le_bytes()].concat(), &[])?;
@@ -229,7 +229,7 @@ impl Store {
     }
 
     /// Closes everything that is in the store.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         for end in &self.ends {
             while receive(end, RecvFlags::empty()).is_ok_and(|it| !it.word.is_empty() || !it.descriptors.is_empty()) {}
         }
@@ -240,7 +240,7 @@ impl Store {
     ///
     /// # Errors
     /// If it is incomplete.
-    pub fn take(&self) -> Result<Option<Vec<OwnedFd>>, StoreError> {
+    pub(crate) fn take(&self) -> Result<Option<Vec<OwnedFd>>, StoreError> {
         let mut messages = Vec::new();
         let mut failed = None;
         for end in &self.ends {

@@ -17,7 +17,7 @@ thread_local! {
 
 /// The counts of all threads.
 #[derive(Debug)]
-pub struct Counts(Box<[ThreadCounts]>);
+pub(crate) struct Counts(Box<[ThreadCounts]>);
 
 /// What requests are counted as: the ops of version 1, which those of version 0.1 are among, and
 /// what is no valid request.
@@ -68,7 +68,7 @@ const CALLS: Scale = Scale {
 
 /// How often something has taken how long, in seconds.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     /// How many were longer than the bound before, and not longer than this one. The last bound is
     /// infinite.
     pub buckets: Vec<(f64, u64)>,
@@ -79,13 +79,13 @@ pub struct Histogram {
 impl Histogram {
     /// How often it happened.
     #[must_use]
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
 
     /// How often it took longer than the first bound: for waits, a millisecond.
     #[must_use]
-    pub fn beyond_first(&self) -> u64 {
+    pub(crate) fn beyond_first(&self) -> u64 {
         self.buckets.iter().skip(1).map(|(_, count)| count).sum()
     }
 }
@@ -127,7 +127,7 @@ impl Times {
 
 /// From now on, this thread counts for itself. `number` is its place among the threads that serve
 /// connections.
-pub fn count_alone(number: usize) {
+pub(crate) fn count_alone(number: usize) {
     THREAD_INDEX.set(number + 1);
 }
 
@@ -143,13 +143,13 @@ impl Counts {
     }
 
     /// A request has come. `op` is a word of [`Op::WORDS`]; anything else is no valid request.
-    pub fn requested(&self, dialect: Dialect, op: &str) {
+    pub(crate) fn requested(&self, dialect: Dialect, op: &str) {
         let index = Op::WORDS.iter().position(|word| *word == op).unwrap_or(Op::WORDS.len());
         more(&self.own().requests[dialect as usize][index], 1);
     }
 
     /// A request was refused.
-    pub fn refused(&self, error: &ErrorWord) {
+    pub(crate) fn refused(&self, error: &ErrorWord) {
         let index = ErrorWord::WORDS.iter().position(|word| error == word).unwrap_or(ErrorWord::WORDS.len());
         more(&self.own().refusals[index], 1);
     }
@@ -177,7 +177,7 @@ impl Counts {
     }
 
     /// How often each op was asked for, in each dialect, if it ever was.
-    pub fn requests(&self) -> impl Iterator<Item = (&'static str, Dialect, u64)> {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&'static str, Dialect, u64)> {
         let ops = || Op::WORDS.into_iter().chain(["invalid"]).enumerate();
         let each = Dialect::ALL.into_iter().flat_map(move |dialect| ops().map(move |(index, op)| (index, op, dialect)));
         each.map(|(index, op, dialect)| (op, dialect, self.sum(|thread| &thread.requests[dialect as usize][index])))
@@ -185,7 +185,7 @@ impl Counts {
     }
 
     /// How often requests were refused, for each reason.
-    pub fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let words = ErrorWord::WORDS.iter().copied().chain(["other"]).enumerate();
         words.map(|(index, word)| (word, self.sum(|thread| &thread.refusals[index])))
     }
@@ -200,19 +200,19 @@ impl Counts {
 
     /// How long requests waited that were granted.
     #[must_use]
-    pub fn waits(&self) -> Histogram {
+    pub(crate) fn waits(&self) -> Histogram {
         self.histogram(&HOLDS, |thread| &thread.waits)
     }
 
     /// How long locks were held that are held no longer.
     #[must_use]
-    pub fn holds(&self) -> Histogram {
+    pub(crate) fn holds(&self) -> Histogram {
         self.histogram(&HOLDS, |thread| &thread.holds)
     }
 
     /// How long calls took that may wait for the storage.
     #[must_use]
-    pub fn calls(&self) -> Histogram {
+    pub(crate) fn calls(&self) -> Histogram {
         self.histogram(&CALLS, |thread| &thread.calls)
     }
 }

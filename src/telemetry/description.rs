@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use super::revocation::{Cause, ClientTiming, Delay, DelayCause, Revocation};
+pub(crate) use super::revocation::{Cause, ClientTiming, Delay, DelayCause, Revocation};
 use crate::access::Identity;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Introduction;

@@ -20,7 +20,7 @@ use distrilock_protocol::name::LockName;
 
 /// What can be logged too often, apart from failed file operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub(crate) enum Trouble {
     /// A connection had to wait for a descriptor.
     Exhausted,
     /// A listening socket failed.
@@ -75,7 +75,7 @@ const TROUBLES: [(Trouble, u32, Option<&str>); 15] = [
 
 /// Logs a few messages of each cause a minute, with the number of those that were held back.
 #[derive(Debug)]
-pub struct ThrottledLog {
+pub(crate) struct ThrottledLog {
     /// By cause: a client that asks for a lock file which is a directory must not hide that the
     /// disk is full. There are as many causes as the system has error numbers, at most.
     faults: Mutex<HashMap<Cause, Throttle>>,
@@ -103,7 +103,7 @@ impl fmt::Display for More {
 
 /// Who broke the protocol, or did not read.
 #[derive(Clone, Copy, Debug)]
-pub struct Offender<'a> {
+pub(crate) struct Offender<'a> {
     /// Its session.
     pub session: SessionId,
     /// Where it connected from.
@@ -140,7 +140,7 @@ impl ThrottledLog {
 
     /// New connections have to wait: what is left of the descriptors is kept for lock files, or
     /// there is none.
-    pub fn exhausted(&self, why: &dyn fmt::Display) {
+    pub(crate) fn exhausted(&self, why: &dyn fmt::Display) {
         if let Some(more) = self.pass(Trouble::Exhausted) {
             tracing::error!(
                 MESSAGE_ID = ids::DESCRIPTORS_EXHAUSTED,
@@ -151,7 +151,7 @@ impl ThrottledLog {
     }
 
     /// A connection was turned away.
-    pub fn turned_away(&self, sessions_max: usize, why: &dyn fmt::Display) {
+    pub(crate) fn turned_away(&self, sessions_max: usize, why: &dyn fmt::Display) {
         if let Some(more) = self.pass(Trouble::TurnedAway) {
             tracing::warn!(
                 MESSAGE_ID = ids::SESSION_LIMIT,
@@ -162,7 +162,7 @@ impl ThrottledLog {
     }
 
     /// A session kept its thread for long.
-    pub fn long_turn(&self, thread: usize, turn: Duration) {
+    pub(crate) fn long_turn(&self, thread: usize, turn: Duration) {
         if let Some(more) = self.pass(Trouble::LongTurn) {
             let ms = turn.as_millis();
             tracing::warn!(
@@ -175,7 +175,7 @@ impl ThrottledLog {
     }
 
     /// A listener fails.
-    pub fn accept_failed(&self, error: &std::io::Error) {
+    pub(crate) fn accept_failed(&self, error: &std::io::Error) {
         if let Some(more) = self.pass(Trouble::AcceptFailed) {
             tracing::error!(
                 "a listening socket fails: {error}; restart its unit ({more} more since this was last logged)"
@@ -195,7 +195,7 @@ impl ThrottledLog {
     }
 
     /// A session ends because its client broke the protocol, or does not read.
-    pub fn violation(&self, Offender { session, peer, dialect }: Offender<'_>, violation: &Violation) {
+    pub(crate) fn violation(&self, Offender { session, peer, dialect }: Offender<'_>, violation: &Violation) {
         let Some(more) = self.pass(trouble_of(violation)).map(More) else { return };
         match violation {
             Violation::SlowReader { .. } => tracing::warn!(
@@ -242,14 +242,14 @@ impl ThrottledLog {
     }
 
     /// A TLS connection ended, or did not come to be, for something that the client did.
-    pub fn tls_failed(&self, peer: &str, why: &dyn fmt::Display) {
+    pub(crate) fn tls_failed(&self, peer: &str, why: &dyn fmt::Display) {
         if let Some(more) = self.pass(Trouble::Tls).map(More) {
             tracing::warn!(MESSAGE_ID = ids::TLS_FAILED, PEER = peer, "no TLS connection with {peer}: {why}{more}");
         }
     }
 
     /// A connection cannot go to the next process of the daemon.
-    pub fn not_handed_over(&self, error: &std::io::Error) {
+    pub(crate) fn not_handed_over(&self, error: &std::io::Error) {
         if let Some(more) = self.pass(Trouble::NotHandedOver).map(More) {
             tracing::error!(MESSAGE_ID = ids::HAND_OVER_FAILED, "a session cannot be handed over: {error}{more}");
         }
@@ -262,14 +262,14 @@ impl ThrottledLog {
 
     /// How often something has happened since this process began, logged or not.
     #[must_use]
-    pub fn count(&self, trouble: Trouble) -> u64 {
+    pub(crate) fn count(&self, trouble: Trouble) -> u64 {
         self.troubles[trouble as usize].total()
     }
 
     /// How many file operations have failed, by their cause: the name of an error number, as in
     /// `ENOSPC`, or a word of our own.
     #[must_use]
-    pub fn faults(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn faults(&self) -> BTreeMap<String, u64> {
         let mut faults = BTreeMap::new();
         for (cause, throttle) in &*locked(&self.faults) {
             *faults.entry(word_of(*cause)).or_default() += throttle.total();

@@ -2,15 +2,15 @@
 //! would grant the same locks without it.
 
 pub(crate) mod backlog;
-pub mod counts;
-pub mod description;
+pub(crate) mod counts;
+pub(crate) mod description;
 pub(crate) mod history;
 pub(crate) mod history_event;
-pub mod log;
+pub(crate) mod log;
 pub(crate) mod problem;
 mod recent;
 mod revocation;
-pub mod stalls;
+pub(crate) mod stalls;
 mod throttle;
 
 use std::sync::OnceLock;
@@ -24,7 +24,7 @@ use stalls::Stalls;
 
 /// The daemon's log, metrics and history.
 #[derive(Debug)]
-pub struct Telemetry {
+pub(crate) struct Telemetry {
     /// Messages that could come in floods.
     pub log: ThrottledLog,
     /// How often things have happened.
@@ -42,7 +42,7 @@ pub struct Telemetry {
 impl Telemetry {
     /// Nothing has happened yet.
     #[must_use]
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         let threads = settings.threads();
         Self {
             log: ThrottledLog::default(),

@@ -9,7 +9,7 @@ use crate::base::clock::now_ms;
 
 /// The times of a client that has asked for a lock delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientTiming {
+pub(crate) struct ClientTiming {
     /// The longest silence that it tolerates, in milliseconds.
     pub silence_ms: u32,
     /// How long its program takes to stop, in milliseconds.
@@ -28,14 +28,14 @@ impl ClientTiming {
     /// How long its work may go on after the daemon last heard it, if it takes `stop_ms` to stop.
     /// The rate of each clock may be off by 0.1 % (docs/concepts/safety.md, "Timing").
     #[must_use]
-    pub fn delay_ms(&self, stop_ms: u64) -> u64 {
+    pub(crate) fn delay_ms(&self, stop_ms: u64) -> u64 {
         let ms = u64::from(self.silence_ms) + stop_ms;
         ms + ms.div_ceil(500)
     }
 
     /// When it has stopped at the latest, if nothing reaches it any more.
     #[must_use]
-    pub fn stopped_at_ms(&self, stop_ms: u64) -> u64 {
+    pub(crate) fn stopped_at_ms(&self, stop_ms: u64) -> u64 {
         self.heard_ms + self.delay_ms(stop_ms)
     }
 }
@@ -43,7 +43,7 @@ impl ClientTiming {
 /// Why a session has to end, as far as that decides how long it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub(crate) enum Cause {
     /// Somebody has named a time, which counts whatever the holder needs. Earlier releases know
     /// nothing else.
     #[default]
@@ -61,7 +61,7 @@ pub enum Cause {
 /// The end of a session. The session has some time to stop its work, and keeps its locks until
 /// then. Moments are in milliseconds on the clock that all processes share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revocation {
+pub(crate) struct Revocation {
     /// Who has ordered it.
     pub by: String,
     /// Why.
@@ -88,21 +88,21 @@ pub struct Revocation {
 impl Revocation {
     /// The end of a session, that many milliseconds from now.
     #[must_use]
-    pub fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
+    pub(crate) fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
         let (until_ms, replaced) = (now_ms().saturating_add(after_ms), cause == Cause::Replacement);
         Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0, proxy: None }
     }
 
     /// One that nobody has ordered.
     #[must_use]
-    pub fn of_daemon(cause: Cause, reason: &str, after_ms: u64) -> Self {
+    pub(crate) fn of_daemon(cause: Cause, reason: &str, after_ms: u64) -> Self {
         Self::new(cause, "the daemon".into(), reason.into(), after_ms)
     }
 
     /// Extends the times for a client, which may not be reached, and then works until its own
     /// deadline. That is waited for up to `delay_max_ms`.
     #[must_use]
-    pub fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
+    pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
         let mut fitted = self.clone();
         let Some(timing) = timing.filter(|_| self.cause != Cause::NamedTime) else { return fitted };
         if self.cause == Cause::Order {
@@ -115,31 +115,31 @@ impl Revocation {
 
     /// Returns the revocation as it stands once the client has said that it is stopping.
     #[must_use]
-    pub fn acknowledged(&self) -> Self {
+    pub(crate) fn acknowledged(&self) -> Self {
         Self { stopped_ms: self.stopped_ms.min(now_ms() + self.stop_ms), ..self.clone() }
     }
 
     /// How long the client is told that it still has, in milliseconds.
     #[must_use]
-    pub fn left_ms(&self) -> u64 {
+    pub(crate) fn left_ms(&self) -> u64 {
         self.until_ms.saturating_sub(now_ms())
     }
 
     /// How long the client had when it began, in milliseconds.
     #[must_use]
-    pub fn stop_ms(&self) -> u64 {
+    pub(crate) fn stop_ms(&self) -> u64 {
         self.stop_ms
     }
 
     /// When the session ends.
     #[must_use]
-    pub fn end_ms(&self) -> u64 {
+    pub(crate) fn end_ms(&self) -> u64 {
         self.until_ms.max(self.stopped_ms)
     }
 
     /// When the session ends, as an `Instant`. Calls may differ by up to a millisecond.
     #[must_use]
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.end_ms().saturating_sub(now_ms()))
     }
 }
@@ -152,7 +152,7 @@ impl fmt::Display for Revocation {
 
 /// Why a session keeps its locks although its work has to stop, and until when at the latest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delay {
+pub(crate) struct Delay {
     /// Why.
     pub cause: DelayCause,
     /// In milliseconds on the clock that all processes share.
@@ -163,7 +163,7 @@ pub struct Delay {
 
 /// Why a session's locks are delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DelayCause {
+pub(crate) enum DelayCause {
     /// Its connection broke.
     Connection,
     /// It has been told to stop.

@@ -16,12 +16,12 @@ thread_local! {
 
 /// The longest turns of all session threads.
 #[derive(Debug)]
-pub struct Stalls(Box<[ThreadStalls]>);
+pub(crate) struct Stalls(Box<[ThreadStalls]>);
 
 /// The longest turns of one session thread. Only this thread makes them longer.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct ThreadStalls {
+pub(crate) struct ThreadStalls {
     longest_us: AtomicU64,
     lately_us: AtomicU64,
 }
@@ -29,32 +29,32 @@ pub struct ThreadStalls {
 impl Stalls {
     /// For this many threads.
     #[must_use]
-    pub fn new(threads: usize) -> Self {
+    pub(crate) fn new(threads: usize) -> Self {
         Self((0..threads).map(|_| ThreadStalls::default()).collect())
     }
 
     /// Each thread's stalls.
     #[must_use]
-    pub fn threads(&self) -> &[ThreadStalls] {
+    pub(crate) fn threads(&self) -> &[ThreadStalls] {
         &self.0
     }
 
     /// The longest turn since the daemon started.
     #[must_use]
-    pub fn longest(&self) -> Duration {
+    pub(crate) fn longest(&self) -> Duration {
         self.0.iter().map(ThreadStalls::longest).max().unwrap_or_default()
     }
 
     /// The thread that has had the longest turn since this was last called, and the turn.
     #[must_use]
-    pub fn take_lately(&self) -> Option<(usize, Duration)> {
+    pub(crate) fn take_lately(&self) -> Option<(usize, Duration)> {
         self.0.iter().map(ThreadStalls::take_lately).enumerate().max_by_key(|(_, lately)| *lately)
     }
 }
 
 impl ThreadStalls {
     /// A turn of this thread ends, and the next one begins.
-    pub fn next(&self) {
+    pub(crate) fn next(&self) {
         let now = Instant::now();
         if let Some(begun) = BEGUN.replace(Some(now)) {
             self.took(now - begun);
@@ -71,7 +71,7 @@ impl ThreadStalls {
 
     /// The longest turn since the daemon started.
     #[must_use]
-    pub fn longest(&self) -> Duration {
+    pub(crate) fn longest(&self) -> Duration {
         Duration::from_micros(self.longest_us.load(Ordering::Relaxed))
     }
 
@@ -82,7 +82,7 @@ impl ThreadStalls {
 }
 
 /// A session thread wakes: its turn begins now, not when the previous one ended.
-pub fn begin() {
+pub(crate) fn begin() {
     BEGUN.set(Some(Instant::now()));
 }
 

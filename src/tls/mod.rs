@@ -26,12 +26,12 @@ use crate::base::pem::{self, Contents, PemError};
 use crate::base::sync::locked;
 use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;
-pub use certificate::Validity;
+pub(crate) use certificate::Validity;
 use clients::Clients;
 pub(crate) use name::hosts_of;
-pub use name::name_of;
-pub use paths::TlsPaths;
-pub use revocation::{revoked_by, serial_of};
+pub(crate) use name::name_of;
+pub(crate) use paths::TlsPaths;
+pub(crate) use revocation::{revoked_by, serial_of};
 
 /// A longer file is refused. Bundles of all public authorities have some 200 KiB, and revocation
 /// lists of large authorities some MiB.
@@ -39,7 +39,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// How long before its end a certificate is worth a warning: those that are renewed by themselves
 /// are new by then.
-pub const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
+pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// Why TLS connections cannot be served. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ pub enum TlsError {
 
 /// What TLS connections are made with.
 #[derive(Debug)]
-pub struct Tls {
+pub(crate) struct Tls {
     loaded: Mutex<Loaded>,
 }
 
@@ -96,7 +96,7 @@ impl Tls {
     ///
     /// # Errors
     /// If it is not there or cannot be used.
-    pub fn load(settings: &Settings) -> Result<Self, TlsError> {
+    pub(crate) fn load(settings: &Settings) -> Result<Self, TlsError> {
         Ok(Self { loaded: Mutex::new(Loaded::read(&TlsPaths::of(settings)?)?) })
     }
 
@@ -105,7 +105,7 @@ impl Tls {
     ///
     /// # Errors
     /// If it cannot be used, or has run out.
-    pub fn reload(&self) -> Result<(), TlsError> {
+    pub(crate) fn reload(&self) -> Result<(), TlsError> {
         let mut paths = locked(&self.loaded).paths.clone();
         paths.look_again();
         let loaded = Loaded::read(&paths)?;
@@ -118,19 +118,19 @@ impl Tls {
 
     /// What a connection that speaks lines is made with.
     #[must_use]
-    pub fn for_streams(&self) -> Arc<ServerConfig> {
+    pub(crate) fn for_streams(&self) -> Arc<ServerConfig> {
         Arc::clone(&locked(&self.loaded).streams)
     }
 
     /// What a connection that speaks HTTP and WebSocket is made with.
     #[must_use]
-    pub fn for_websockets(&self) -> Arc<ServerConfig> {
+    pub(crate) fn for_websockets(&self) -> Arc<ServerConfig> {
         Arc::clone(&locked(&self.loaded).websockets)
     }
 
     /// Whether a client without a certificate is refused.
     #[must_use]
-    pub fn knows_every_client(&self) -> bool {
+    pub(crate) fn knows_every_client(&self) -> bool {
         matches!(locked(&self.loaded).paths.clients, Some((_, ClientCertificates::Required)))
     }
 
@@ -145,7 +145,7 @@ impl Tls {
 
     /// Logs until when the certificate is valid, as a warning if that is soon. With `only_warn`, it
     /// logs nothing otherwise.
-    pub fn log_validity(&self, only_warn: bool) {
+    pub(crate) fn log_validity(&self, only_warn: bool) {
         let Loaded { paths, validity, clients, .. } = locked(&self.loaded).clone();
         for remark in clients.remarks(only_warn) {
             tracing::warn!("{remark}");
@@ -176,7 +176,7 @@ impl Tls {
 ///
 /// # Errors
 /// Why a daemon cannot use it.
-pub fn examine(settings: &Settings) -> Option<Result<Validity, TlsError>> {
+pub(crate) fn examine(settings: &Settings) -> Option<Result<Validity, TlsError>> {
     let examined = TlsPaths::of(settings).and_then(|paths| match Loaded::read(&paths) {
         Err(TlsError::Read { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => {
             validity_of(&certificates(&paths.certificate)?, &paths.certificate)
@@ -191,7 +191,7 @@ pub fn examine(settings: &Settings) -> Option<Result<Validity, TlsError>> {
 
 /// Why a client got no TLS connection.
 #[must_use]
-pub fn explained(error: &rustls::Error) -> String {
+pub(crate) fn explained(error: &rustls::Error) -> String {
     let about = if let rustls::Error::InvalidCertificate(why) = error { pem::about(why) } else { None };
     about.map_or_else(|| error.to_string(), |what| format!("the client's certificate {what}"))
 }
@@ -199,7 +199,7 @@ pub fn explained(error: &rustls::Error) -> String {
 /// Whether a daemon takes a certificate for that of a client, if it knows the authority with this
 /// certificate.
 #[must_use]
-pub fn is_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
+pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
     let mut authorities = RootCertStore::empty();
     let verifier = authorities.add(authority.into_owned()).ok().and_then(|()| {
         WebPkiClientVerifier::builder_with_provider(authorities.into(), Arc::new(provider())).build().ok()

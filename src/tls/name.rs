@@ -26,7 +26,7 @@ const IP_ADDRESS: u8 = 0x87;
 
 /// The name of a certificate's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnerName {
+pub(crate) struct OwnerName {
     /// The name. That of a host is in lower case.
     pub text: Box<str>,
     /// Whether it is the name of a host, in which letter case means nothing (RFC 4343).
@@ -37,7 +37,7 @@ pub struct OwnerName {
 /// e-mail address, or the most specific common name of its subject (RFC 2818, section 3.1). Returns
 /// `None` if it has none of these, or one that no list or log can show.
 #[must_use]
-pub fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
+pub(crate) fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
     let fields = signed_part(certificate)?;
     let names: Vec<Element<'_>> = alternative_names(fields).unwrap_or_default();
     let first = |tag| names.iter().find(|name| name.tag == tag).map(|name| name.content);

@@ -9,11 +9,11 @@ use super::TlsError;
 use crate::settings::{ClientCertificates, Settings};
 
 /// Where they are if neither the command line nor systemd says so.
-pub const DEFAULT_FOLDER: &str = "/etc/distrilock/tls";
+pub(crate) const DEFAULT_FOLDER: &str = "/etc/distrilock/tls";
 
 /// Files in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsPaths {
+pub(crate) struct TlsPaths {
     /// The certificate, and those between it and the authority that clients know.
     pub certificate: PathBuf,
     /// Its key.
@@ -33,7 +33,7 @@ impl TlsPaths {
     ///
     /// # Errors
     /// If clients are to have certificates, and nothing says from whom.
-    pub fn of(settings: &Settings) -> Result<Self, TlsError> {
+    pub(crate) fn of(settings: &Settings) -> Result<Self, TlsError> {
         // libsystemd ignores a path that is not UTF-8, and with it the authorities of clients.
         let directory =
             CredentialsLoader::path_from_env().or_else(|| env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from));
@@ -79,7 +79,7 @@ impl TlsPaths {
 
     /// Whether there is a certificate.
     #[must_use]
-    pub fn has_certificate(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         is_there(&self.certificate)
     }
 }

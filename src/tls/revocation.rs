@@ -49,7 +49,7 @@ fn shown(subject: Element<'_>) -> String {
 
 /// The serial number of a certificate, by which its authority revokes it.
 #[must_use]
-pub fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+pub(crate) fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let fields = signed_part(certificate)?;
     fields.elements().find(|field| field.tag == INTEGER).map(|serial| serial.content.to_vec())
 }
@@ -57,7 +57,7 @@ pub fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 /// The serial numbers on a revocation list, and since when each is revoked. Returns `None` if the
 /// list is of another authority than the one with this certificate.
 #[must_use]
-pub fn revoked_by(
+pub(crate) fn revoked_by(
     authority: &CertificateDer<'_>,
     list: &CertificateRevocationListDer<'_>,
 ) -> Option<Vec<(Vec<u8>, SystemTime)>> {

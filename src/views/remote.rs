@@ -16,7 +16,7 @@ use distrilock_protocol::v1::LockDelay;
 
 /// What other daemons show.
 #[derive(Debug, Default)]
-pub struct RemoteLocks {
+pub(crate) struct RemoteLocks {
     pub(crate) read: Option<Instant>,
     pub(crate) locks: BTreeMap<LockName, LockView>,
     /// The queues of these locks, unless a board may have left a part of one out.

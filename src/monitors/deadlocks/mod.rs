@@ -38,7 +38,7 @@ use lasting::{Evidence, Lasting, Verdict};
 
 /// The detector, and what sessions say to it.
 #[derive(Debug)]
-pub struct Deadlocks {
+pub(crate) struct Deadlocks {
     locks: Arc<Locks>,
     access: Arc<Access>,
     /// A session may have closed a cycle since the detector last began to read.
@@ -73,7 +73,7 @@ impl Deadlocks {
     ///
     /// The detector reads the flag before it locks the shards, and a session has locked its shard
     /// before it looks at the flag. So a session that finds the flag set is seen by the detector.
-    pub fn look(&self) {
+    pub(crate) fn look(&self) {
         if !self.wanted.load(Ordering::Relaxed) && !self.wanted.swap(true, Ordering::SeqCst) {
             self.wake();
         }

@@ -47,7 +47,7 @@ const FRESH: Duration = Duration::from_millis(BOARD_FRESH_MS);
 
 /// What sessions and the thread of the boards know of each other.
 #[derive(Debug)]
-pub struct Boards {
+pub(crate) struct Boards {
     locks: Arc<Locks>,
     telemetry: Arc<Telemetry>,
     /// This host's name.
@@ -116,7 +116,7 @@ impl Boards {
     /// What other daemons show, as far as it has been read. From now on it is read again for a
     /// while.
     #[must_use]
-    pub fn elsewhere(&self) -> Arc<RemoteLocks> {
+    pub(crate) fn elsewhere(&self) -> Arc<RemoteLocks> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
         self.last_read()
     }
@@ -181,12 +181,12 @@ impl Boards {
 
     /// How often this daemon has written its board, and how often that has failed.
     #[must_use]
-    pub fn writings(&self) -> (u64, u64) {
+    pub(crate) fn writings(&self) -> (u64, u64) {
         (self.written.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
 
     /// Waits until the boards of others are read, unless that was just now, or takes too long.
-    pub async fn read_soon(&self) {
+    pub(crate) async fn read_soon(&self) {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
         self.read_unless_fresh().await;
     }

@@ -17,7 +17,7 @@ use crate::access::Identity;
 use crate::base::shortage::is_shortage;
 use process::InProcess;
 pub(super) use process::Socket;
-pub use trial::{KernelTlsError, KernelTlsEvidence};
+pub(crate) use trial::{KernelTlsError, KernelTlsEvidence};
 
 /// Whether the kernel takes keys. It is asked once: looking for the module can take long.
 static KERNEL_SERVES: AtomicBool = AtomicBool::new(false);
@@ -29,7 +29,7 @@ static KERNEL_ASKED: AtomicBool = AtomicBool::new(false);
 ///
 /// # Errors
 /// Why this process will encrypt connections itself.
-pub fn try_kernel_tls(listener: &impl AsFd) -> Result<KernelTlsEvidence, KernelTlsError> {
+pub(crate) fn try_kernel_tls(listener: &impl AsFd) -> Result<KernelTlsEvidence, KernelTlsError> {
     let tried = trial::run(listener);
     KERNEL_SERVES.store(tried.is_ok(), Ordering::Relaxed);
     KERNEL_ASKED.store(true, Ordering::Relaxed);
@@ -56,7 +56,7 @@ fn give_up_kernel(error: &io::Error) {
 
 /// What lies between a TCP socket and its session.
 #[derive(Debug)]
-pub struct Layer {
+pub(crate) struct Layer {
     /// Who is at the other end.
     identity: Arc<Identity>,
     keys: Keys,

@@ -32,7 +32,7 @@ const READ_WITHIN: Duration = Duration::from_secs(2);
 
 /// How it is known that the kernel encrypts.
 #[derive(Debug)]
-pub enum KernelTlsEvidence {
+pub(crate) enum KernelTlsEvidence {
     /// It has exchanged records with rustls, with each cipher.
     Records,
     /// Its module has answered. This error has prevented a connection for a trial.
@@ -41,7 +41,7 @@ pub enum KernelTlsEvidence {
 
 /// Why the kernel gets no keys.
 #[derive(Debug, thiserror::Error)]
-pub enum KernelTlsError {
+pub(crate) enum KernelTlsError {
     #[error("run modprobe tls, and then restart the daemon")]
     NoModule,
     #[error("a trial with {suite:?} failed ({error}); it takes Linux 5.11 or later, with that cipher")]

@@ -27,7 +27,7 @@ use requests::{HandedBatch, HandedPrecedence, HandedRequest};
 
 /// A [`Session`] on its way to the next process.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct HandedSession {
+pub(crate) struct HandedSession {
     id: SessionId,
     codec: HandedCodec,
     held: Vec<LockName>,
@@ -70,17 +70,17 @@ pub struct HandedSession {
 impl HandedSession {
     /// Its identity.
     #[must_use]
-    pub fn id(&self) -> SessionId {
+    pub(crate) fn id(&self) -> SessionId {
         self.id
     }
 
     /// How it introduced itself.
-    pub fn introduction(&mut self) -> Option<Box<Introduction>> {
+    pub(crate) fn introduction(&mut self) -> Option<Box<Introduction>> {
         self.introduction.take()
     }
 
     /// The names that it has given its host.
-    pub fn host_names(&mut self) -> Option<Vec<String>> {
+    pub(crate) fn host_names(&mut self) -> Option<Vec<String>> {
         self.host_names.take()
     }
 }
@@ -89,7 +89,7 @@ impl Session {
     /// Whether it goes to the next process of the daemon: its connection must not be served any
     /// more.
     #[must_use]
-    pub fn hands_over(&self) -> bool {
+    pub(crate) fn hands_over(&self) -> bool {
         self.hands_over && self.is_left()
     }
 
@@ -99,7 +99,7 @@ impl Session {
     }
 
     /// Ends it, and tells the client so with everything it waits for: its connection cannot go on.
-    pub fn close(&mut self, reason: &str, out: &mut Vec<u8>) {
+    pub(crate) fn close(&mut self, reason: &str, out: &mut Vec<u8>) {
         // Nothing else is told to it. A goodbye would be answered before everything is released.
         self.work.clear();
         self.bye = None;
@@ -113,13 +113,13 @@ impl Session {
 
     /// Whether it has unfinished work for which nobody has to read.
     #[must_use]
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.work_needs() == Some(Needs::TimeSlice)
     }
 
     /// Whether it can be handed over: nothing that it asks is under way, except waits.
     #[must_use]
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         let waits = |pending: &Pending| match &pending.acquire {
             Some(acquire) => acquire.machine.is_at_rest(),
             None => pending.kind == RequestKind::Abandoned,
@@ -129,7 +129,7 @@ impl Session {
 
     /// Whether it holds, wants or asks about one of these names.
     #[must_use]
-    pub fn touches(&self, names: &BTreeSet<LockName>) -> bool {
+    pub(crate) fn touches(&self, names: &BTreeSet<LockName>) -> bool {
         let asked = self.requests.iter().map(|pending| &pending.name);
         self.held.iter().chain(asked).any(|name| names.contains(name))
             || names.iter().any(|name| self.requests.acquire_of(name).is_some())
@@ -137,7 +137,7 @@ impl Session {
 
     /// Its state for the next process.
     #[must_use]
-    pub fn hand_over(self) -> HandedSession {
+    pub(crate) fn hand_over(self) -> HandedSession {
         let (introduction, since_ms) = (self.mailbox.introduction(), self.mailbox.facts.since_ms());
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since_ms = self.mailbox.silent_since_ms();
@@ -171,7 +171,7 @@ impl Session {
 
     /// Continues a session that the previous process has handed over.
     #[must_use]
-    pub fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
+    pub(crate) fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
         let HandedSession { id, codec, held, pending, several, next_request, watches, revocation, .. } = handed;
         let session = Self::new(id, shared, mailbox, codec.into());
         let held = Held::from(held);

@@ -90,7 +90,7 @@ impl OpenFile {
 
     /// Locks the file exclusively and takes a fence from its block, if nothing has to be waited
     /// for. Otherwise the operation has to be carried out, and may find the file locked already.
-    pub fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
         self.block.as_ref().filter(|block| block.has_more())?;
         let is_held = match self.locked {
             Some(Mode::Exclusive) => self.check() == CallResult::Yes,
@@ -102,7 +102,7 @@ impl OpenFile {
 
     /// Takes a fence at once for the fast path, where a failure must leave the file unlocked: the
     /// request may be refused before any operation begins.
-    pub fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
         if self.is_locked() {
             return None;
         }

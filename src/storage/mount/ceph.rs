@@ -13,7 +13,7 @@ const SETTINGS: [&str; 2] = ["session_timeout ", "session_autoclose "];
 
 /// A mount of CephFS.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ceph {
+pub(crate) struct Ceph {
     /// What is mounted, as in `10.0.0.1:6789:/locks`.
     pub source: String,
     /// Where it is mounted.
@@ -30,7 +30,7 @@ impl Ceph {
     /// Whether locks on both mean the same. ceph-fuse calls itself the source of every mount, and
     /// locks end with it.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         let mounted = |mount: &Self| (!mount.by_kernel).then_some(mount.device);
         (self.by_kernel, &self.source, mounted(self)) == (other.by_kernel, &other.source, mounted(other))
     }
@@ -38,7 +38,7 @@ impl Ceph {
     /// For how long the cluster keeps the locks of a silent host, as far as the kernel tells: the
     /// least time of all clusters that it is a client of.
     #[must_use]
-    pub fn lease() -> Option<Duration> {
+    pub(crate) fn lease() -> Option<Duration> {
         let clients = fs::read_dir(CLIENTS).into_iter().flatten().filter_map(Result::ok);
         clients.filter_map(|client| lease_in(&client.path())).min()
     }

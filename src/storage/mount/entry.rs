@@ -74,13 +74,13 @@ pub(super) fn deepest<'a>(path: &Path, entries: impl Iterator<Item = &'a MountEn
 }
 
 /// The lease time of an NFSv4 mount, in seconds.
-pub fn lease_seconds(stats: &[u8], mount_point: &Path) -> Option<u64> {
+pub(crate) fn lease_seconds(stats: &[u8], mount_point: &Path) -> Option<u64> {
     // The kernel shows 0 until it has asked the server.
     number_after("lease_time=", stats, mount_point).filter(|seconds| *seconds > 0)
 }
 
 /// How often a call was made to the server of an NFSv4 mount.
-pub fn calls(name: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
+pub(crate) fn calls(name: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
     number_after(&format!(" {name}: "), stats, mount_point)
 }
 

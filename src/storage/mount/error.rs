@@ -38,7 +38,7 @@ pub enum MountError {
 
 /// Why a directory that looks local may not be. It is served with a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub(crate) struct Doubt {
     /// What could not be found out.
     pub found: String,
     /// What to do about it.

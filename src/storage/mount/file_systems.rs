@@ -9,7 +9,7 @@
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq)]
-pub struct FileSystem {
+pub(crate) struct FileSystem {
     /// Its types in /proc/self/mountinfo; for FUSE, what follows `fuse.` there.
     types: &'static [&'static str],
     /// It is meant only if it is mounted with one of these options. None: in any case.
@@ -24,7 +24,7 @@ pub struct FileSystem {
 
 /// Whether a file system may be under a lock directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// It belongs to this host alone.
     Local,
     /// The kernel shows itself in it, and nobody can create a lock file.
@@ -47,7 +47,7 @@ pub enum Verdict {
 
 /// What makes a file system share its locks, but is no mount option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Setting {
+pub(crate) enum Setting {
     /// The volume option `client.strict-locks` of GlusterFS.
     GlusterStrictLocks,
     /// `tuneUseGlobalFileLocks` in the configuration of a BeeGFS client.

@@ -20,11 +20,11 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
 use crate::base::shortage::unless_short;
-pub use ceph::Ceph;
+pub(crate) use ceph::Ceph;
 use entry::{MountEntry, entries, entries_of, entry_of};
-pub use entry::{calls, lease_seconds};
-pub use error::{Doubt, MountError};
-pub use file_systems::FileSystem;
+pub(crate) use entry::{calls, lease_seconds};
+pub(crate) use error::{Doubt, MountError};
+pub(crate) use file_systems::FileSystem;
 use file_systems::{UNCONFIRMED, UNTESTED, Verdict};
 use setting::IsSet;
 use unit::missing;
@@ -37,11 +37,11 @@ use unit::missing;
 pub const NO_DELEGATION: OFlag = OFlag::O_DIRECT;
 
 /// Where the kernel shows the lease time of each NFS mount, and counts its calls.
-pub const STATISTICS: &str = "/proc/self/mountstats";
+pub(crate) const STATISTICS: &str = "/proc/self/mountstats";
 
 /// The file system under a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mount {
+pub(crate) enum Mount {
     /// On a disk or in the memory of this host.
     Local,
     /// NFS version 4.
@@ -59,7 +59,7 @@ pub enum Mount {
 
 /// An NFSv4 mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Nfs4 {
+pub(crate) struct Nfs4 {
     /// The minor version: 0, 1 or 2.
     pub minor: u8,
     /// What is mounted, as in `server:/path`.
@@ -77,7 +77,7 @@ impl Nfs4 {
     /// mounts that are made in a container's network, from Linux 6.15 on (nfs(5),
     /// `fatal_neterrors`).
     #[must_use]
-    pub fn fatal_errors(&self) -> Option<&str> {
+    pub(crate) fn fatal_errors(&self) -> Option<&str> {
         let option = self.options.iter().find_map(|option| option.strip_prefix("fatal_neterrors="));
         option.filter(|errors| *errors != "none")
     }
@@ -85,7 +85,7 @@ impl Nfs4 {
     /// Whether the kernel silently takes lost locks again. `None` where that
     /// cannot be read, as in some containers.
     #[must_use]
-    pub fn recovers_lost_locks() -> Option<bool> {
+    pub(crate) fn recovers_lost_locks() -> Option<bool> {
         fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks").ok().map(|text| text.trim() != "N")
     }
 }
@@ -93,14 +93,14 @@ impl Nfs4 {
 impl Mount {
     /// The address of the NFS server, if it is one and the kernel reports it.
     #[must_use]
-    pub fn server(&self) -> &str {
+    pub(crate) fn server(&self) -> &str {
         let Self::Nfs4(nfs) = self else { return "" };
         nfs.options.iter().find_map(|option| option.strip_prefix("addr=")).unwrap_or_default()
     }
 
     /// The flag with which every file on it is opened to read and write.
     #[must_use]
-    pub fn open_flags(&self) -> OFlag {
+    pub(crate) fn open_flags(&self) -> OFlag {
         match self {
             Self::Nfs4(_) | Self::Ceph(_) => NO_DELEGATION,
             // There are no such delegations, and O_DIRECT may be refused.
@@ -110,7 +110,7 @@ impl Mount {
 
     /// Whether it can be of no use any more although nothing has changed in the table of mounts.
     #[must_use]
-    pub fn may_die(&self) -> bool {
+    pub(crate) fn may_die(&self) -> bool {
         matches!(self, Self::Ceph(ceph) if !ceph.by_kernel)
     }
 
@@ -118,7 +118,7 @@ impl Mount {
     ///
     /// # Errors
     /// If locks there cannot be trusted.
-    pub fn under(directory: &Path) -> Result<Self, MountError> {
+    pub(crate) fn under(directory: &Path) -> Result<Self, MountError> {
         Self::with_doubt(directory).map(|(mount, _)| mount)
     }
 
@@ -126,7 +126,7 @@ impl Mount {
     ///
     /// # Errors
     /// If locks there cannot be trusted.
-    pub fn with_doubt(directory: &Path) -> Result<(Self, Option<Doubt>), MountError> {
+    pub(crate) fn with_doubt(directory: &Path) -> Result<(Self, Option<Doubt>), MountError> {
         let entries = entries(&fs::read("/proc/self/mountinfo")?);
         let doubt = missing(directory, &entries)?;
         let stats = unless_short(fs::read(STATISTICS))?.unwrap_or_default();
@@ -153,7 +153,7 @@ impl Mount {
     /// # Errors
     /// If that cannot be found out just now: the system has no resources for it, or the directory
     /// does not answer.
-    pub fn changed(&self, directory: &Path, table: &mut fs::File) -> io::Result<Option<String>> {
+    pub(crate) fn changed(&self, directory: &Path, table: &mut fs::File) -> io::Result<Option<String>> {
         let looked = entries_of(table).map_err(MountError::from).and_then(|entries| {
             let now = judge(mounted(directory, &entries)?, &[])?;
             Ok((now, entries))
@@ -176,7 +176,7 @@ impl Mount {
 
     /// Whether locks on both mean the same.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Nfs4(one), Self::Nfs4(two)) => (one.minor, &one.source) == (two.minor, &two.source),
             (Self::Ceph(one), Self::Ceph(two)) => one.is_like(two),
@@ -187,7 +187,7 @@ impl Mount {
 
     /// Describes it for people.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Local => "a local file system".into(),
             Self::Nfs4(nfs) => format!("{} by NFS 4.{}", nfs.source, nfs.minor),
@@ -199,7 +199,7 @@ impl Mount {
 
     /// The word for it in the protocol and in logs.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self {
             Self::Local => "local",
             Self::Nfs4(_) => "nfs4",
@@ -215,7 +215,7 @@ fn is_gone(error: &io::Error) -> bool {
 
 /// Whether the path leads through a mount that cannot be looked at itself.
 #[must_use]
-pub fn has_died(path: &Path) -> bool {
+pub(crate) fn has_died(path: &Path) -> bool {
     let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let is_dead =
         |entry: &MountEntry| path.starts_with(&entry.mount_point) && fs::metadata(&entry.mount_point).is_err();

@@ -2,7 +2,7 @@
 
 /// What keeps the locks of a network file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backend {
+pub(crate) enum Backend {
     /// An NFSv4 server, with this minor version.
     Nfs4(u8),
     /// The metadata servers of CephFS.

@@ -32,7 +32,7 @@ const REMEDY: &str = "turn delegations off on the server, with sysctl fs.leases-
 
 /// What to do about delegations on a mount, whose server is not Linux if it grants them on NFS 4.0.
 #[must_use]
-pub fn remedy(nfs: &Nfs4) -> &'static str {
+pub(crate) fn remedy(nfs: &Nfs4) -> &'static str {
     if nfs.minor == 0 {
         "turn delegations off on the server: NFS 4.0 cannot decline them (docs/operating/nfs.md)"
     } else {
@@ -44,7 +44,7 @@ pub fn remedy(nfs: &Nfs4) -> &'static str {
 ///
 /// # Errors
 /// If files cannot be created or locked.
-pub fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
+pub(crate) fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     let dir = DaemonDir::new(directory, &Mount::Nfs4(nfs.clone()));
     dir.create()?;
     let name = daemon_dir::unique_name(daemon_dir::DELEGATION_PREFIX);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is known of this host's lease on the file server of one lock directory.
 #[derive(Debug)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// When the last read that was answered had been sent, on the clock of
     /// [`crate::base::clock`].
     heard_ms: AtomicU64,
@@ -51,7 +51,7 @@ impl Lease {
     /// Begins now: the server has just been heard. `silence_ms` has to be less than the server's
     /// lease time, by a margin that docs/concepts/safety.md gives.
     #[must_use]
-    pub fn new(now_ms: u64, silence_ms: u64) -> Self {
+    pub(crate) fn new(now_ms: u64, silence_ms: u64) -> Self {
         Self {
             heard_ms: AtomicU64::new(now_ms),
             epoch: AtomicU64::new(0),
@@ -62,13 +62,13 @@ impl Lease {
 
     /// After how many milliseconds of silence the lease is no longer relied on.
     #[must_use]
-    pub fn silence_ms(&self) -> u64 {
+    pub(crate) fn silence_ms(&self) -> u64 {
         self.silence_ms.load(Ordering::SeqCst)
     }
 
     /// The server's lease time has changed, and earlier proofs mean nothing. With 0, the lease is
     /// not relied on at all.
-    pub fn set_silence_ms(&self, silence_ms: u64) {
+    pub(crate) fn set_silence_ms(&self, silence_ms: u64) {
         // Before, so that a longer time revives no proof; after, so that none that was made in
         // between outlasts a shorter one.
         self.broken();
@@ -78,25 +78,25 @@ impl Lease {
 
     /// Whether any silence is tolerated.
     #[must_use]
-    pub fn is_relied_on(&self) -> bool {
+    pub(crate) fn is_relied_on(&self) -> bool {
         self.silence_ms() > 0
     }
 
     /// Continues where the previous process stopped. If the lease can have run out in between, the
     /// next read shows it.
-    pub fn take_over(&self, handed: HandedLease) {
+    pub(crate) fn take_over(&self, handed: HandedLease) {
         self.heard_ms.store(handed.heard_ms, Ordering::SeqCst);
         self.epoch.store(handed.epoch, Ordering::SeqCst);
     }
 
     /// What the next process has to know.
     #[must_use]
-    pub fn hand_over(&self) -> HandedLease {
+    pub(crate) fn hand_over(&self) -> HandedLease {
         HandedLease { heard_ms: self.heard_ms.load(Ordering::SeqCst), epoch: self.epoch() }
     }
 
     /// A read through a locked descriptor, sent at `sent_ms`, has been answered.
-    pub fn heard(&self, sent_ms: u64) {
+    pub(crate) fn heard(&self, sent_ms: u64) {
         // The break comes first: a thread that sees the end of a silence must also see that earlier
         // proofs mean nothing.
         if self.silent_ms(sent_ms) > self.silence_ms() {
@@ -106,44 +106,44 @@ impl Lease {
     }
 
     /// A lock turned out to be gone: whatever was locked before is in doubt.
-    pub fn broken(&self) {
+    pub(crate) fn broken(&self) {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The server may give locks to two hosts at once until this time: none is believed before it,
     /// and those from before this call have to be proven again.
-    pub fn doubt_until(&self, time_ms: u64) {
+    pub(crate) fn doubt_until(&self, time_ms: u64) {
         self.doubted_until_ms.fetch_max(time_ms, Ordering::SeqCst);
         self.broken();
     }
 
     /// For how many more milliseconds no lock is believed, whatever the server says.
     #[must_use]
-    pub fn doubted_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn doubted_ms(&self, now_ms: u64) -> u64 {
         self.doubted_until_ms.load(Ordering::SeqCst).saturating_sub(now_ms)
     }
 
     /// The number of the current stretch of time in which the lease did not run out.
     #[must_use]
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
 
     /// For how many milliseconds the server has not been heard.
     #[must_use]
-    pub fn silent_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn silent_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.heard_ms.load(Ordering::SeqCst))
     }
 
     /// For how many more milliseconds locks that were proven in this epoch are certainly held.
     #[must_use]
-    pub fn valid_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn valid_ms(&self, now_ms: u64) -> u64 {
         if self.doubted_ms(now_ms) > 0 { 0 } else { self.silence_ms().saturating_sub(self.silent_ms(now_ms)) }
     }
 
     /// Whether a lock that was proven in that epoch is certainly still held now.
     #[must_use]
-    pub fn is_unbroken_since(&self, epoch: u64, now_ms: u64) -> bool {
+    pub(crate) fn is_unbroken_since(&self, epoch: u64, now_ms: u64) -> bool {
         // In this order: a break between the two is seen, and so is one that a silence has caused.
         self.valid_ms(now_ms) > 0 && self.epoch() == epoch
     }

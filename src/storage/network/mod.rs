@@ -1,16 +1,16 @@
 //! [`Network`]: what all lock files of a directory on a network file system have in common.
 
-pub mod backend;
-pub mod delegations;
+pub(crate) mod backend;
+pub(crate) mod delegations;
 pub(super) mod earlier_releases;
 pub(super) mod executor;
-pub mod lease;
+pub(crate) mod lease;
 mod lease_time;
-pub mod presence;
-pub mod restarts;
-pub mod timing;
+pub(crate) mod presence;
+pub(crate) mod restarts;
+pub(crate) mod timing;
 mod unlink_guard;
-pub mod unlink_helper;
+pub(crate) mod unlink_helper;
 
 use std::fs::File;
 use std::io;
@@ -41,7 +41,7 @@ use unlink_guard::{UnlinkGuard, gate_failed};
 
 /// A network file system, as far as lock files are concerned.
 #[derive(Debug)]
-pub struct Network {
+pub(crate) struct Network {
     /// `None` where a read through a locked descriptor would prove nothing
     /// (docs/concepts/safety.md).
     lease: Option<Lease>,
@@ -60,7 +60,12 @@ impl Network {
     /// The file system `mount`. `directory_mode` is the lock directory's mode; `timing` is that of
     /// a server that grants leases.
     #[must_use]
-    pub fn new(mount: &Mount, directory_mode: u32, timing: Option<Timing>, restarts: Option<Arc<Restarts>>) -> Self {
+    pub(crate) fn new(
+        mount: &Mount,
+        directory_mode: u32,
+        timing: Option<Timing>,
+        restarts: Option<Arc<Restarts>>,
+    ) -> Self {
         let backend = match mount {
             Mount::Nfs4(nfs) => Backend::Nfs4(nfs.minor),
             Mount::Ceph(_) => Backend::Ceph,
@@ -114,25 +119,25 @@ impl Network {
 
     /// This host's locks are gone: closes the gate. On CephFS, as long as one of them stays there,
     /// no daemon of this host can use the gate.
-    pub fn leave_gate(&self) {
+    pub(crate) fn leave_gate(&self) {
         locked(&self.gate).leave();
     }
 
     /// This host's lease on the server, where it can be watched.
     #[must_use]
-    pub fn lease(&self) -> Option<&Lease> {
+    pub(crate) fn lease(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
     /// The times in force, where there is a lease.
     #[must_use]
-    pub fn timing(&self) -> Option<Timing> {
+    pub(crate) fn timing(&self) -> Option<Timing> {
         self.lease_time.as_ref().map(LeaseTime::timing)
     }
 
     /// Follows what may have changed with a restart of an NFS server: its lease time, and whether
     /// it grants delegations. This does not wait for the server.
-    pub fn follow_nfs_server(&self) {
+    pub(crate) fn follow_nfs_server(&self) {
         let Some(restarts) = &self.restarts else { return };
         self.read_lease_time(restarts.read_lease());
         delegations::look_again(restarts);
@@ -140,7 +145,7 @@ impl Network {
 
     /// Follows the timeouts of a CephFS where the kernel shows them, but only down: a longer one
     /// may be that of another cluster. This may wait for the kernel's client.
-    pub fn follow_ceph_cluster(&self) {
+    pub(crate) fn follow_ceph_cluster(&self) {
         if let (Backend::Ceph, Some(timing)) = (self.backend, self.timing())
             && let Some(shown) = Ceph::lease()
         {
@@ -155,7 +160,7 @@ impl Network {
     }
 
     /// Sessions of the previous process were told that they may take this long to stop.
-    pub fn promise_stop_time(&self, stop: Duration) {
+    pub(crate) fn promise_stop_time(&self, stop: Duration) {
         if let Some((time, lease)) = self.lease_time.as_ref().zip(self.lease.as_ref()) {
             time.promise(stop, lease);
         }
@@ -163,19 +168,19 @@ impl Network {
 
     /// The minor version of NFSv4, if it is that.
     #[must_use]
-    pub fn minor(&self) -> Option<u8> {
+    pub(crate) fn minor(&self) -> Option<u8> {
         if let Backend::Nfs4(minor) = self.backend { Some(minor) } else { None }
     }
 
     /// What keeps the locks.
     #[must_use]
-    pub fn backend(&self) -> Backend {
+    pub(crate) fn backend(&self) -> Backend {
         self.backend
     }
 
     /// The address of the NFS server, if it is one.
     #[must_use]
-    pub fn server(&self) -> &str {
+    pub(crate) fn server(&self) -> &str {
         &self.server
     }
 
@@ -209,7 +214,7 @@ impl Network {
 
     /// Believes no lock for a lease time, if the server has restarted in such a way that two hosts
     /// may get the same one.
-    pub fn look_for_restart(&self) {
+    pub(crate) fn look_for_restart(&self) {
         let Some((lease, restarts)) = self.lease.as_ref().zip(self.restarts.as_ref()) else { return };
         if let Some(restart) = restarts.unnoticed() {
             // The server may have come back with a longer lease, on which other hosts rely.
@@ -235,7 +240,7 @@ impl Network {
 
     /// Whether no lock is believed just now, whatever the server says.
     #[must_use]
-    pub fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| !lease.is_relied_on() || lease.doubted_ms(now_ms()) > 0)
     }
 
@@ -301,6 +306,6 @@ impl Network {
 
 /// Whether calls fail with this error when a file server has dropped what the host had open.
 #[must_use]
-pub fn may_be_dropped(error: &io::Error) -> bool {
+pub(crate) fn may_be_dropped(error: &io::Error) -> bool {
     matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::ESTALE | Errno::EBADF))
 }

@@ -43,7 +43,7 @@ const PRESENCE_BYTES_MAX: u64 = 4096;
 
 /// A daemon as others see it: the content of its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DaemonInfo {
+pub(crate) struct DaemonInfo {
     /// The host's name.
     pub node: String,
     /// What distinguishes two NFS clients that run at the same time: the kernel's boot and the
@@ -76,7 +76,7 @@ impl DaemonInfo {
     /// # Errors
     /// If the system has no resources for it just now. What is missing for another reason is left
     /// out.
-    pub fn of_this_process(directory: &Path, server: &str) -> io::Result<Self> {
+    pub(crate) fn of_this_process(directory: &Path, server: &str) -> io::Result<Self> {
         let node = host_name();
         let read = |path: &str| known(fs::read_to_string(path).map(|text| text.trim().to_owned()));
         // libsystemd's `get_boot` drops the errno, by which a shortage is known.
@@ -101,7 +101,7 @@ impl DaemonInfo {
     /// Whether another daemon's host introduces itself to the server by the same name, so that each
     /// wipes the other's locks.
     #[must_use]
-    pub fn clashes_with(&self, other: &Self) -> bool {
+    pub(crate) fn clashes_with(&self, other: &Self) -> bool {
         let one_mount = !self.mount.is_empty() && self.mount == other.mount;
         self.client == other.client && self.instance != other.instance && !one_mount
     }
@@ -114,14 +114,14 @@ fn known<T: Default>(value: io::Result<T>) -> io::Result<T> {
 
 /// This daemon's own file, locked.
 #[derive(Debug)]
-pub struct Presence {
+pub(crate) struct Presence {
     path: PathBuf,
     file: SharedFile,
 }
 
 /// Whether the server still knows the lock on a daemon's own file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PresenceLock {
+pub(crate) enum PresenceLock {
     /// It does.
     Known,
     /// It has forgotten the lock: every lock of this host is in doubt.
@@ -161,21 +161,21 @@ impl Presence {
     ///
     /// # Errors
     /// If the answer says nothing about the lock.
-    pub fn listen(&self, network: &Network) -> io::Result<PresenceLock> {
+    pub(crate) fn listen(&self, network: &Network) -> io::Result<PresenceLock> {
         let proven = network.prove(&self.file.0, Mode::Exclusive, ALL)?;
         Ok(if proven.is_some() { PresenceLock::Known } else { PresenceLock::Forgotten })
     }
 
     /// Where the file is.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
 
 /// The daemons of a directory.
 #[derive(Debug)]
-pub struct Others {
+pub(crate) struct Others {
     /// Those that were found to run.
     pub running: Vec<DaemonInfo>,
     /// False if there may be more. Hosts that wipe each other's locks cause that: their calls fail,

@@ -25,7 +25,7 @@ pub(super) const UNREAD: u64 = u64::MAX;
 
 /// The restarts of the server of one mount.
 #[derive(Debug)]
-pub struct Restarts {
+pub(crate) struct Restarts {
     /// Open all the time, so that the last descriptor does not decide.
     stats: Mutex<File>,
     pub(in crate::storage) directory: PathBuf,
@@ -47,7 +47,7 @@ impl Restarts {
     ///
     /// # Errors
     /// If the kernel's statistics of mounts cannot be read.
-    pub fn of(directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
+    pub(crate) fn of(directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
         Self::by(File::open(STATISTICS)?, directory, nfs, lease)
     }
 
@@ -71,19 +71,19 @@ impl Restarts {
 
     /// Whether the kernel shows restarts at all.
     #[must_use]
-    pub fn are_counted(&self) -> bool {
+    pub(crate) fn are_counted(&self) -> bool {
         self.are_counted
     }
 
     /// Says whether the server may grant delegations.
-    pub fn set_matter(&self, matter: bool) {
+    pub(crate) fn set_matter(&self, matter: bool) {
         self.matter.store(matter, Ordering::SeqCst);
     }
 
     /// For how long no lock is to be granted after a restart. All hosts that cannot reclaim their
     /// locks know by then that they have lost them.
     #[must_use]
-    pub fn lease(&self) -> Duration {
+    pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms.load(Ordering::SeqCst))
     }
 
@@ -97,7 +97,7 @@ impl Restarts {
     /// If the server grants delegations and may have restarted: what is to be
     /// [noticed](Self::notice) once nobody believes the locks any more.
     #[must_use]
-    pub fn unnoticed(&self) -> Option<u64> {
+    pub(crate) fn unnoticed(&self) -> Option<u64> {
         if !(self.are_counted && self.matter.load(Ordering::SeqCst)) {
             return None;
         }
@@ -122,7 +122,7 @@ impl Restarts {
     }
 
     /// The restart has had its consequences. Returns false if another thread has said that.
-    pub fn notice(&self, introductions: u64) -> bool {
+    pub(crate) fn notice(&self, introductions: u64) -> bool {
         self.noticed.swap(introductions, Ordering::SeqCst) != introductions
     }
 

@@ -34,7 +34,7 @@ const ERRNO_BASE: u8 = 100;
 /// If this process was started to delete a file, deletes it and returns the exit status. Programs
 /// that use lock files on a network file system call this before anything else.
 #[must_use]
-pub fn run_as_unlink_helper() -> Option<ExitCode> {
+pub(crate) fn run_as_unlink_helper() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next()? != WORD {
         return None;

@@ -20,7 +20,7 @@ impl Files {
     /// Admits a local file that has just been locked exclusively, or unlocks it and returns false.
     /// The operation then has to be carried out, and finds out why.
     #[inline]
-    pub fn admit_at_once(&self, name: &LockName, file: &mut OpenFile) -> bool {
+    pub(crate) fn admit_at_once(&self, name: &LockName, file: &mut OpenFile) -> bool {
         let is_admitted = self.admit(name, Some(file)).unwrap_or(false);
         if !is_admitted {
             file.listing = None;

@@ -113,7 +113,7 @@ impl Files {
     }
 
     /// Has the roster's thread end a name's delay after a crash, at all daemons.
-    pub fn end_crash_delay(&self, name: &LockName) {
+    pub(crate) fn end_crash_delay(&self, name: &LockName) {
         locked(&self.roster.kicked).insert(name.clone());
         self.roster.sweeper.wake();
     }

@@ -33,7 +33,7 @@ pub(super) fn alone_ms(is_remote: bool) -> u64 {
 impl Files {
     /// Joins the roster, with holders that may work on for `delay_ms`. Nothing happens if lock
     /// delays are off, or on a file system whose caches are unknown.
-    pub fn join_roster(&self, delay_ms: u64, delay_max_ms: u64) {
+    pub(crate) fn join_roster(&self, delay_ms: u64, delay_max_ms: u64) {
         if delay_max_ms == 0 || self.network().is_some_and(|network| network.backend() == Backend::Unknown) {
             return;
         }
@@ -48,7 +48,7 @@ impl Files {
     }
 
     /// A holder may work on for this long. The roster says so before the next grant.
-    pub fn raise_roster_delay(&self, delay_ms: u64) {
+    pub(crate) fn raise_roster_delay(&self, delay_ms: u64) {
         if self.roster.delay_ms.fetch_max(delay_ms, Ordering::SeqCst) < delay_ms {
             self.roster.sweeper.wake();
         }
@@ -56,18 +56,18 @@ impl Files {
 
     /// Why other daemons might not wait for this one's holders.
     #[must_use]
-    pub fn roster_fault(&self) -> Option<String> {
+    pub(crate) fn roster_fault(&self) -> Option<String> {
         locked(&self.roster.fault).clone()
     }
 
     /// Whether other daemons can tell which names this one has in use.
     #[must_use]
-    pub fn is_in_roster(&self) -> bool {
+    pub(crate) fn is_in_roster(&self) -> bool {
         self.roster.is_used() && self.roster_fault().is_none()
     }
 
     /// Leaves the roster: no holder is left, or the next process has them all.
-    pub fn leave_roster(&self) {
+    pub(crate) fn leave_roster(&self) {
         self.roster.delay_max_ms.store(0, Ordering::SeqCst);
         let open = self.roster.open.write().unwrap_or_else(PoisonError::into_inner).take();
         locked(&self.roster.own).file = None;
@@ -201,7 +201,7 @@ fn leave(table: &Table, index: usize) -> io::Result<u64> {
 }
 
 /// Leaves the roster in place of a dead daemon, whose holders have stopped.
-pub fn leave_as_keeper(table: OwnedFd, index: u16) {
+pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     let table = Table(SharedFile(table.into()));
     if let (Ok(id), Some(path)) = (leave(&table, index.into()), daemon_dir::path_of(&*table.0)) {
         daemon_dir::remove(&path.with_file_name(name_list::file_name(id)));

@@ -19,7 +19,7 @@ use crate::storage::network::Network;
 
 impl Files {
     /// Maintains the roster for as long as the process lives. Calls `checked` after each round.
-    pub fn maintain_roster(&self, checked: impl Fn()) -> ! {
+    pub(crate) fn maintain_roster(&self, checked: impl Fn()) -> ! {
         let roster = &self.roster;
         roster.sweeper.thread.get_or_init(thread::current);
         let sweep_ms = if self.network().is_some() { SWEEP_NETWORK_MS } else { SWEEP_MS };

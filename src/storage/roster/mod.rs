@@ -16,4 +16,4 @@ mod registration;
 pub(super) mod state;
 pub(super) mod table;
 
-pub use join::leave_as_keeper;
+pub(crate) use join::leave_as_keeper;

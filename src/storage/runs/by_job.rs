@@ -12,7 +12,7 @@ use distrilock_protocol::want::JobKey;
 
 /// The key of the job with these names, in whichever order. It is in files, so it never changes.
 #[must_use]
-pub fn job_key(names: &[LockName]) -> JobKey {
+pub(crate) fn job_key(names: &[LockName]) -> JobKey {
     let names: BTreeSet<&str> = names.iter().map(LockName::as_str).collect();
     JobKey(fnv1a(Vec::from_iter(names).join(",").as_bytes()))
 }

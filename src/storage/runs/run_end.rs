@@ -79,7 +79,7 @@ struct Written {
 
 /// Who tells how a run goes.
 #[derive(Clone, Copy, Debug)]
-pub struct Runner<'a> {
+pub(crate) struct Runner<'a> {
     /// The session.
     pub session: SessionId,
     /// The host that its `hello` has named.
@@ -90,7 +90,7 @@ pub struct Runner<'a> {
 
 /// The files of a name as they were read, for questions about one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RunFiles {
+pub(crate) struct RunFiles {
     now_ms: i64,
     stamp_ms: i64,
     latest: Written,
@@ -98,7 +98,7 @@ pub struct RunFiles {
 
 /// What the files of a name say of one job.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct JobRun<'a> {
+pub(crate) struct JobRun<'a> {
     /// How long ago its last run that counts began, in milliseconds.
     pub age_ms: Option<u64>,
     /// How long ago its latest run ended, and with which status.
@@ -110,7 +110,7 @@ pub struct JobRun<'a> {
 impl RunFiles {
     /// What they say of a job that has this name `alone`, or others too.
     #[must_use]
-    pub fn of_job(&self, job: JobKey, alone: bool) -> JobRun<'_> {
+    pub(crate) fn of_job(&self, job: JobKey, alone: bool) -> JobRun<'_> {
         let (run, age_ms) = (&self.latest, |moment_ms: i64| self.now_ms.abs_diff(moment_ms));
         let may_be_ours = run.began_ms > 0 && run.job.is_none_or(|key| key == job);
         // One name is enough to tell of an end, so that it must not be that of another job.
@@ -128,7 +128,7 @@ impl JobRun<'_> {
     /// Whether this session's hold is that of the latest run. It outlasts the run's recorded end if
     /// the command has left processes in the background.
     #[must_use]
-    pub fn is_run_by(&self, Runner { session, host, pid }: Runner<'_>, held_ms: u64) -> bool {
+    pub(crate) fn is_run_by(&self, Runner { session, host, pid }: Runner<'_>, held_ms: u64) -> bool {
         /// Holds and runs are timed by different clocks.
         const CLOCK_ERROR_MS: u64 = 1000;
         let Some((run, age_ms)) = self.latest.filter(|(run, _)| run.host.as_deref() == host) else { return false };
@@ -144,7 +144,7 @@ impl JobRun<'_> {
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunEnd {
+pub(crate) struct RunEnd {
     /// How long it took, in milliseconds.
     pub took_ms: u64,
     /// Its exit status, as a shell has it.
@@ -153,7 +153,7 @@ pub struct RunEnd {
 
 /// What is known of the runs under a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KnownRun {
+pub(crate) struct KnownRun {
     /// The last one that counts: how long ago it began, and how often there is to be one, in
     /// milliseconds; 0: nobody has said so.
     pub last: Option<(u64, u64)>,
@@ -187,7 +187,7 @@ impl KnownRun {
 
     /// Whether it has a time between runs. Other programs may remember runs, too.
     #[must_use]
-    pub fn is_of_job(&self) -> bool {
+    pub(crate) fn is_of_job(&self) -> bool {
         let of_latest = self.latest.as_ref().map(|latest| latest.period_ms);
         self.last.map(|(_, period_ms)| period_ms).into_iter().chain(of_latest).any(|period_ms| period_ms > 0)
     }
@@ -195,7 +195,7 @@ impl KnownRun {
 
 /// How the latest run goes or went.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LatestRun {
+pub(crate) struct LatestRun {
     /// How long ago it began, in milliseconds.
     pub age_ms: u64,
     /// How often there is to be one, in milliseconds; 0: nobody has said so.
@@ -257,7 +257,7 @@ impl Files {
     ///
     /// # Errors
     /// If it cannot be written. The stamp is there nevertheless.
-    pub fn keep_end(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
+    pub(crate) fn keep_end(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
         let file = NameFile::of(self, &ENDS, name);
         let kept = match run.state {
             None if run.is_forgotten() => update(&file, false, |_| Written { counts: true, ..Written::default() }),
@@ -325,7 +325,11 @@ impl Files {
     ///
     /// # Errors
     /// If a directory cannot be read, or the system has no resources just now.
-    pub fn runs(&self, now_ms: i64, mut between: impl FnMut()) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
+    pub(crate) fn runs(
+        &self,
+        now_ms: i64,
+        mut between: impl FnMut(),
+    ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
         let mut runs = BTreeMap::<LockName, KnownRun>::new();
         let mut unread = self.each_name_file(&STAMPS, |name, bytes| {
             runs.entry(name).or_default().add_stamp(bytes, now_ms);
@@ -343,7 +347,7 @@ impl Files {
     ///
     /// # Errors
     /// If one of its files cannot be read.
-    pub fn run(&self, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
+    pub(crate) fn run(&self, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
         let read = |kind| match NameFile::of(self, kind, name).read() {
             Err(error) if daemon_dir::is_no_file(&error) => Ok(Vec::new()),
             read => read.map(Option::unwrap_or_default),

@@ -22,7 +22,7 @@ use queue::Queue;
 use stderr::Lines;
 
 /// The target of the history's events, which are logged whatever the log's level is.
-pub const HISTORY_TARGET: &str = "distrilock_history";
+pub(crate) const HISTORY_TARGET: &str = "distrilock_history";
 
 /// Where journald reads messages with fields (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
 const SOCKET: &str = "/run/systemd/journal/socket";
