@@ -150,6 +150,7 @@ impl Session {
     fn cancel(&mut self, id: Option<&Id>, request: &Id, out: &mut Vec<u8>) {
         let waiting = self.requests.with_id(request).filter(|it| it.kind == RequestKind::Wait);
         let number = waiting.map(|pending| pending.number);
+        let is_batch = waiting.and_then(|it| it.acquire.as_ref()).is_some_and(|it| it.machine.is_batch);
         if let Some(number) = number {
             self.drive(number, AcquireInput::Cancel, out);
             // Its answer is the last one in the mailbox.
@@ -158,8 +159,8 @@ impl Session {
             }
         }
         // A request that the engine granted a moment before has been answered as well, but it was
-        // not cancelled.
-        let cancelled = number.is_some() && self.last_cancelled == number;
+        // not cancelled. A batch always is, whatever the notices have cancelled after it.
+        let cancelled = is_batch || number.is_some() && self.last_cancelled == number;
         self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled }), out);
     }
 
