@@ -172,7 +172,7 @@ pub(crate) const BOARD_NAMES_MAX: usize = 4096;
 /// How often a daemon looks for changed settings of names on a local file system, in milliseconds.
 pub(crate) const SETTINGS_POLL_MS: u64 = 1000;
 
-/// The same where each look is a call to a file server: as seldom as a change still arrives in 3 s.
+/// How often a file server is polled for settings: as seldom as a change still arrives in 3 s.
 pub(crate) const SETTINGS_NETWORK_POLL_MS: u64 = 2000;
 
 /// How soon a local look that has failed is repeated, in milliseconds.
@@ -353,8 +353,8 @@ pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8192;
 /// sent their request.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
 
-/// The same while only the reserve of descriptors is left: enough for those who watch over the
-/// daemon. Each has its descriptor for a moment.
+/// HTTP connections while only the reserve of descriptors is left: enough for monitoring.
+/// Each has its descriptor for a moment.
 pub(crate) const HTTP_CONNECTIONS_IN_RESERVE_MAX: usize = 4;
 
 /// How long the head of an HTTP request may take to arrive, in seconds: a client that trickles
@@ -662,7 +662,7 @@ pub(crate) const FENCE_WAIT_MS_MAX: u64 = 2000;
 /// shorter: threads that wait cannot serve others.
 pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
 
-/// The same right after a wait in vain. Requests that may wait try again and again, and must not
+/// The wait for the mark right after one that timed out. Waiting requests keep trying, and must not
 /// keep the threads from others for as long as that process is paused.
 pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;
 

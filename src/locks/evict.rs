@@ -18,7 +18,7 @@ impl Locks {
         Shards::all().any(|shard| self.submit_to_shard(shard, Input::Shed, Source::Daemon))
     }
 
-    /// The same, if that can help with this error. A released file has a descriptor, an inode and
+    /// Sheds a file if that helps with this error. A released file has a descriptor, an inode and
     /// perhaps a block; on a file server, also a lock, and a place among the files that this host
     /// may have open.
     pub(super) fn shed_for(self: &Arc<Self>, errno: Option<i32>) -> bool {

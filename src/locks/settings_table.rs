@@ -41,7 +41,7 @@ impl SettingsTable {
         Self { revision, names, patterns, pools_by_member, fault: None }
     }
 
-    /// The same as what was last known, since the settings cannot be read for this reason.
+    /// Marks the table as the last known one: the settings cannot be read for this reason.
     #[must_use]
     pub(crate) fn with_fault(self, fault: Option<String>) -> Self {
         Self { fault, ..self }

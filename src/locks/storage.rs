@@ -32,7 +32,7 @@ pub(crate) struct Storage {
     pub(crate) files: Files,
     /// The kind of file system, as the protocol calls it.
     kind: &'static str,
-    /// The same for all daemons of the directory, and for no others, if it is known.
+    /// An id that only the daemons of this directory share, if it is known.
     pub(crate) shared_id: OnceLock<String>,
     /// The times at the start, on a file server that grants leases.
     timing: Option<Timing>,

@@ -23,7 +23,7 @@ impl Part {
         Self { ranks, total: view.waiters_total }
     }
 
-    /// The same, of a lock whose times are moments on this host's clock.
+    /// This daemon's part of a lock whose times are moments on this host's clock.
     pub(super) fn of_moments(lock: &LockView) -> Self {
         let ranks = lock.waiters.iter().map(|waiter| rank(waiter.since_ms, waiter.priority)).collect();
         Self { ranks, total: lock.waiter_count() }

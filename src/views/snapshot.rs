@@ -36,7 +36,7 @@ type LocksByName = BTreeMap<LockName, Arc<LockView>>;
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     here: LocksByName,
-    /// The same with those of other daemons, and with places; `None`: that adds nothing.
+    /// The locks of all daemons, with places; `None` if that adds nothing to this daemon's.
     all: Option<LocksByName>,
     unlisted_here: usize,
     unlisted_elsewhere: usize,

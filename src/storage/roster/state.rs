@@ -25,7 +25,7 @@ pub(in crate::storage) struct Roster {
     pub(super) delay_max_ms: AtomicU64,
     /// How long this daemon's holders may work on after its death.
     pub(super) delay_ms: AtomicU64,
-    /// The same as of the last write.
+    /// The delay that was last written into the roster.
     pub(super) written_delay_ms: AtomicU64,
     /// One more than the lease's epoch in which the table was opened; 0 if it has to be opened.
     pub(super) opened_in: AtomicU64,
