@@ -431,7 +431,7 @@ pub(crate) const ROSTER_DAEMONS_MAX: usize = 512;
 /// How long a daemon that has found no other in the roster grants without looking again, in
 /// milliseconds. A new daemon waits that long, so all releases have to agree on it.
 pub(crate) const ALONE_MS: u64 = 10;
-/// [`ALONE_MS`] on a network file system, where each look is a call to the server.
+/// `ALONE_MS` on a network file system, where each look is a call to the server.
 pub const ALONE_NETWORK_MS: u64 = 250;
 
 /// The least time between two sweeps of released names from the roster, in milliseconds. A name

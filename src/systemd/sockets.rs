@@ -191,7 +191,7 @@ enum Use {
 /// sound only in a process with one thread, and a descriptor opened earlier could have a number
 /// that `LISTEN_FDS` announces but nobody passed.
 ///
-/// It adds copies of [`Passed::stored`] to `copies`, even if another descriptor does not fit: a
+/// It adds copies of `Passed::stored` to `copies`, even if another descriptor does not fit: a
 /// process that cannot start still has to look at the store.
 ///
 /// # Errors
