@@ -3,7 +3,9 @@
 //! never deleted.
 
 use std::collections::HashMap;
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 use nix::errno::Errno;
@@ -104,8 +106,13 @@ fn open(dir: &DaemonDir, backend: Backend, permissions: u32) -> io::Result<Share
     } else {
         (dir.folder()?, GATE)
     };
-    // A collector runs with its user's umask, which must not matter here.
-    let file = folder.open_for_all(name, permissions)?;
+    // A collector runs with its user's umask, which must not matter here. Unlike `open_for_all`,
+    // this fails if the mode cannot be set: other users could then open no lock file.
+    let file = match folder.create_new(name, permissions) {
+        Ok(file) => file.set_permissions(Permissions::from_mode(permissions)).map(|()| file)?,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => folder.open(name)?,
+        Err(error) => return Err(error),
+    };
     if !file.lock_range(Mode::Shared, (0, 1))? {
         return Err(Errno::EAGAIN.into());
     }
