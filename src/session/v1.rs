@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::acquire::reply::refusal_naming;
 use super::agreement::Agreement;
 use super::listing::PartialListing;
 use super::question::Question;
@@ -168,8 +169,7 @@ impl Session {
     fn release_all(&mut self, id: Option<Id>, locks: &[LockName], out: &mut Vec<u8>) {
         if let Some(lock) = locks.iter().find(|lock| !self.held.contains(lock)) {
             let message = format!("this session does not hold the lock {lock}; none was released");
-            let refusal = Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(ErrorWord::NotHeld, message) };
-            return self.send_refusal(id.as_ref(), refusal, out);
+            return self.send_refusal(id.as_ref(), refusal_naming(lock, ErrorWord::NotHeld, message), out);
         }
         let to = ReplyTo::ReleaseAll(Arc::new((id, locks.to_vec())));
         // `repeat_n` keeps no clone, so the last answer finds the only reference.

@@ -45,6 +45,6 @@ mod admission;
 mod driver;
 pub(super) mod machine;
 pub(super) mod replace;
-mod reply;
+pub(super) mod reply;
 #[cfg(test)]
 mod tests;

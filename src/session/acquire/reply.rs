@@ -183,7 +183,7 @@ pub(super) fn overlong_pool(batch: &Acquire) -> Option<&Part> {
 }
 
 /// A refusal that says which lock it is about.
-pub(super) fn refusal_naming(lock: &LockName, word: ErrorWord, message: String) -> Refusal<'_> {
+pub(in crate::session) fn refusal_naming(lock: &LockName, word: ErrorWord, message: String) -> Refusal<'_> {
     Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(word, message) }
 }
 
