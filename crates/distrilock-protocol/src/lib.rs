@@ -35,6 +35,7 @@ pub mod ids;
 pub mod limits;
 pub mod name;
 pub mod pool;
+pub mod selector;
 pub mod v0;
 pub mod v1;
 mod violation;

@@ -81,8 +81,12 @@ pub const SEQUENCE_MAX: u64 = (1 << 53) - 1;
 /// The largest size of a pool: a terabyte of memory, counted in megabytes.
 pub const POOL_SIZE_MAX: u32 = 1_000_000;
 
-/// Members of one pool: as many as a name can have slots.
-pub const MEMBERS_MAX: usize = 1024;
+/// Members of one pool. Each held member is a lock on the pool's file, and the kernel walks all
+/// locks of a file in each call.
+pub const MEMBERS_MAX: usize = 16_384;
+
+/// Members that one request can take: its grant lists them in one message.
+pub const MEMBERS_PER_REQUEST_MAX: u32 = 1024;
 
 /// The longest name of a member: the UUID of a GPU with its prefix, or a host name.
 pub const MEMBER_BYTES_MAX: usize = 64;

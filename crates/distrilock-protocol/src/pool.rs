@@ -35,10 +35,11 @@ impl Member {
     }
 }
 
-/// Labels for people: `board=rpi4 and ram=8`.
+/// A request's `where` for people: `board=rpi4 and ram=8`.
 #[must_use]
 pub fn labels_text(labels: &Labels) -> String {
-    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" and ")
+    let plain = || labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" and ");
+    crate::selector::describe(labels).unwrap_or_else(plain)
 }
 
 /// How much of a pool a request takes. It is packed so that a claim on any other lock is no larger
@@ -67,7 +68,7 @@ impl Take {
 pub struct Share {
     /// How many slots or members.
     pub take: u32,
-    /// The labels that were asked for.
+    /// The `where` of the request; see [`Selector`](crate::selector::Selector).
     #[serde(default, rename = "where", skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
     /// In a pool with a size: the first slot of each range, counted from 0, and how many it has.

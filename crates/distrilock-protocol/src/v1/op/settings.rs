@@ -27,6 +27,12 @@ pub struct NameSettings {
     /// The hosts that may hold it; none means all. `@NAME` stands for the hosts of that name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
+    /// Whether the first free member is granted, with 2 before 10. Otherwise members take turns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fixed_order: bool,
+    /// After how many failed jobs in a row a member is paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_after: Option<u32>,
     /// Its own pauses first, and then those of members, in their order. Of several pauses of the
     /// name or of one member, the one that ends last comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -86,6 +92,9 @@ pub struct Pause {
     /// When the pause ends by itself, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_unix_ms: Option<u64>,
+    /// The identities that may pass the pause, which makes it a reservation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<String>,
 }
 
 impl Pause {

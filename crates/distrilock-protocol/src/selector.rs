@@ -1,0 +1,175 @@
+//! [`Selector`]: which members of a pool a request can use.
+//!
+//! On the wire, all of it is in the flat map `where`, under keys that no label can have. A daemon
+//! of 0.4 therefore finds no such member and refuses, instead of ignoring a condition, and boards
+//! and handed-over state keep their formats.
+//!
+//! | key | value |
+//! |---|---|
+//! | a label | the value that it must have |
+//! | `@member` | the names of the members to choose from, with commas |
+//! | `@except` | the names of members to leave out, with commas |
+//! | `1/KEY` to `8/KEY` | one of the above, for one kind of member in a request for several kinds |
+//! | `1/@take` to `8/@take` | how many of that kind; `take` is their sum |
+
+use std::fmt;
+
+use crate::pool::Labels;
+
+/// How many kinds of member one request can ask of a pool.
+pub const KINDS_MAX: usize = 8;
+
+const MEMBER: &str = "@member";
+const EXCEPT: &str = "@except";
+const TAKE: &str = "@take";
+
+/// One kind of member, and how many of it a request wants.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Selector {
+    /// How many members.
+    pub take: u32,
+    /// The labels that each must have.
+    pub labels: Labels,
+    /// The members to choose from; none means all.
+    pub members: Vec<String>,
+    /// The members to leave out.
+    pub except: Vec<String>,
+}
+
+/// Why a `where` is not valid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum SelectorError {
+    #[error("\"where\" has the key {0:?}; besides labels, it can have {MEMBER} and {EXCEPT}")]
+    Key(String),
+    #[error("{0} in \"where\" has an empty name")]
+    EmptyName(String),
+    #[error("with several kinds, each key of \"where\" begins with the number of its kind, 1/ to {KINDS_MAX}/")]
+    Kinds,
+    #[error("each kind in \"where\" needs a {TAKE} of 1 or more, and \"take\" has to be their sum")]
+    Take,
+}
+
+impl Selector {
+    /// Any `take` members.
+    #[must_use]
+    pub fn new(take: u32) -> Self {
+        Self { take, labels: Labels::new(), members: Vec::new(), except: Vec::new() }
+    }
+
+    /// The kinds that a request's `take` and `where` ask for: at least one, in their order.
+    ///
+    /// # Errors
+    /// The first thing that is wrong with `where`.
+    pub fn parse(take: u32, conditions: &Labels) -> Result<Vec<Self>, SelectorError> {
+        let is_numbered = conditions.keys().any(|key| numbered(key).is_some());
+        let mut kinds = if is_numbered { Vec::new() } else { vec![Self::new(take)] };
+        for (key, value) in conditions {
+            let split = if is_numbered { numbered(key) } else { Some((1, key.as_str())) };
+            let (number, key) = split.filter(|it| (1..=KINDS_MAX).contains(&it.0)).ok_or(SelectorError::Kinds)?;
+            kinds.resize(kinds.len().max(number), Self::new(0));
+            let kind = &mut kinds[number - 1];
+            match key {
+                MEMBER => kind.members = names(key, value)?,
+                EXCEPT => kind.except = names(key, value)?,
+                TAKE if is_numbered => kind.take = value.parse().map_err(|_| SelectorError::Take)?,
+                _ if key.starts_with('@') => return Err(SelectorError::Key(key.to_owned())),
+                _ => drop(kind.labels.insert(key.to_owned(), value.clone())),
+            }
+        }
+        let sum = kinds.iter().try_fold(0, |sum: u32, kind| sum.checked_add(kind.take).filter(|_| kind.take > 0));
+        if sum == Some(take) { Ok(kinds) } else { Err(SelectorError::Take) }
+    }
+
+    /// The `take` and the `where` of a request for these kinds.
+    #[must_use]
+    pub fn encode(kinds: &[Self]) -> (u32, Labels) {
+        let mut conditions = Labels::new();
+        for (number, kind) in (1..).zip(kinds) {
+            let prefix = if kinds.len() > 1 { format!("{number}/") } else { String::new() };
+            let lists = [(MEMBER, &kind.members), (EXCEPT, &kind.except)];
+            let lists = lists.into_iter().filter(|it| !it.1.is_empty()).map(|(key, names)| (key, names.join(",")));
+            let labels = kind.labels.iter().map(|(key, value)| (key.as_str(), value.clone()));
+            let take = (kinds.len() > 1).then(|| (TAKE, kind.take.to_string()));
+            conditions.extend(labels.chain(lists).chain(take).map(|(key, value)| (format!("{prefix}{key}"), value)));
+        }
+        (kinds.iter().fold(0, |sum: u32, kind| sum.saturating_add(kind.take)), conditions)
+    }
+
+    /// Whether a member is of this kind.
+    #[must_use]
+    pub fn matches(&self, name: &str, labels: &Labels) -> bool {
+        self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+            && (self.members.is_empty() || self.members.iter().any(|it| it == name))
+            && self.except.iter().all(|it| it != name)
+    }
+
+    /// Whether every member is of this kind.
+    #[must_use]
+    pub fn is_any(&self) -> bool {
+        self.labels.is_empty() && self.members.is_empty() && self.except.is_empty()
+    }
+}
+
+/// The conditions, to follow "with" or "has": `board=rpi4 and a name other than rig2`.
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts: Vec<_> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        for (words, names) in [("the name", &self.members), ("a name other than", &self.except)] {
+            parts.extend((!names.is_empty()).then(|| format!("{words} {}", names.join(" or "))));
+        }
+        parts.extend(self.is_any().then(|| "any labels".to_owned()));
+        f.write_str(&parts.join(" and "))
+    }
+}
+
+/// A `where` for people, unless it is not valid.
+pub(crate) fn describe(conditions: &Labels) -> Option<String> {
+    let takes = conditions.iter().filter(|(key, _)| key.ends_with(TAKE)).filter_map(|(_, take)| take.parse().ok());
+    match &Selector::parse(takes.fold(0, u32::saturating_add).max(1), conditions).ok()?[..] {
+        [kind] => (!kind.is_any()).then(|| kind.to_string()),
+        kinds => Some(kinds.iter().map(|kind| format!("{kind} ({})", kind.take)).collect::<Vec<_>>().join(" plus ")),
+    }
+}
+
+fn numbered(key: &str) -> Option<(usize, &str)> {
+    let (number, key) = key.split_once('/').filter(|_| key.starts_with(|c: char| c.is_ascii_digit()))?;
+    Some((number.parse().ok()?, key))
+}
+
+fn names(key: &str, list: &str) -> Result<Vec<String>, SelectorError> {
+    let name = |name: &str| if name.is_empty() { Err(SelectorError::EmptyName(key.into())) } else { Ok(name.into()) };
+    list.split(',').map(name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn conditions(text: &str) -> Labels {
+        text.split_whitespace().map(|it| it.split_once('=').unwrap()).map(|(k, v)| (k.into(), v.into())).collect()
+    }
+
+    #[test]
+    fn a_where_is_written_as_it_was_read() {
+        for (take, text, words) in [
+            (2, "board=a @except=x,y", "board=a and a name other than x or y"),
+            (1, "@member=/dev/x", "the name /dev/x"),
+            (3, "1/@take=1 1/a/b=c 2/@take=2", "a/b=c (1) plus any labels (2)"),
+        ] {
+            let conditions = conditions(text);
+            assert_eq!(describe(&conditions).unwrap(), words);
+            assert_eq!(Selector::encode(&Selector::parse(take, &conditions).unwrap()), (take, conditions));
+        }
+    }
+
+    #[test]
+    fn no_condition_is_ignored() {
+        for text in ["@name=x", "@member=", "@except=a,", "@take=1", "1/a=b", "2/@take=1", "9/@take=1", "1/@take=1 a=b"]
+        {
+            assert!(Selector::parse(1, &conditions(text)).is_err(), "{text}");
+        }
+    }
+}
