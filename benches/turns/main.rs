@@ -9,18 +9,26 @@
 //! thread that is preempted has a longer turn: run it as root, which gives the daemon priority over
 //! its clients. What else interrupts it, such as the host of a virtual machine, can only make turns
 //! longer; so each scenario is played a few times, and the round with the shortest one counts.
+//!
+//! `--daemon PATH` measures another daemon than the one that cargo has built.
 
+#[path = "../pools/crowd.rs"]
+mod crowd;
 mod maxima;
+mod meter;
+#[path = "../pools/phases.rs"]
+mod phases;
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{Daemon, V1, connect, raise_descriptor_limit};
+use meter::{longest_turn, shown};
 use tempfile::TempDir;
 
 const GOAL: Duration = Duration::from_millis(10);
@@ -37,6 +45,8 @@ struct Size {
     many: usize,
     /// With as many waits as they may have.
     heavy: usize,
+    /// That hold a member of a pool, at two daemons. Twice as many wait.
+    members: usize,
 }
 
 /// A client that sends many requests at once.
@@ -276,6 +286,14 @@ fn drains(daemon: &Daemon, size: Size) {
     heavy.iter_mut().for_each(|client| client.receive(WAITS));
 }
 
+/// All phases of the benchmark `pools`, with a second daemon.
+fn large_pool(daemon: &Daemon, size: Size, selects: bool) {
+    let folder = TempDir::new().expect("a folder");
+    let peer = meter::start(Daemon::setup().directory(daemon.directory()), &folder.path().join("socket"));
+    let mut pool = phases::Pool::new([daemon, &peer], size.members, selects);
+    phases::PHASES.iter().for_each(|(_, phase)| phase(&mut pool));
+}
+
 /// Waits until nobody but the caller is left.
 fn free(daemon: &Daemon) {
     let mut client = V1::connect(&daemon.tcp());
@@ -295,7 +313,7 @@ const WITH_RULES: [Scenario; 3] = [
     ("everything that has a limit is at its limit, at the same time", maxima::everything),
 ];
 
-const SCENARIOS: [Scenario; 14] = [
+const SCENARIOS: [Scenario; 16] = [
     ("requests for 64 locks are refused, in sessions that acquire 900 others", refused_requests),
     ("requests for 64 new locks each are granted, and released", new_files),
     ("many readers enter after one release", readers_enter),
@@ -310,14 +328,11 @@ const SCENARIOS: [Scenario; 14] = [
     ("verify and peek of a lock that many share", looks),
     ("the sessions that share a lock are kicked", kicks),
     ("the daemon is drained while the heavy sessions wait, and thousands of locks are held", drains),
+    ("a large pool is applied, filled, queued for, paused, listed and left", |daemon, size| {
+        large_pool(daemon, size, false)
+    }),
+    ("the same pool, with a `where` for each member", |daemon, size| large_pool(daemon, size, true)),
 ];
-
-/// The longest turn that the daemon has reported, if that was a millisecond or more.
-fn longest_turn(daemon: &Daemon) -> Option<Duration> {
-    let reported = |line: &String| line.rsplit_once(", longest turn ")?.1.strip_suffix(" ms")?.parse::<f64>().ok();
-    let turn_ms = daemon.notices().iter().filter_map(reported).reduce(f64::max)?;
-    Some(Duration::from_secs_f64(turn_ms / 1000.0))
-}
 
 /// The longest time between two pings of the watchdog.
 fn longest_silence(daemon: &Daemon) -> Duration {
@@ -326,37 +341,17 @@ fn longest_silence(daemon: &Daemon) -> Duration {
     pings.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
 }
 
-/// The clients' work does not interrupt the daemon's, if this user may say so (sched(7)).
-const ALONE: &str = "chrt --fifo --pid 10 $$ 2>&-";
-
-/// Nor does the work of the daemon's other threads interrupt that of its session thread, as on a
-/// machine with a core for each.
-fn sessions_first(daemon: &Daemon) {
-    let tasks = std::fs::read_dir(format!("/proc/{}/task", daemon.pid())).expect("the daemon runs");
-    for task in tasks.map(|task| task.expect("it can be read").path()) {
-        if std::fs::read_to_string(task.join("comm")).is_ok_and(|name| name.starts_with("sessions-")) {
-            let thread = task.file_name().expect("it has a number");
-            // Not everybody may.
-            let _ = Command::new("chrt").args(["--fifo", "--pid", "20"]).arg(thread).stderr(Stdio::null()).status();
-        }
-    }
-}
-
 /// Plays a scenario. Returns the longest turn, the longest ping of somebody else, and the longest
 /// silence of the watchdog.
 fn play(play: fn(&Daemon, Size), size: Size, rules: Option<&str>) -> (Option<Duration>, Duration, Duration) {
     let folder = TempDir::new().expect("a folder");
-    let socket = format!("unix:{}", folder.path().join("socket").display());
-    let mut setup = Daemon::setup().script(ALONE).tcp("127.0.0.1:0").tcp(&socket).ws("127.0.0.1:0");
+    let mut setup = Daemon::setup().tcp("127.0.0.1:0").ws("127.0.0.1:0");
     if let Some(rules) = rules {
         let path = folder.path().join("access.toml");
         std::fs::write(&path, rules).expect("a file");
         setup = setup.script("set -- --revoke \"$@\"").flag("--access", &path.to_string_lossy());
     }
-    let setup = setup.environment("WATCHDOG_USEC", "200000");
-    let setup = setup.flag("--threads", "1").flag("--sessions", "100000").flag("--log", "warn");
-    let daemon = setup.flag("--waits", "100000000").flag("--locks", "100000000").start();
-    sessions_first(&daemon);
+    let daemon = meter::start(setup.environment("WATCHDOG_USEC", "200000"), &folder.path().join("socket"));
     let mut bystander = V1::connect(&daemon.tcp());
     let is_over = AtomicBool::new(false);
     let longest_ping = thread::scope(|scope| {
@@ -370,8 +365,10 @@ fn play(play: fn(&Daemon, Size), size: Size, rules: Option<&str>) -> (Option<Dur
             }
             longest
         });
-        play(&daemon, size);
+        // A scenario that fails must end the pings too.
+        let played = scope.spawn(|| play(&daemon, size)).join();
         is_over.store(true, Ordering::SeqCst);
+        played.expect("the scenario goes through");
         pings.join().expect("the bystander is served")
     });
     // The daemon reports once a second.
@@ -380,14 +377,20 @@ fn play(play: fn(&Daemon, Size), size: Size, rules: Option<&str>) -> (Option<Dur
 }
 
 fn main() -> ExitCode {
+    if crowd::run_as_relay() {
+        return ExitCode::SUCCESS;
+    }
     let has = |flag: &str| std::env::args().any(|word| word == flag);
     let hard = raise_descriptor_limit();
     // The daemon keeps an eighth of the descriptors for lock files.
     let most = usize::try_from((hard - hard / 8) / 2).unwrap_or(usize::MAX).saturating_sub(2000);
     // A queue has room for 8,192 requests.
-    let size = if has("--quick") { Size { many: 200, heavy: 4 } } else { Size { many: 8000, heavy: 200 } };
-    let size = Size { many: size.many.min(most), ..size };
-    println!("{} sessions, and {} with {WAITS} waits each; one session thread\n", size.many, size.heavy);
+    let (many, heavy, members) = if has("--quick") { (200, 4, 100) } else { (8000, 200, 10_000) };
+    let size = Size { many: most.min(many), heavy, members: phases::members_within_limit(members) };
+    println!(
+        "{} sessions, and {heavy} with {WAITS} waits each; pools of {}; one session thread\n",
+        size.many, size.members
+    );
     println!(
         "| what hostile clients do | longest turn | in the worst round | longest ping of another client | longest silence |"
     );
@@ -403,7 +406,6 @@ fn main() -> ExitCode {
         let mut plays: Vec<_> = (0..rounds).map(|_| play(scenario, size, rules)).collect();
         plays.sort_unstable();
         let (turn, ping, silence) = plays[0];
-        let shown = |turn: Option<Duration>| turn.map_or("< 1 ms".into(), |turn| format!("{turn:.1?}"));
         let most = plays.last().expect("there is a round").0;
         println!("| {name} | {} | {} | {ping:.1?} | {silence:.0?} |", shown(turn), shown(most));
         is_met &= turn.is_none_or(|turn| turn <= GOAL);
