@@ -569,6 +569,17 @@ pub(crate) const HISTORY_BACKLOG_MAX: usize = 4096;
 /// their ends.
 pub(crate) const HISTORY_OPEN_MAX: usize = 4096;
 
+/// Failed or replaced jobs of less than a second that a daemon records in a minute. A script that
+/// retries in a loop then takes no more room than one whose jobs last a second.
+pub(crate) const HISTORY_SHORT_PER_MINUTE_MAX: u32 = 120;
+/// Pauses and changes of settings that wait to be written: all members of the largest pool can be
+/// paused and resumed twice.
+pub(crate) const HISTORY_CHANGES_MAX: usize = 65_536;
+/// The names of members in one line of the history, which leaves half of it to the other texts.
+pub(crate) const HISTORY_LINE_MEMBERS_BYTES_MAX: usize = HISTORY_LINE_BYTES_MAX / 2;
+/// The names of members in one event of a reply, which has to fit a frame.
+pub(crate) const HISTORY_EVENT_MEMBERS_BYTES_MAX: usize = 56 * 1024;
+
 /// For how long the holds of a closed file count as going on, in milliseconds, until the next file
 /// has them: a restart, and a second.
 pub(crate) const HISTORY_CONTINUED_MS: u64 = 30_000;

@@ -1,53 +1,65 @@
 //! The names that a session holds.
 
+use std::collections::BTreeSet;
+
 use distrilock_protocol::name::LockName;
 
 /// A sorted list of names: a session holds so few that nothing else would be smaller or faster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Held(Vec<LockName>);
+pub(super) struct Held {
+    names: Vec<LockName>,
+    /// Those of them for which the client has sent `report`.
+    reported: BTreeSet<LockName>,
+}
 
 impl Held {
     pub(super) fn contains(&self, name: &LockName) -> bool {
-        self.0.binary_search(name).is_ok()
+        self.names.binary_search(name).is_ok()
     }
 
     pub(super) fn insert(&mut self, name: LockName) {
-        let Err(place) = self.0.binary_search(&name) else { return };
+        let Err(place) = self.names.binary_search(&name) else { return };
         // Most sessions hold one.
-        if self.0.capacity() == 0 {
-            self.0.reserve_exact(1);
+        if self.names.capacity() == 0 {
+            self.names.reserve_exact(1);
         }
-        self.0.insert(place, name);
+        self.names.insert(place, name);
     }
 
     pub(super) fn remove(&mut self, name: &LockName) {
-        let Ok(place) = self.0.binary_search(name) else { return };
-        self.0.remove(place);
-        if self.0.is_empty() {
-            self.0.shrink_to(1);
+        let Ok(place) = self.names.binary_search(name) else { return };
+        self.names.remove(place);
+        self.reported.remove(name);
+        if self.names.is_empty() {
+            self.names.shrink_to(1);
         }
     }
 
+    /// Records a `report` for a name that is held. Returns whether it is the first of this hold.
+    pub(super) fn report(&mut self, name: &LockName) -> bool {
+        self.reported.insert(name.clone())
+    }
+
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.names.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.names.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &LockName> {
-        self.0.iter()
+        self.names.iter()
     }
 
     /// The first name after this one, or the first of all.
     pub(super) fn next(&self, after: Option<&LockName>) -> Option<&LockName> {
-        self.0.get(after.map_or(0, |after| self.0.partition_point(|name| name <= after)))
+        self.names.get(after.map_or(0, |after| self.names.partition_point(|name| name <= after)))
     }
 
     /// All names, in order.
     pub(super) fn into_names(self) -> Vec<LockName> {
-        self.0
+        self.names
     }
 }
 
@@ -55,13 +67,12 @@ impl From<Vec<LockName>> for Held {
     fn from(mut names: Vec<LockName>) -> Self {
         names.sort_unstable();
         names.dedup();
-        Self(names)
+        Self { names, reported: BTreeSet::new() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::ops::Bound;
 
     use proptest::prelude::*;

@@ -28,6 +28,7 @@ mod listing;
 mod peek;
 mod pending;
 mod question;
+mod report;
 mod rights;
 mod stamps;
 #[cfg(test)]
@@ -324,6 +325,7 @@ impl Session {
     }
 
     fn handle(&mut self, notice: Notice, out: &mut Vec<u8>) {
+        self.mark_if_replaced(&notice);
         match notice {
             Notice::Answer { name, request, answer } => self.answered(&name, request, answer, out),
             Notice::Lost { name, reason } => {
@@ -424,6 +426,9 @@ impl Session {
     }
 
     fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
+        if matches!(input, Input::Advance { .. }) {
+            self.shared.telemetry.history.marks.inherits(name, self.id);
+        }
         self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         match self.reading {
             // All notices are read: those that others have posted before come first, in the

@@ -41,7 +41,7 @@ fn is_fence(token: &Token) -> bool {
 pub(super) fn is_about_held(op: &Op) -> bool {
     let is_of_lock =
         matches!(op, Op::Release(_) | Op::ReleaseAll(_) | Op::Verify(_) | Op::Stamp { .. } | Op::StampOfJob { .. });
-    is_of_lock || matches!(op, Op::Cancel(_) | Op::Stopping | Op::Restrict | Op::Ping | Op::Bye)
+    is_of_lock || matches!(op, Op::Report { .. } | Op::Cancel(_) | Op::Stopping | Op::Restrict | Op::Ping | Op::Bye)
 }
 
 impl Session {

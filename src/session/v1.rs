@@ -60,6 +60,7 @@ impl Session {
             }
             Op::Stamp { lock, run } => self.stamp(id, &lock, run, out),
             Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(super::stamps::of_job(&names, run)), out),
+            Op::Report { lock, status } => self.report(id, &lock, status, out),
             Op::PeekStamp { lock, names } => self.peek_stamp(id, lock, names, out),
             Op::Release(lock) => self.ask(&lock, RequestKind::Release, ReplyTo::V1(id), out, Input::Release),
             Op::Verify(lock) => self.ask(&lock, RequestKind::Verify, ReplyTo::V1(id), out, Input::Verify),

@@ -1,17 +1,19 @@
 //! [`Backlog`]: what has ended, and is still to be written to the history in the lock directory
 //! (decision 42).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use super::description::Description;
 use super::history_event::HistoryEvent;
+use super::settings_event::{SettingsEvent, of_edit};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
-use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
+use crate::base::wall_clock::unix_ms;
+use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_CHANGES_MAX, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
 use distrilock_engine::{Claim, SessionId, Want};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1;
+use distrilock_protocol::v1::{self, NameSettings};
 
 /// Something that has ended.
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(crate) enum Ending {
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     endings: Mutex<Endings>,
+    /// One change can pause thousands of members, so these may take several writes.
+    settings: Mutex<VecDeque<SettingsEvent>>,
     /// When a skip was last recorded, by lock and host.
     skips: Mutex<HashMap<(LockName, Option<String>), u64>>,
 }
@@ -75,8 +79,34 @@ impl Backlog {
         }
     }
 
+    /// Adds a change that `by` has made to the settings of one name.
+    pub(crate) fn add_edit(&self, old: Option<&NameSettings>, new: Option<&NameSettings>, by: &str) {
+        let Some(none) = old.or(new).map(|settings| NameSettings::new(&settings.name)) else { return };
+        self.add_settings(of_edit(old.unwrap_or(&none), new.unwrap_or(&none), by, unix_ms()));
+    }
+
+    pub(crate) fn add_settings(&self, events: Vec<SettingsEvent>) {
+        let mut settings = locked(&self.settings);
+        settings.extend(events);
+        if settings.len() > HISTORY_CHANGES_MAX {
+            settings.truncate(HISTORY_CHANGES_MAX);
+            self.miss();
+        }
+    }
+
+    pub(crate) fn next_of_settings(&self) -> Option<SettingsEvent> {
+        locked(&self.settings).pop_front()
+    }
+
+    /// Counts an event for which there is no room.
+    pub(super) fn miss(&self) {
+        locked(&self.endings).missed += 1;
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        locked(&self.endings).list.is_empty()
+        let has_settings = !locked(&self.settings).is_empty();
+        let endings = locked(&self.endings);
+        !has_settings && endings.list.is_empty() && endings.missed == 0
     }
 
     pub(crate) fn take(&self) -> Endings {

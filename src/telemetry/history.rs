@@ -15,11 +15,12 @@ use std::sync::{Arc, Mutex};
 use super::backlog::Backlog;
 use super::description::{Description, Revocation};
 use super::history_event::HistoryEvent;
+use super::marks::{Mark, Marks};
 use super::recent::Recent;
 use super::throttle::Throttle;
 use crate::base::session_label::label_parts;
 use crate::base::sync::locked;
-use crate::limits::{HISTORY_FROM_MS, HISTORY_PER_MINUTE_MAX};
+use crate::limits::{HISTORY_FROM_MS, HISTORY_PER_MINUTE_MAX, HISTORY_SHORT_PER_MINUTE_MAX};
 use crate::settings::Audit;
 use crate::systemd::ids;
 use crate::systemd::journal::HISTORY_TARGET;
@@ -36,6 +37,9 @@ pub(crate) struct History {
     gave_up: Throttle,
     sessions: Throttle,
     revocations: Throttle,
+    /// Failed and replaced jobs that the lock directory gets although they were short.
+    short: Throttle,
+    pub(crate) marks: Marks,
     deferred: Mutex<Deferred>,
     pub(crate) recent: Recent,
     /// What is still to be written to the lock directory.
@@ -67,6 +71,8 @@ impl History {
             gave_up: budget(),
             sessions: budget(),
             revocations: budget(),
+            short: Throttle::new(HISTORY_SHORT_PER_MINUTE_MAX),
+            marks: Marks::default(),
             deferred: Mutex::default(),
             recent: Recent::default(),
             backlog: Backlog::default(),
@@ -74,7 +80,7 @@ impl History {
     }
 
     /// Records a grant or an end. Returns the event if the caller must [log](Self::log) it, after
-    /// unlocking its shard. `describe` is called only if a sink takes the event.
+    /// unlocking its shard. `describe` is called only if a sink may take the event.
     #[inline]
     pub(crate) fn record(
         &self,
@@ -82,12 +88,48 @@ impl History {
         past: Past,
         describe: impl FnOnce() -> (Description, Claim),
     ) -> Option<Admitted> {
+        if self.marks.may_have(name) {
+            return self.record_marked(name, past, describe());
+        }
         if !reaches(&past, self.from_ms.min(HISTORY_FROM_MS)) {
             return None;
         }
+        self.distribute(name, past, Mark::default(), describe)
+    }
+
+    #[cold]
+    fn record_marked(
+        &self,
+        name: &LockName,
+        mut past: Past,
+        (who, mut claim): (Description, Claim),
+    ) -> Option<Admitted> {
+        let is_grant = matches!(past, Past::Granted { .. });
+        let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
+        let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
+        let (Past::Granted { waited_ms } | Past::Ended { waited_ms, .. } | Past::GaveUp { waited_ms, .. }) = &mut past;
+        *waited_ms = waited_ms.saturating_sub(inherited_ms);
+        self.distribute(name, past, mark, || (who, claim))
+    }
+
+    /// Records the exit status of a holder's job. A failure counts however short the hold is.
+    pub(crate) fn reported(&self, name: &LockName, session: SessionId, status: u8) {
+        self.backlog.add_status(name, session, status);
+        if status != 0 {
+            self.marks.failed(name, session);
+        }
+    }
+
+    fn distribute(
+        &self,
+        name: &LockName,
+        past: Past,
+        mark: Mark,
+        describe: impl FnOnce() -> (Description, Claim),
+    ) -> Option<Admitted> {
         let event = LazyCell::new(|| {
             let (who, claim) = describe();
-            Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who))
+            Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
         });
         let (throttle, is_end) = match past {
             Past::Granted { .. } => (&self.granted, false),
@@ -96,6 +138,11 @@ impl History {
         };
         if is_end && reaches(&past, HISTORY_FROM_MS) {
             self.backlog.add(|| Arc::clone(&event));
+        } else if is_end && (mark.has_failed || mark.is_replaced) {
+            match self.short.pass() {
+                Some(_) => self.backlog.add(|| Arc::clone(&event)),
+                None => self.backlog.miss(),
+            }
         }
         let missed = reaches(&past, self.from_ms).then(|| throttle.pass())?;
         if is_end && missed.is_none() {

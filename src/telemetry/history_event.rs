@@ -29,6 +29,8 @@ pub(crate) struct HistoryEvent {
     pub(crate) held_ms: Option<u64>,
     /// How it ended, for people; `None` while it lasts.
     pub(crate) ended: Option<String>,
+    /// Whether a newer request has ended it.
+    pub(crate) is_replaced: bool,
     /// Set if the hold ended with its daemon's process, which could not record that.
     pub(crate) orphan: Option<Orphan>,
 }
@@ -54,6 +56,7 @@ impl HistoryEvent {
             waited_ms: Some(claim.waited_ms),
             held_ms: is_held.then_some(0),
             ended: None,
+            is_replaced: false,
             orphan: None,
             name,
             claim,
@@ -61,15 +64,17 @@ impl HistoryEvent {
     }
 
     /// Creates the event of a grant or an end that the engine reports.
-    pub(super) fn of_past(name: LockName, claim: Claim, past: Past, who: Description) -> Self {
+    pub(super) fn of_past(name: LockName, claim: Claim, past: Past, who: Description, is_replaced: bool) -> Self {
         let (waited_ms, held_ms, ended) = match past {
             Past::Granted { waited_ms } => (waited_ms, Some(0), None),
             Past::Ended { held_ms, waited_ms, end } => {
                 (waited_ms, Some(held_ms), Some(hold_end_text(end, who.revocation.as_deref())))
             }
+            Past::GaveUp { waited_ms, .. } if is_replaced => (waited_ms, None, Some("replaced".to_owned())),
             Past::GaveUp { waited_ms, why } => (waited_ms, None, Some(wait_end_text(why).to_owned())),
         };
-        Self { waited_ms: Some(waited_ms), held_ms, ended, ..Self::ongoing(name, claim, false, who) }
+        let is_replaced = is_replaced || who.revocation.as_ref().is_some_and(|it| it.cause == Cause::Replacement);
+        Self { waited_ms: Some(waited_ms), held_ms, ended, is_replaced, ..Self::ongoing(name, claim, false, who) }
     }
 
     /// Returns the mode as the log spells it.

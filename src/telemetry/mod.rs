@@ -7,9 +7,11 @@ pub(crate) mod description;
 pub(crate) mod history;
 pub(crate) mod history_event;
 pub(crate) mod log;
+mod marks;
 pub(crate) mod problem;
 mod recent;
 mod revocation;
+pub(crate) mod settings_event;
 pub(crate) mod stalls;
 mod throttle;
 

@@ -41,7 +41,7 @@ pub use op::delay::{LockDelay, WithDelay};
 pub use op::detail::Detail;
 pub use op::health::{HealthReport, Impact, ProblemReport};
 pub use op::hello::{HelloReply, Introduction, Token, VERSION, Welcome};
-pub use op::history::{HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser};
+pub use op::history::{HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser};
 pub use op::job::{
     Encloses, JOB_WAITS_FOR_ITSELF, Job, JobKey, JobReply, OfJob, held_around, is_about_job, is_held_around,
 };

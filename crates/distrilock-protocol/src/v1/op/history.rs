@@ -26,6 +26,11 @@ pub struct HistoryQuery {
     pub after: Option<String>,
     /// Whether to get a summary of each name in place of the events.
     pub summary: bool,
+    /// With `summary`: whether to get one for each member of a pool. Daemons up to 0.4 refuse it.
+    pub by_member: bool,
+    /// Whether to get pauses and changes of settings in place of the events. Daemons up to 0.4
+    /// refuse it.
+    pub settings: bool,
 }
 
 impl HistoryQuery {
@@ -34,16 +39,29 @@ impl HistoryQuery {
     /// # Errors
     /// A sentence that says what is wrong.
     pub fn check(&self) -> Result<(), &'static str> {
-        let is_next = |after: &String| {
-            if self.summary { LockName::parse(after.as_bytes()).is_ok() } else { self.last_event().is_some() }
+        let is_next = |after: &String| match (self.summary, self.by_member) {
+            (true, true) => self.last_member().is_some(),
+            (true, false) => LockName::parse(after.as_bytes()).is_ok(),
+            (false, _) => self.last_event().is_some(),
         };
         if self.since_ms.is_some() && self.age_ms.is_some() {
             Err("give either \"since_ms\" or \"age_ms\"")
+        } else if self.summary && self.settings {
+            Err("give either \"summary\" or \"settings\"")
+        } else if self.by_member && !self.summary {
+            Err("\"by_member\" needs \"summary\"")
         } else if !self.after.iter().all(is_next) {
             Err("\"after\" must be the \"next\" of the previous page")
         } else {
             Ok(())
         }
+    }
+
+    /// The pool of the previous page's last summary, and its member's name in hexadecimal digits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_member(&self) -> Option<(&str, &str)> {
+        self.after.as_ref()?.rsplit_once('.')
     }
 
     /// The two numbers by which the daemon has ordered the last event of the previous page.
@@ -69,6 +87,9 @@ pub struct HistoryPage {
     pub events: Vec<HistoryEvent>,
     /// The summaries, if they were asked for, by name.
     pub summaries: Vec<HistorySummary>,
+    /// The pauses and changes that overlap the period, if they were asked for, the latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<HistoryChange>,
     /// What to give as [`after`](HistoryQuery::after) for the next page, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -121,9 +142,12 @@ pub struct HistoryEvent {
     /// How it ended, for people.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
-    /// The exit status of the job, if the session has recorded one with `stamp`.
+    /// The exit status of the job, if the session has recorded one with `report` or `stamp`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u8>,
+    /// Whether a newer request has replaced it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaced: bool,
 }
 
 impl HistoryEvent {
@@ -137,23 +161,87 @@ impl HistoryEvent {
     }
 }
 
-/// How a name was used in a period.
+/// A pause from its beginning to its end, or a change of a name's other settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HistoryChange {
+    /// The lock's name, or the pattern that was paused.
+    pub lock: String,
+    /// [`Self::PAUSED`] or [`Self::CHANGED`]. Later releases may add words.
+    pub what: String,
+    /// When it was made.
+    pub at_ms: u64,
+    /// Who made it.
+    pub by: String,
+    /// The reason for the pause, or what has changed, for people.
+    pub text: String,
+    /// The member that was paused, if the whole name was not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// The identities that could pass the pause, which makes it a reservation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<String>,
+    /// When the pause was to end by itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
+    /// When the pause ended, unless it goes on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_at_ms: Option<u64>,
+    /// How the pause ended, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+    /// Who ended the pause, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_by: Option<String>,
+    /// The pool's new size or number of members, if that has changed; 0: it was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots: Option<u32>,
+    /// The pool's size before such a change; 0: it is new.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots_before: Option<u32>,
+}
+
+impl HistoryChange {
+    /// The [`what`](Self::what) of a pause or a reservation.
+    pub const PAUSED: &str = "paused";
+
+    /// The [`what`](Self::what) of a change of a size, members, hosts or a policy.
+    pub const CHANGED: &str = "changed";
+
+    /// Whether it is a pause or a reservation.
+    #[must_use]
+    pub fn is_pause(&self) -> bool {
+        self.what == Self::PAUSED
+    }
+}
+
+/// How a name, or a member of a pool, was used in a period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HistorySummary {
     /// The lock's name.
     pub lock: String,
-    /// How many slots it had at its latest hold, or how large the pool was.
+    /// The member, in a summary by member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// How many slots it had at the end of the period, or how large the pool was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slots: Option<u32>,
-    /// The part of the period in which it was held, from 0 to 1. Slots count by their share.
+    /// The part of the available time in which it was held, from 0 to 1. Each moment counts by the
+    /// slots or members that existed then, without those that a pause kept idle.
     pub busy: f64,
+    /// The part of all time in which a pause kept it idle, from 0 to 1.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub paused: f64,
     /// The sum of all holds within the period.
     pub held_ms: u64,
     /// How many holds overlap the period.
     pub runs: u64,
     /// How many of them are known to have had an exit status other than 0.
     pub failed: u64,
+    /// How many holds and waits a newer request has replaced.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaced: u64,
     /// How many waits ended without a grant.
     pub gave_up: u64,
     /// The median of the waits before the holds, if there were holds.
@@ -177,6 +265,10 @@ pub struct HistoryUser {
     pub held_ms: u64,
 }
 
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 impl<'a> RequestObject<'a> {
     pub(super) fn history(&mut self) -> Result<HistoryQuery, Wrong> {
         let query = HistoryQuery {
@@ -186,6 +278,8 @@ impl<'a> RequestObject<'a> {
             until_ms: self.until_ms.take(),
             after: self.after.take().map(|Text(after)| after.into_owned()),
             summary: self.summary.take().unwrap_or_default(),
+            by_member: self.by_member.take().unwrap_or_default(),
+            settings: self.settings.take().unwrap_or_default(),
         };
         query.check().map_err(|why| (ErrorWord::BadRequest, why.to_owned()))?;
         Ok(query)
@@ -199,6 +293,8 @@ impl<'a> RequestObject<'a> {
             until_ms: query.until_ms,
             after: query.after.as_deref().map(Text::from),
             summary: query.summary.then_some(true),
+            by_member: query.by_member.then_some(true),
+            settings: query.settings.then_some(true),
             ..Self::new("history")
         }
     }

@@ -130,6 +130,13 @@ pub enum Op {
         /// All names of the job.
         names: Vec<LockName>,
     },
+    /// Say how the job under a lock has ended, before releasing the lock.
+    Report {
+        /// Which lock.
+        lock: LockName,
+        /// The job's exit status; 0 is success.
+        status: u8,
+    },
     /// Ask for the highest sequence number with which a lock has been granted.
     Sequence {
         /// Which lock.
@@ -263,6 +270,7 @@ ops! {
     "check_host" Unlimited CheckHost,
     "health" Limited Health,
     "stopped" Limited Stopped,
+    "report" Unlimited Report,
 }
 
 /// The body of the reply to `cancel`.
@@ -373,6 +381,10 @@ pub struct RequestObject<'a> {
     pub until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_member: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -485,6 +497,10 @@ impl<'a> RequestObject<'a> {
             "verify" => Op::Verify(self.lock()?),
             "stamp" if self.locks.is_some() => self.stamp_of_job()?,
             "stamp" => Op::Stamp { lock: self.lock()?, run: self.run()? },
+            "report" => {
+                let status = self.status.take().flatten().ok_or_else(|| missing("status"))?;
+                Op::Report { lock: self.lock()?, status: within("status", status, u8::MAX)? }
+            }
             "sequence" => Op::Sequence { lock: self.lock()?, reset: self.reset.take().unwrap_or_default() },
             "peek" => Op::Peek { lock: self.lock()?, all: self.all() },
             "cancel" => Op::Cancel(self.request.take().ok_or_else(|| missing("request"))?),
@@ -614,6 +630,9 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Stamp { lock, run: Some(run) } => Self::of_run(lock, run),
             Op::StampOfJob { lock, names, run } => Self::of_job(lock, names, run.as_ref()),
             Op::PeekStamp { lock, names } => Self { all: Some(true), ..Self::of_job(lock, names, None) },
+            Op::Report { lock, status } => {
+                Self { status: Some(Some((*status).into())), ..Self::of_lock("report", lock) }
+            }
             Op::Sequence { lock, reset } => Self { reset: reset.then_some(true), ..Self::of_lock("sequence", lock) },
             Op::Peek { lock, all } => Self { all: all.then_some(true), ..Self::of_lock("peek", lock) },
             Op::Cancel(request) => Self { request: Some(request.clone()), ..Self::new("cancel") },

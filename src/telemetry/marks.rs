@@ -1,0 +1,107 @@
+//! [`Marks`]: what a session knows of a hold or a wait and the engine does not. The history takes
+//! the mark when the engine reports the end.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::base::clock::now_ms;
+use crate::base::sync::locked;
+use crate::limits::HISTORY_OPEN_MAX;
+use distrilock_engine::{Claim, SessionId};
+use distrilock_protocol::name::LockName;
+
+/// How many counters share the names.
+const BUCKETS: usize = 32;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mark {
+    /// When it was last set.
+    at_ms: u64,
+    /// When the request came, if it has inherited an earlier place in the queue.
+    asked_ms: Option<u64>,
+    pub(super) is_replaced: bool,
+    pub(super) has_failed: bool,
+}
+
+impl Mark {
+    /// Takes the inherited part out of a claim's wait, and returns its length in milliseconds.
+    pub(crate) fn correct(&self, claim: &mut Claim, is_held: bool) -> u64 {
+        let inherited_ms = self.asked_ms.unwrap_or(0).saturating_sub(began_ms(claim));
+        if is_held {
+            claim.waited_ms = claim.waited_ms.saturating_sub(inherited_ms);
+        } else {
+            claim.since_ms += inherited_ms;
+        }
+        inherited_ms
+    }
+}
+
+fn began_ms(claim: &Claim) -> u64 {
+    claim.since_ms.saturating_sub(claim.waited_ms)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Marks {
+    marks: Mutex<BTreeMap<(SessionId, LockName), Mark>>,
+    /// How many marks the names of each bucket have, so that other locks do not need the mutex.
+    counts: [AtomicU32; BUCKETS],
+}
+
+impl Marks {
+    /// Records that a request, which has just come, takes the place of one that it replaces.
+    pub(crate) fn inherits(&self, name: &LockName, session: SessionId) {
+        self.set(name, session, |mark| {
+            *mark = Mark { asked_ms: mark.asked_ms.or(Some(now_ms())), ..Mark::default() };
+        });
+    }
+
+    pub(crate) fn replaced(&self, name: &LockName, session: SessionId) {
+        self.set(name, session, |mark| mark.is_replaced = true);
+    }
+
+    pub(super) fn failed(&self, name: &LockName, session: SessionId) {
+        self.set(name, session, |mark| mark.has_failed = true);
+    }
+
+    fn set(&self, name: &LockName, session: SessionId, change: impl FnOnce(&mut Mark)) {
+        let mut marks = locked(&self.marks);
+        let mark = marks.entry((session, name.clone())).or_insert_with(|| {
+            self.count(name).fetch_add(1, Ordering::Relaxed);
+            Mark::default()
+        });
+        change(mark);
+        mark.at_ms = now_ms();
+        // Nobody takes a mark that comes just after the end. That of the oldest session goes.
+        if marks.len() > HISTORY_OPEN_MAX
+            && let Some(((_, name), _)) = marks.pop_first()
+        {
+            self.count(&name).fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn count(&self, name: &LockName) -> &AtomicU32 {
+        let bytes = name.as_str().as_bytes();
+        &self.counts[(bytes.len() + bytes.last().copied().map_or(0, usize::from)) % BUCKETS]
+    }
+
+    /// Whether any claim on a name may have a mark.
+    #[inline]
+    pub(super) fn may_have(&self, name: &LockName) -> bool {
+        self.count(name).load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the mark of a claim that goes on.
+    pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
+        let mark = self.may_have(name).then(|| locked(&self.marks).get(&(claim.session, name.clone())).copied());
+        mark.flatten().unwrap_or_default()
+    }
+
+    /// Removes and returns the mark of a claim that has ended.
+    pub(super) fn take(&self, name: &LockName, claim: &Claim) -> Mark {
+        let mark = locked(&self.marks).remove(&(claim.session, name.clone()));
+        self.count(name).fetch_sub(mark.is_some().into(), Ordering::Relaxed);
+        mark.filter(|mark| mark.at_ms >= began_ms(claim)).unwrap_or_default()
+    }
+}
