@@ -14,23 +14,25 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{DelayWord, ErrorWord, Id, Kick, KickReply, Kicked, Reply, Whom};
 
 impl Session {
-    /// Ends a session, or those that hold a lock.
+    /// Ends a session, or those that hold a lock or a member of a pool.
     pub(super) fn kick(&mut self, id: Option<&Id>, kick: Kick, out: &mut Vec<u8>) {
         let Kick { whom, reason, after_ms } = kick;
         let lock = match &whom {
             Whom::Session(_) => None,
-            Whom::Holders(lock) => Some(lock),
+            Whom::Holders(lock) | Whom::Member(lock, _) => Some(lock),
         };
         if let Some(denial) = self.denial(Demand { right: Right::Kick, lock, want: None }) {
             return self.refuse(id, ErrorWord::Denied, &denial, out);
         }
-        let ends_delay = after_ms == Some(0) && lock.is_some_and(|lock| self.end_crash_delay(lock, &reason));
+        let ends_delay =
+            after_ms == Some(0) && matches!(&whom, Whom::Holders(lock) if self.end_crash_delay(lock, &reason));
         let sessions = match &whom {
             // Those who share the lock with the dead daemon's holders are not meant.
             _ if ends_delay => Vec::new(),
             Whom::Session(session) if !self.shared.locks.mailboxes.is_open(*session) => Vec::new(),
             Whom::Session(session) => vec![*session],
             Whom::Holders(lock) => self.shared.locks.shards.holders(lock),
+            Whom::Member(pool, member) => self.shared.locks.shards.holders_of_member(pool, member),
         };
         if sessions.is_empty() && !ends_delay {
             let (word, message) = self.nobody_to_kick(&whom);
@@ -85,6 +87,16 @@ impl Session {
                         format!("the lock {lock} is held through the daemon at {node}: kick its holder there")
                     }
                     None => format!("nobody holds the lock {lock} through this daemon"),
+                };
+                (ErrorWord::NotHeld, message)
+            }
+            Whom::Member(pool, member) => {
+                let elsewhere = self.shared.boards.elsewhere().lock(pool);
+                let message = match elsewhere.and_then(|pool| pool.holder_of(member)?.node.clone()) {
+                    Some(node) => format!(
+                        "the member {member} of {pool} is held through the daemon at {node}: kick its holder there"
+                    ),
+                    None => format!("nobody holds the member {member} of {pool} through this daemon"),
                 };
                 (ErrorWord::NotHeld, message)
             }

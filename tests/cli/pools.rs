@@ -11,8 +11,20 @@ fn daemon() -> Daemon {
     let rig = |name, board, tty| json!({"name": name, "labels": {"board": board, "tty": tty}});
     let rigs = [rig("rig1", "x86", "/dev/tty0"), rig("rig2", "rpi4", "/dev/tty1"), rig("rig3", "rpi4", "/dev/tty2")];
     let changes = json!([{"do": "set", "name": "rig", "members": rigs}, {"do": "set", "name": "licence", "size": 4}]);
-    assert_eq!(V1::connect(&daemon.tcp()).request(json!({"op": "configure", "changes": changes}))["ok"], true);
+    configure(&daemon, &changes);
     daemon
+}
+
+fn configure(daemon: &Daemon, changes: &Value) {
+    let reply = V1::connect(&daemon.tcp()).request(json!({"op": "configure", "changes": changes}));
+    assert_eq!(reply["ok"], true, "{reply}");
+}
+
+fn waiting(daemon: &Daemon, line: &str) -> Running {
+    let running = Running::start(command(&daemon.tcp(), &words(line, &["echo", "ran"])));
+    let mut onlooker = V1::connect(&daemon.tcp());
+    eventually("it waits", || onlooker.request(json!({"op": "peek", "lock": "rig"}))["waiters"] == 1);
+    running
 }
 
 fn words<'a>(line: &'a str, last: &[&'a str]) -> Vec<&'a str> {
@@ -30,7 +42,7 @@ fn holding(daemon: &Daemon, options: &str) -> Running {
 }
 
 /// A job finds its members and their values, or its slots, whether the pool is its name or a
-/// resource; an inner run for another pool leaves the members.
+/// resource; an inner run for another pool leaves the members. Members take turns.
 #[test]
 fn a_job_learns_what_it_has() {
     let daemon = daemon();
@@ -41,7 +53,7 @@ fn a_job_learns_what_it_has() {
         ("run --take 3 --pool=licence", "licence licence 3 0,1,2\n"),
         ("run -F --fence --priority 5 --pool rig", "rig rig 1 rig1 /dev/tty0\n"),
         ("run --once-per 1d nightly --pool rig --where board=rpi4", "nightly,rig rig 1 rig2 /dev/tty1\n"),
-        ("run --skip-if-busy test --pool rig", "test,rig rig 1 rig1 /dev/tty0\n"),
+        ("run --skip-if-busy test --pool rig", "test,rig rig 1 rig3 /dev/tty2\n"),
         ("run --replace all --sequence 1 deploy --pool licence", "deploy,licence licence 1 0\n"),
         (&nested, "licence licence 1 0 rig1 /dev/tty0\n"),
     ] {
@@ -49,7 +61,10 @@ fn a_job_learns_what_it_has() {
         assert_eq!((job.code(), &*job.out), (0, expected), "{line}: {}", job.err);
     }
     let held: Value = serde_json::from_str(&run(&daemon, "try --pool rig", &[]).out).unwrap();
-    assert_eq!(held["locks"][0]["members"][0], json!({"name": "rig1", "labels": {"board": "x86", "tty": "/dev/tty0"}}));
+    assert_eq!(
+        held["locks"][0]["members"][0],
+        json!({"name": "rig2", "labels": {"board": "rpi4", "tty": "/dev/tty1"}})
+    );
 }
 
 /// What cannot work is refused at once, with the reason.
@@ -58,6 +73,10 @@ fn refusals() {
     let daemon = daemon();
     let _holder = holding(&daemon, "run nightly");
     let own = format!("run --pool rig --where board=x86 {DISTRILOCK} run --pool rig --where board=x86");
+    let own_by_name = format!("run --pool rig --member rig2 {DISTRILOCK} run --pool rig --except rig1,rig3");
+    let own_shared = format!("run -s rig {DISTRILOCK} run --pool rig");
+    let nine_kinds = format!("run{}", " --pool rig --where a".repeat(9));
+    let long = format!("run --pool rig --except {}", "x".repeat(2048));
     for (line, status, reason) in [
         ("run --pool rigs", 65, "rigs is not a pool"),
         ("run --pool rig --where board=rpi5", 65, "no member of the pool rig has board=rpi5; board can be rpi4, x86"),
@@ -65,6 +84,20 @@ fn refusals() {
         ("run nightly --pool rig --where board=rpi5", 65, "no member of the pool rig"),
         ("run --pool licence --take 5", 65, "has a size of 4, and 5 are wanted"),
         (&own, 65, "rig"),
+        (&own_by_name, 65, "rig"),
+        (&own_shared, 65, "rig"),
+        (&nine_kinds, 64, "at most 8 kinds"),
+        (&long, 64, "2048 bytes"),
+        ("run --pool rig --member rig9", 65, "rig9"),
+        ("run --pool licence --member 1", 65, "no members"),
+        ("run --pool rig --member rig1 --pool rig --where board=x86", 65, "rig1"),
+        ("run --pool rig --member rig1 --member rig2", 64, "add --take 2"),
+        ("run --pool rig --member rig1,rig1 --take 2", 64, "leaves 1"),
+        ("run --pool rig --member rig1 --except rig1", 64, "leaves 0"),
+        ("run --pool rig --member=", 64, "none is empty"),
+        ("run --pool rig --where @member=rig1", 64, "--member"),
+        ("run --pool rig --take 1 --take 2", 64, "twice"),
+        ("run --take 2 --pool rig --pool licence", 64, "follows its pool"),
         ("run --pool rig --where board!=x86", 64, "only equality"),
         ("run --pool rig --where board=x86 --where board=rpi4", 64, "two values for board"),
         ("run --take 2 rig", 64, "--pool"),
@@ -101,4 +134,90 @@ fn people_see_why() {
         assert_eq!(lock["pool"], json!({"size": 3, "in_use": 1, "members_in_use": ["rig1"]}), "{lock}");
         assert_eq!(lock["details"][1]["why"], "no free member has board=x86", "{lock}");
     }
+}
+
+/// Members are chosen by name and in kinds, beside other pools, and the job reads each apart.
+#[test]
+fn a_job_chooses_its_members() {
+    let daemon = daemon();
+    let phones = json!([{"name": "host:5555"}, {"name": "Pixel 7", "labels": {"os:android": "true"}}]);
+    configure(&daemon, &json!([{"do": "set", "name": "lab.phone", "members": phones}]));
+    let nested = format!("--pool rig --except rig1 --take 2 {DISTRILOCK} run --pool rig");
+    for (options, variables, expected) in [
+        ("--pool rig --member rig3", "MEMBER", "rig3"),
+        ("--except rig1 --pool rig --except= --except rig2", "MEMBER", "rig3"),
+        ("--pool rig --member rig1 --member rig3 --take 2", "MEMBER MEMBER_1 MEMBER_1_TTY", "rig1,rig3 rig3 /dev/tty2"),
+        ("--pool rig --member rig1,rig2 --pool rig --where board=x86", "TAKE MEMBER", "2 rig2,rig1"),
+        (
+            "--pool licence --pool rig --member rig2 --pool licence --take 2",
+            "POOL TAKE MEMBER POOL_LICENCE_SLOT",
+            "licence 3 rig2 0,1,2",
+        ),
+        (
+            "job --pool rig --member rig1 --pool lab.phone --where os:android",
+            "LOCK MEMBER POOL_LAB_PHONE_MEMBER POOL_LAB_PHONE_MEMBER_OS_ANDROID",
+            "job,rig,lab.phone rig1 Pixel 7 true",
+        ),
+        (&nested, "MEMBER_0 MEMBER_1 POOL_RIG_MEMBER_1", "rig1"),
+    ] {
+        let show = format!("echo {variables}").replace(' ', " $DISTRILOCK_");
+        let job = run(&daemon, &format!("run {options}"), &["sh", "-c", &show]);
+        assert_eq!((job.code(), job.out.trim(), &*job.err), (0, expected, ""), "{options}");
+    }
+    let misspelt = run(&daemon, "run --pool rig --except rgi1 true", &[]);
+    assert!(misspelt.code() == 0 && misspelt.err.contains("has no member rgi1"), "{}", misspelt.err);
+    let _holder = holding(&daemon, "run --pool rig --member rig2");
+    for (line, status) in [
+        ("try --pool licence --pool rig --member rig2", 1),
+        ("peek licence", 0),
+        ("peek --member rig2 rig", 1),
+        ("peek --member rig2,rig3 rig", 0),
+        ("peek --except rig1,rig3 rig", 1),
+    ] {
+        assert_eq!(run(&daemon, line, &[]).code(), status, "{line}");
+    }
+}
+
+/// Only failures in a row pause a member: not a job that was cancelled, replaced or never started.
+#[test]
+fn only_failures_count_against_a_member() {
+    let daemon = daemon();
+    configure(&daemon, &json!([{"do": "policy", "name": "rig", "pause_after": 2}]));
+    let on_rig1 = "run -w 1m --replace all --pool rig --member rig1";
+    let ends_with = |cmd: &[&str], status| assert_eq!(run(&daemon, on_rig1, cmd).code(), status, "{cmd:?}");
+    let is_paused = || run(&daemon, "pool ls rig", &[]).out.contains("paused");
+    ends_with(&["false"], 1);
+    ends_with(&["true"], 0);
+    ends_with(&["false"], 1);
+    let _replaced = holding(&daemon, on_rig1);
+    ends_with(&["no-such-program"], 69);
+    ends_with(&["sh", "-c", "no-such-program"], 127);
+    ends_with(&["sh", "-c", "kill $$"], 143);
+    ends_with(&["sh", "-c", "trap 'exit 3' TERM; kill $PPID; while :; do sleep 0.1; done"], 3);
+    assert!(!is_paused());
+    ends_with(&["--max-hold=10ms", "sleep", "1001"], 124);
+    eventually("the member is paused", is_paused);
+    assert_eq!(run(&daemon, "run plain sh -c", &["exit 7"]).code(), 7);
+    eventually("the history has it", || run(&daemon, "history --json plain", &[]).out.contains(r#""status":7"#));
+}
+
+/// A run waits behind a shared holder, and while its rig is swapped, and its log says why.
+#[test]
+fn a_run_waits_through_changes() {
+    let daemon = daemon();
+    let board = |name| {
+        configure(
+            &daemon,
+            &json!([{"do": "set", "name": "rig", "members": [{"name": "rig1", "labels": {"board": name}}]}]),
+        )
+    };
+    let mut holder = V1::connect(&daemon.tcp());
+    assert_eq!(holder.request(json!({"op": "acquire", "lock": "rig", "mode": "shared"}))["ok"], true);
+    let waiter = waiting(&daemon, "run -v --pool rig --where board=x86");
+    eventually("it names the holder", || waiter.err().contains("waiting for rig"));
+    board("none");
+    holder.release("rig");
+    eventually("it says what is missing", || waiter.err().contains("board=x86"));
+    board("x86");
+    waiter.says("ran");
 }

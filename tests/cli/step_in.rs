@@ -254,3 +254,48 @@ fn at_a_glance() {
     let run = ended(command(silent.server(), &["status"]));
     assert!(run.code() == 71 && run.out.contains("storage    fails: the file server does not answer"), "{}", run.out);
 }
+
+/// A kick of a member ends only its job, at any of the named daemons, or says where that is.
+#[test]
+fn a_member_is_kicked() {
+    let place = Administered::over(None);
+    assert_eq!(place.says(&["pool", "set", "rig", "a", "b", "c"]).0, 0);
+    let other = Administered::over(Some(place.daemon.directory().into()));
+    let [a, b] = ["a", "b"].map(|member| {
+        let words = ["run", "--pool", "rig", "--member", member, "sh", "-c", "echo held; exec sleep 1001"];
+        let running = Running::start(command(&place.socket, &words));
+        running.says("held");
+        running
+    });
+    let kick = |member| ["kick", "rig", member, "--reason", "it hangs"];
+    for (member, status, text) in [
+        ("c", 1, "nobody holds the member c"),
+        ("d", 1, "no member d"),
+        ("a,b", 64, "one member"),
+        ("a", 0, "told session"),
+    ] {
+        let (code, said) = place.says(&kick(member));
+        assert!(code == status && said.contains(text), "{member}: {code} {said}");
+    }
+    eventually("it is told", || a.err().contains("it hangs"));
+    eventually("the host is named", || other.says(&kick("b")).1.contains("on that host, run: distrilock kick rig b "));
+    assert_eq!(ended(command(&place.daemon.tcp(), &kick("b"))).code(), 77);
+    assert_eq!(b.err(), "");
+    assert_eq!(ended(command(&format!("{},{}", other.socket, place.socket), &kick("b"))).code(), 0);
+    eventually("it is told", || b.err().contains("it hangs"));
+}
+
+/// A run that a reservation allows waits for the holder, and is not told of a pause.
+#[test]
+fn a_reservation_does_not_stop_its_owner() {
+    let place = Administered::over(None);
+    let mut holder = V1::connect(&place.daemon.tcp());
+    assert_eq!(holder.request(json!({"op": "acquire", "lock": "x"}))["ok"], true);
+    assert_eq!(place.says(&["pause", "x", "--allow", "me", "--reason", "a freeze"]).0, 0);
+    assert_eq!(place.says(&["run", "--skip-if-busy", "x", "false"]), (0, String::new()));
+    let daily = Running::start(command(&place.socket, &["run", "-v", "--once-per=1d", "x", "echo", "ran"]));
+    eventually("it waits", || daily.err().contains("waiting for x"));
+    holder.release("x");
+    daily.says("ran");
+    assert!(!daily.err().contains("a freeze"), "{}", daily.err());
+}

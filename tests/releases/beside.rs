@@ -246,6 +246,10 @@ fn pools_keep_the_old_one_out() {
         let run = ended(distrilock_testing::command(&old.tcp(), &[&["run"], words, &["true"]].concat()));
         assert_eq!(run.code() == 76 && run.err.contains("too old"), !has_pools, "{words:?}: {}", run.err);
     }
+    for words in [&["--member=rig1"][..], &["--except=rig1"], &["--pool=rig", "--where=a=b"]] {
+        let run = ended(distrilock_testing::command(&old.tcp(), &[&["run", "--pool=rig"], words, &["true"]].concat()));
+        assert!(run.code() == 76 && run.err.contains("too old"), "{words:?}: {}", run.err);
+    }
     let mut other = V1::connect(&old.tcp());
     for mut request in requests {
         (request["op"], request["lock"]) = (json!("acquire"), json!("rig"));

@@ -147,6 +147,42 @@ impl Acquire {
         self
     }
 
+    /// Acquires only members with one of these names; further calls add names. At a daemon of 0.4,
+    /// this, [`except`](Self::except) and [`plus`](Self::plus) fail with [`AcquireError::TooOld`].
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let scripted = distrilock_testing::scripted(
+    /// #     r#"{"id":2,"ok":true,"lock":"rig","mode":"pool","members":[{"name":"b"},{"name":"d"}]}"#);
+    /// # let servers = scripted.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("rig").pool(1).among(["a", "b"]).plus(1).except(["c"]).acquire().await?;
+    /// assert_eq!(held.members()[0].name, "b");
+    /// # Ok(()) }
+    /// ```
+    pub fn among(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.among(&names)).collect();
+        self
+    }
+
+    /// Acquires no member with one of these names. See [`among`](Self::among) for an example.
+    pub fn except(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.except(&names)).collect();
+        self
+    }
+
+    /// Acquires this many further members of the pool, to which the following conditions apply: a
+    /// board and a probe, say. The grant lists the members in that order. An acquire can have 8
+    /// such kinds. See [`among`](Self::among) for an example.
+    pub fn plus(mut self, take: u32) -> Self {
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.plus(take)).collect();
+        self
+    }
+
     /// Asks for a fence with the grant: a per-name number that only increases (a fencing token).
     /// The guarded resource can refuse lower ones.
     ///

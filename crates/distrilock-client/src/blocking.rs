@@ -288,6 +288,21 @@ impl Client {
         block_on(self.0.kick_holders_with(name, reason, after))
     }
 
+    /// Ends the session that has a member of a pool; see
+    /// [`Client::kick_member`](crate::Client::kick_member).
+    ///
+    /// # Errors
+    /// If the daemon refuses, or the connection has ended.
+    pub fn kick_member(
+        &self,
+        pool: &str,
+        member: &str,
+        reason: &str,
+        after: Option<Duration>,
+    ) -> Result<KickOutcome, RequestError> {
+        block_on(self.0.kick_member(pool, member, reason, after))
+    }
+
     /// The highest sequence number of a lock; see [`Client::sequence`](crate::Client::sequence).
     ///
     /// # Errors
@@ -442,6 +457,24 @@ impl Acquire {
     /// [`pool`](crate::Acquire::pool) with `async` for an example.
     pub fn matching(self, key: impl Into<String>, value: impl Into<String>) -> Self {
         Self(self.0.matching(key, value))
+    }
+
+    /// Acquires only members with one of these names; see
+    /// [`among`](crate::Acquire::among) with `async` for an example.
+    pub fn among(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self(self.0.among(names))
+    }
+
+    /// Acquires no member with one of these names; see
+    /// [`among`](crate::Acquire::among) with `async` for an example.
+    pub fn except(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self(self.0.except(names))
+    }
+
+    /// Acquires this many further members, to which the following conditions apply; see
+    /// [`among`](crate::Acquire::among) with `async` for an example.
+    pub fn plus(self, take: u32) -> Self {
+        Self(self.0.plus(take))
     }
 
     /// Asks for a fence with the grant; see [`Acquire`] for an example.
@@ -643,6 +676,14 @@ impl Held {
     /// The same.
     pub fn record(&self, record: RunRecord) -> Result<(), RequestError> {
         block_on(self.0.record(record))
+    }
+
+    /// As [`Held::report`](crate::Held::report): reports the exit status of the work.
+    ///
+    /// # Errors
+    /// If the locks are lost, the daemon refuses, or the connection has ended.
+    pub fn report(&self, status: u8) -> Result<(), RequestError> {
+        block_on(self.0.report(status))
     }
 
     /// Releases the locks, and waits until the daemon has done so; see [`Held`] for an example.

@@ -431,6 +431,23 @@ impl Client {
         self.ask(&request).await.map(KickOutcome::new)
     }
 
+    /// Ends the session that has a member of a pool through this daemon; see
+    /// [`kick_with`](Self::kick_with) for the time, and for an example.
+    ///
+    /// # Errors
+    /// As for [`kick_holders`](Self::kick_holders); `bad_request` at a daemon up to 0.4.
+    pub async fn kick_member(
+        &self,
+        pool: &str,
+        member: &str,
+        reason: &str,
+        after: Option<Duration>,
+    ) -> Result<KickOutcome, RequestError> {
+        let pool = LockName::parse(pool.as_bytes())?;
+        let (lock, member) = (Some(pool.as_str().into()), Some(member.into()));
+        self.ask(&RequestObject { lock, member, ..kick_request(reason, after) }).await.map(KickOutcome::new)
+    }
+
     /// Makes the daemon grant nothing new, so that it can be stopped without harm once nothing is
     /// held any more; or, with `end`, grant again. Returns how many locks are held.
     ///

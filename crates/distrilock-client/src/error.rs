@@ -389,7 +389,7 @@ pub enum AcquireError {
     #[error("{message}")]
     WrongHost { message: String, lock: Option<LockName> },
     /// The daemon does not know this `option` of the acquire: `priority`, `replace`, `sequence`,
-    /// `resource`, `no_wait` or `pool`.
+    /// `resource`, `no_wait`, `pool`, `among`, `except` or `plus`.
     #[error("the daemon is too old for the option `{option}`: upgrade distrilockd, or leave the option out")]
     TooOld { option: &'static str },
     /// Refused with a word that this version does not expect.

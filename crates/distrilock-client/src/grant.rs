@@ -1,14 +1,15 @@
 //! Grants: how they are read, and the guard that releases what nobody wants any more.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, iter};
 
 use crate::error::shown;
 use crate::plain;
 use crate::wanted::{Asked, Wanted};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
+use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{self, Grants, ModeWord};
 
 /// A lock that is held, and what its grant says.
@@ -68,7 +69,7 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
     if grant.lock != name.as_str() {
         return Err(format!("a grant of another lock than {name}"));
     }
-    let share = wanted.pool.map(|take| share(&grant, take, wanted)).transpose()?;
+    let share = wanted.selection().map(|(take, labels)| share(&grant, Share::wanted(take, labels))).transpose()?;
     let taken = grant.taken.unwrap_or_default();
     let slots = if taken.is_empty() { grant.slot.into_iter().collect() } else { taken.into_owned() };
     if slots.iter().collect::<HashSet<_>>().len() != slots.len() {
@@ -100,23 +101,21 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
     Ok(HeldLock { name: name.clone(), slots, fence: grant.fence, share })
 }
 
-/// The part of a pool, if it is as large as was asked for and has the labels.
-fn share(grant: &v1::Grant<'_>, take: u32, wanted: &Wanted) -> Result<Share, String> {
-    let mut share = Share::wanted(take, wanted.labels.clone());
+/// Fills in the part of a pool, if it is as large as was asked for and each member is of its kind.
+fn share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
+    let take = share.take;
+    let kinds = Selector::parse(take, &share.labels).unwrap_or_default();
     share.ranges = grant.ranges.as_deref().unwrap_or_default().to_vec();
     share.members = grant.members.as_deref().unwrap_or_default().to_vec();
     let slots: u64 = share.ranges.iter().map(|(_, count)| u64::from(*count)).sum();
-    let matching = share.members.iter().filter(|member| member.matches(&wanted.labels)).map(|member| &member.name);
-    let members = matching.collect::<HashSet<_>>().len();
+    let in_order = kinds.iter().flat_map(|kind| iter::repeat_n(kind, kind.take as usize));
+    let matching = in_order.zip(&share.members).filter(|(kind, member)| kind.matches(&member.name, &member.labels));
+    let members = matching.map(|(_, member)| &member.name).collect::<HashSet<_>>().len();
     let fits = match share.members.len() {
-        0 => slots == u64::from(take) && wanted.labels.is_empty(),
+        0 => slots == u64::from(take) && share.labels.is_empty(),
         count => slots == 0 && count == members && u32::try_from(count) == Ok(take),
     };
-    if fits {
-        Ok(share)
-    } else {
-        Err(format!("a grant of another part of the pool {} than was asked for", wanted.name))
-    }
+    if fits { Ok(share) } else { Err(format!("a grant of another part of the pool {} than was asked for", grant.lock)) }
 }
 
 /// What can release a grant.
@@ -143,5 +142,25 @@ impl GrantGuard {
 impl Drop for GrantGuard {
     fn drop(&mut self) {
         Arc::clone(&self.releaser).release(self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// A grant counts only if it has different members of the wanted kinds, in their order.
+    #[test]
+    fn each_member_is_of_its_kind() {
+        let name = LockName::parse(b"rig").unwrap();
+        let wanted = Wanted::new("rig").pool(1).among(["a", "b"]).plus(1).except(["b"]);
+        for (members, fits) in
+            [("ba", true), ("ac", true), ("ab", false), ("ca", false), ("aa", false), ("a", false), ("bac", false)]
+        {
+            let listed: Vec<_> = members.chars().map(|name| json!({"name": name})).collect();
+            let grant = serde_json::from_value(json!({"lock": "rig", "mode": "pool", "members": listed})).unwrap();
+            assert_eq!(held_lock(grant, &name, &wanted, false).is_ok(), fits, "{members}");
+        }
     }
 }

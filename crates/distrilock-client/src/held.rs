@@ -411,6 +411,50 @@ impl Held {
         Ok(ages)
     }
 
+    /// Reports the exit status of the work, 0 for success; call it once, before the release. The
+    /// history shows a failure, and a pool may pause a member whose jobs fail in a row. That pause
+    /// is in force when this returns. At a daemon up to 0.4, it does nothing.
+    ///
+    /// # Errors
+    /// If the locks are lost, the daemon refuses, or the connection has ended.
+    ///
+    /// # Cancel safety
+    /// The first poll of the future sends the report. Dropping the future after that only gives up
+    /// the answer.
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// # async fn work() -> u8 { 3 }
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("nightly").acquire().await?;
+    /// held.report(work().await).await?;
+    /// held.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn report(&self, status: u8) -> Result<(), RequestError> {
+        if let Standing::Lost(lost) = self.standing() {
+            return Err(lost.into());
+        }
+        let mut answers = Vec::new();
+        // A success matters only to a pool, where it ends a series of failures.
+        for lock in self.locks().iter().filter(|lock| status != 0 || lock.share.is_some()) {
+            let op = Op::Report { lock: lock.name.clone(), status };
+            answers.push(self.handle.shared.with(|session, now| session.ask(now, &RequestObject::from(&op))));
+        }
+        for answer in answers {
+            match answer.await.map_err(|_| DisconnectedError::Dropped)? {
+                Ok(_) | Err(RequestError::Refused { word: ErrorWord::UnknownOp, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// Releases the locks, and waits until the daemon has done so.
     ///
     /// # Errors

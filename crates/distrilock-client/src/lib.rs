@@ -114,7 +114,9 @@ pub use distrilock_protocol::v1::{
 pub use distrilock_protocol::v1::{CauseWord, Detail, LockSettings, Obstacle};
 pub use distrilock_protocol::v1::{Change, ChangeError, Configured, NameSettings, Pause, PoolMember, Unconfirmed};
 pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, RecordedSequence, Reservation, WithDelay};
-pub use distrilock_protocol::v1::{HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser};
+pub use distrilock_protocol::v1::{
+    HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser,
+};
 #[doc(hidden)]
 pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
 pub use encoding::{name_of_text, shown_name};

@@ -102,7 +102,7 @@ async fn holders_of(shared: &Arc<Shared>, name: &LockName) -> Option<Vec<Session
 fn exclude(holders: &[SessionInfo], wanted: &Wanted) -> bool {
     if wanted.pool.is_some() {
         // The daemon knows what else the pool has.
-        return holders.iter().any(|holder| holder.mode == ModeWord::Exclusive);
+        return holders.iter().any(|holder| holder.mode != ModeWord::POOL);
     }
     let Some(slots) = wanted.slots else {
         return holders.iter().any(|holder| !wanted.shared || holder.mode != ModeWord::Shared);

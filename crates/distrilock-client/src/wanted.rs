@@ -8,6 +8,7 @@ use crate::plain;
 use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX, SEQUENCE_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
+use distrilock_protocol::selector::{KINDS_MAX, Selector};
 use distrilock_protocol::v1::{LockObject, ModeWord, Replacing, RequestObject, Wait};
 
 /// One of several locks, if it differs from the others. See
@@ -33,7 +34,8 @@ pub struct Wanted {
     pub(crate) take: Option<u16>,
     /// How much of it, if it is a pool.
     pub(crate) pool: Option<u32>,
-    pub(crate) labels: Labels,
+    /// The kinds of member, if it has any condition. `pool` says how many of the first.
+    kinds: Vec<Selector>,
     no_wait: bool,
     is_resource: bool,
 }
@@ -48,7 +50,7 @@ impl Wanted {
             slots: None,
             take: None,
             pool: None,
-            labels: Labels::new(),
+            kinds: Vec::new(),
             no_wait: false,
             is_resource: false,
         }
@@ -93,8 +95,66 @@ impl Wanted {
     /// Only members that have this label with this value. See [`pool`](Self::pool) for an example.
     #[must_use]
     pub fn matching(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        self.labels.insert(key.into(), value.into());
+        self.last_kind().labels.insert(key.into(), value.into());
         self
+    }
+
+    /// Only members with one of these names; see [`Acquire::among`](crate::Acquire::among) for an
+    /// example.
+    #[must_use]
+    pub fn among(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let members = &mut self.last_kind().members;
+        members.extend(names.into_iter().map(Into::into));
+        // An empty list would allow every member; an empty name is refused.
+        members.resize(members.len().max(1), String::new());
+        self
+    }
+
+    /// No member with one of these names; see [`Acquire::among`](crate::Acquire::among) for an
+    /// example.
+    #[must_use]
+    pub fn except(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.last_kind().except.extend(names.into_iter().map(Into::into));
+        self
+    }
+
+    /// This many further members, to which the following conditions apply; see
+    /// [`Acquire::among`](crate::Acquire::among) for an example.
+    #[must_use]
+    pub fn plus(mut self, take: u32) -> Self {
+        self.last_kind();
+        self.kinds.push(Selector::new(take));
+        self
+    }
+
+    fn last_kind(&mut self) -> &mut Selector {
+        let last = self.kinds.len().saturating_sub(1);
+        self.kinds.resize(last + 1, Selector::new(1));
+        &mut self.kinds[last]
+    }
+
+    /// The `take` and the `where` of the request, if it is for a pool.
+    pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
+        let (take, mut kinds) = (self.pool?, self.kinds.clone());
+        kinds.resize(kinds.len().max(1), Selector::new(take));
+        kinds[0].take = take;
+        let (take, conditions) = Selector::encode(&kinds);
+        // Kinds without conditions are one kind, which a pool with a size can serve too.
+        Some((take, if kinds.iter().all(Selector::is_any) { Labels::new() } else { conditions }))
+    }
+
+    /// Checks that the conditions can be written without changing their meaning.
+    fn check_kinds(&self) -> Result<(), String> {
+        let mut names = self.kinds.iter().flat_map(|kind| kind.members.iter().chain(&kind.except));
+        if self.pool.is_none() && !self.kinds.is_empty() {
+            Err("`matching` picks members of a pool, as `among`, `except` and `plus` do: add `pool`".into())
+        } else if self.kinds.len() > KINDS_MAX {
+            Err(format!("an acquire can take at most {KINDS_MAX} kinds of member of one pool"))
+        } else if names.any(|name| name.is_empty() || name.contains(',')) {
+            Err("`among` needs at least one name, and no name of a member is empty or has a comma".into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Tries this lock before the others, and fails with [`AcquireError::Busy`] if it is taken,
@@ -125,12 +185,13 @@ impl Wanted {
 
     /// How it is written in a request.
     fn object<'a>(&self, name: &'a LockName) -> LockObject<'a> {
+        let (of_pool, labels) = self.selection().unzip();
         LockObject {
             lock: name.as_str().into(),
             mode: self.pool.map(|_| ModeWord::POOL.into()).or(self.shared.then(|| "shared".into())),
             slots: self.slots.map(u64::from),
-            take: self.pool.map(u64::from).or(self.take.map(u64::from)),
-            labels: Some(self.labels.clone()).filter(|labels| !labels.is_empty()),
+            take: of_pool.map(u64::from).or(self.take.map(u64::from)),
+            labels: labels.filter(|labels| !labels.is_empty()),
             wait: self.no_wait.then_some(false),
             resource: None,
         }
@@ -186,9 +247,7 @@ impl Asked {
                     Some(name),
                 ));
             }
-            if wanted.pool.is_none() && !wanted.labels.is_empty() {
-                return Err(bad("`matching` picks members of a pool: add `pool`".into(), Some(name)));
-            }
+            wanted.check_kinds().map_err(|message| bad(message, Some(name.clone())))?;
             locks.push((name, wanted.clone()));
         }
         let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
@@ -228,6 +287,13 @@ impl Asked {
     /// Older daemons do not say which member of an entry of `locks` they do not know.
     pub(crate) fn explain(&self, error: AcquireError) -> AcquireError {
         let signs = ["untagged enum Entry", "unknown field `where`", r#""mode" is "pool""#];
+        // Release 0.4 takes these keys of `where` for labels, and quotes them.
+        let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
+        if let AcquireError::Mismatch { message, .. } = &error
+            && let Some((_, option)) = keys.into_iter().find(|(key, _)| message.contains(key))
+        {
+            return AcquireError::TooOld { option };
+        }
         match error {
             AcquireError::BadRequest { message, .. }
                 if signs.iter().any(|sign| message.contains(sign))
@@ -330,6 +396,16 @@ impl Asked {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A condition that would be sent as a wider one is refused.
+    #[test]
+    fn no_selection_is_widened() {
+        let rig = || Wanted::new("rig").pool(1);
+        for wanted in [rig().among([""; 0]), rig().among(["a,b"]), rig().except([""]), Wanted::new("rig").plus(1)] {
+            assert!(matches!(Asked::of(&[wanted], false), Err(AcquireError::BadRequest { .. })));
+        }
+        assert_eq!(rig().except([""; 0]).plus(2).selection(), Some((3, Labels::new())));
+    }
 
     /// With each option, the line is that which serde writes.
     #[test]

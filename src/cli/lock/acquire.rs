@@ -226,6 +226,7 @@ pub(crate) async fn acquire(
             ((), acquired) = request => Ok(acquired),
             name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(name),
             never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
+            never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
         }
     });
     let no_answer = || CommandError::NoAnswer {
@@ -303,8 +304,8 @@ fn pipelining(plan: &LockPlan<'_>, limit: &TimeLimit) -> Builder {
 fn present_locks(plan: &LockPlan<'_>, marks_resources: bool) -> impl Iterator<Item = Wanted> {
     let options = plan.options;
     let resource = move |wanted: Wanted| if marks_resources { wanted.resource() } else { wanted };
-    let pool = options.pool_as_resource().map(|name| options.pool.of(Wanted::new(name.as_str())));
-    let leased = options.leases.iter().map(SlotLease::wanted).chain(pool).map(resource);
+    let pools = options.pools_as_resources().map(|name| options.pool.wanted(name));
+    let leased = options.leases.iter().map(SlotLease::wanted).chain(pools).map(resource);
     let named = options.names.0.iter().map(|name| plan.wanted(name));
     let markers = plan.markers.iter().map(move |name| resource(plan.wanted(name)));
     // Unlike a former name, a marker is never left out: the job would run more than once.

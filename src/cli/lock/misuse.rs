@@ -1,9 +1,9 @@
-//! Warns of a request that takes a pool, or a pool's member, as if it were a plain lock. Such a
-//! request is granted, but does not do what its user most likely meant.
+//! Warns of a request that takes a pool, or a pool's member, as if it were a plain lock, or that
+//! misspells a member. Such a request is granted, but does not do what its user most likely meant.
 
-use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::pool_environment;
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{as_argument, shown};
 use crate::cli::text::output::{escaped, message};
@@ -14,8 +14,14 @@ static HAS_ASKED: AtomicBool = AtomicBool::new(false);
 
 /// Asks the daemon about each name, if the lock directory has settings at all.
 pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
+    if HAS_ASKED.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    for pool in options.pool.names() {
+        warn_of_unknown_members(client, options, pool).await;
+    }
     // With -x, the user has said that the whole, plain lock is meant.
-    if options.exclusive || HAS_ASKED.swap(true, Ordering::Relaxed) {
+    if options.exclusive {
         return;
     }
     for name in options.names.0.iter().chain(options.resources()).filter(|name| !options.pool.is(name)) {
@@ -23,6 +29,24 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
         warning(name, &settings, options)
             .into_iter()
             .for_each(|warning| message(&format!("warning: {}", escaped(&warning))));
+    }
+}
+
+async fn warn_of_unknown_members(client: &Client, options: &AcquireOptions, pool: &LockName) {
+    let mut names = Vec::new();
+    for kind in options.pool.kinds(pool) {
+        // If all of the list are needed, the daemon refuses.
+        if kind.members.len() > kind.take as usize {
+            names.extend(kind.members);
+        }
+        names.extend(kind.except);
+    }
+    if names.is_empty() {
+        return;
+    }
+    let Ok(Some(settings)) = client.settings_of(pool.as_str()).await else { return };
+    for name in names.iter().filter(|name| settings.members.iter().all(|member| member.name != **name)) {
+        message(&escaped(&format!("warning: the pool {} has no member {}", shown(pool.as_str()), shell::word(name))));
     }
 }
 
@@ -38,11 +62,14 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
         return Some(format!("{pool} is a pool, and this request {effect}; to take one slot or member, use: {option}"));
     }
     // A job may lock the name of the member that it was given.
-    let is_given = env::var("DISTRILOCK_MEMBER").is_ok_and(|given| given.split(',').any(|it| it == name.as_str()));
+    let is_given = settings.member_of.iter().any(|pool| pool_environment::is_given(pool, name.as_str()));
     let pool = settings.member_of.first().filter(|_| !is_given)?;
-    if options.pool.name.as_ref().is_some_and(|taken| taken.as_str() == pool) {
+    if let Some(taken) = options.pool.names().find(|taken| taken.as_str() == pool) {
+        if options.pool.kinds(taken).iter().any(|kind| kind.members == [name.as_str()]) {
+            return None;
+        }
         return Some(format!(
-            "{name} only names this job, which may get any member; --where chooses one by its labels"
+            "{name} only names this job, which may get any member; --member chooses one by its name, --where by its labels"
         ));
     }
     let unless = if options.shared { "" } else { " (add -x if they are unrelated)" };

@@ -76,7 +76,9 @@ fn is_in_the_way(peeked: &Peeked, runs: &[OuterRun], options: &AcquireOptions) -
     let mut own = peeked.holders.iter().filter(is_own);
     match options.slots {
         // The daemon knows what else the pool has.
-        _ if options.name_is_pool() => own.any(|holder| holder.mode == ModeWord::Exclusive),
+        _ if options.pool.names().any(|pool| pool.as_str() == peeked.lock) => {
+            own.any(|holder| holder.mode != ModeWord::POOL)
+        }
         Some(slots) => own.map(|holder| holder.taken.len()).sum::<usize>() >= usize::from(slots),
         None if options.shared => own.any(|holder| holder.mode != ModeWord::Shared),
         None => own.next().is_some(),

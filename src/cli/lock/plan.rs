@@ -84,13 +84,13 @@ impl<'a> LockPlan<'a> {
     /// How to ask for one of the NAMEs.
     pub(crate) fn wanted(&self, name: &LockName) -> Wanted {
         let wanted = Wanted::new(name.as_str());
-        let wanted = if self.tried.contains(name) { wanted.no_wait() } else { wanted };
-        match self.options.slots {
-            _ if self.options.pool.is(name) => self.options.pool.of(wanted),
+        let wanted = match self.options.slots {
+            _ if self.options.pool.is(name) => self.options.pool.wanted(name),
             Some(slots) => wanted.slots(slots),
             None if self.options.shared => wanted.shared(),
             None => wanted,
-        }
+        };
+        if self.tried.contains(name) { wanted.no_wait() } else { wanted }
     }
 }
 

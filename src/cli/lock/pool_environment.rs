@@ -1,12 +1,14 @@
-//! What CMD learns about its part of a pool. The variables of a run around this one stay unless
+//! What CMD learns about its parts of pools. The variables of a run around this one stay unless
 //! this run has the like: a job with a rig may take a licence as well.
 
 use std::collections::BTreeSet;
 use std::env;
 use std::process::Command;
 
+use crate::cli::options::names::shown;
 use crate::cli::text::output::{escaped, message};
 use distrilock_client::{Held, Member, Share};
+use distrilock_protocol::limits::SLOTS_MAX;
 
 const POOL: &str = "DISTRILOCK_POOL";
 const TAKE: &str = "DISTRILOCK_TAKE";
@@ -14,39 +16,81 @@ const TAKE: &str = "DISTRILOCK_TAKE";
 /// The names of the members. With `_` and a label's key in capitals, the values of that label.
 const MEMBER: &str = "DISTRILOCK_MEMBER";
 
-/// The variables of a pool, with their values.
+/// How many members of a pool get variables of their own: the environment of a program is limited
+/// (execve(2)).
+const NUMBERED_MAX: usize = 64;
+
+/// The variables of pools.
 #[derive(Default)]
-pub(super) struct PoolEnvironment(Vec<(String, String)>);
+pub(super) struct PoolEnvironment {
+    values: Vec<(String, String)>,
+    /// How the names of an outer run's variables begin that these replace.
+    replaced: Vec<String>,
+}
 
 impl PoolEnvironment {
-    /// Describes the pool among these locks, if there is one, and warns of labels that the
-    /// variables cannot express.
+    /// Describes the pools among these locks, and warns of what the variables cannot express.
     pub(super) fn of(held: &Held) -> Self {
-        let pool = held.locks().iter().find_map(|lock| Some((&lock.name, lock.share.as_ref()?)));
-        let Some((name, share)) = pool else { return Self::default() };
-        if let Some(collision) = share.members.iter().find_map(|member| collision(member, share.members.len())) {
-            message(&escaped(&format!("warning: {collision}")));
+        let pools: Vec<_> = held.locks().iter().filter_map(|it| Some((it.name.as_str(), it.share.as_ref()?))).collect();
+        let first_with_members = pools.iter().position(|(_, share)| !share.members.is_empty());
+        for (at, (name, Share { members, .. })) in pools.iter().enumerate() {
+            let own = prefix(name);
+            let twin = pools[..at].iter().find(|other| prefix(other.0) == own).map(|(other, _)| {
+                format!("the pools {} and {} share the variables ${own}_*; rename one", shown(other), shown(name))
+            });
+            let stem = if first_with_members == Some(at) { MEMBER.to_owned() } else { format!("{own}_MEMBER") };
+            if let Some(collision) = twin.or_else(|| members.iter().find_map(|it| collision(&stem, it, members.len())))
+            {
+                message(&escaped(&format!("warning: {collision}")));
+            }
         }
-        Self::of_share(name.as_str(), share)
+        Self::of_shares(&pools)
+    }
+
+    /// The short names are for the first pool, so that a further `--pool` does not change them.
+    fn of_shares(pools: &[(&str, &Share)]) -> Self {
+        let mut all = Self::default();
+        if let Some(&(name, share)) = pools.first() {
+            all.values = vec![(POOL.to_owned(), name.to_owned()), (TAKE.to_owned(), share.take.to_string())];
+        }
+        if let Some((_, share)) = pools.iter().find(|(_, share)| !share.members.is_empty()) {
+            all.add_members(MEMBER, &share.members);
+        }
+        for (name, share) in pools {
+            let prefix = prefix(name);
+            all.values.push((format!("{prefix}_TAKE"), share.take.to_string()));
+            all.replaced.push(format!("{prefix}_SLOT"));
+            if !share.members.is_empty() {
+                all.add_members(&format!("{prefix}_MEMBER"), &share.members);
+            } else if share.take <= SLOTS_MAX.into() {
+                let slots: Vec<_> = share.slots().map(|slot| slot.to_string()).collect();
+                all.values.push((format!("{prefix}_SLOT"), slots.join(",")));
+            }
+        }
+        // No daemon sends them, and a program cannot be started with a NUL.
+        all.values.retain(|(_, value)| !value.contains(char::is_control));
+        all
+    }
+
+    /// Describes the members together, and each under its number.
+    fn add_members(&mut self, stem: &str, members: &[Member]) {
+        self.replaced.push(stem.to_owned());
+        self.add_lists(stem, members);
+        for (number, member) in members.chunks(1).take(NUMBERED_MAX).enumerate() {
+            self.add_lists(&format!("{stem}_{number}"), member);
+        }
     }
 
     /// Several members are separated by commas, in the same order in each variable; a member
     /// without a label has an empty value.
-    fn of_share(name: &str, share: &Share) -> Self {
-        let mut values = vec![(POOL.to_owned(), name.to_owned()), (TAKE.to_owned(), share.take.to_string())];
-        let each = |value: &dyn Fn(&Member) -> &str| share.members.iter().map(value).collect::<Vec<_>>().join(",");
-        if !share.members.is_empty() {
-            values.push((MEMBER.to_owned(), each(&|member| &member.name)));
-        }
-        let keys: BTreeSet<String> =
-            share.members.iter().flat_map(|it| it.labels.keys()).map(|key| word(key)).collect();
+    fn add_lists(&mut self, stem: &str, members: &[Member]) {
+        let each = |value: &dyn Fn(&Member) -> &str| members.iter().map(value).collect::<Vec<_>>().join(",");
+        self.values.push((stem.to_owned(), each(&|member| &member.name)));
+        let keys: BTreeSet<String> = members.iter().flat_map(|it| it.labels.keys()).map(|key| word(key)).collect();
         for key in keys {
             let value = each(&|member| member.labels.iter().find(|it| word(it.0) == key).map_or("", |it| it.1));
-            values.push((format!("{MEMBER}_{key}"), value));
+            self.values.push((format!("{stem}_{key}"), value));
         }
-        // No daemon sends them, and a program cannot be started with a NUL.
-        values.retain(|(_, value)| !value.contains(char::is_control));
-        Self(values)
     }
 
     /// The variables as systemd reads them from a file (`EnvironmentFile=` in systemd.exec(5)).
@@ -54,38 +98,49 @@ impl PoolEnvironment {
         let quoted = |value: &str| {
             ['\\', '"', '`', '$'].iter().fold(value.to_owned(), |it, c| it.replace(*c, &format!("\\{c}")))
         };
-        self.0.iter().map(|(name, value)| format!("{name}=\"{}\"\n", quoted(value))).collect()
+        self.values.iter().map(|(name, value)| format!("{name}=\"{}\"\n", quoted(value))).collect()
     }
 
     /// Sets the variables for this command.
     pub(super) fn apply(&self, command: &mut Command) {
-        if self.0.iter().any(|(name, _)| name == MEMBER) {
-            for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(MEMBER.as_bytes())) {
+        for start in &self.replaced {
+            for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(start.as_bytes())) {
                 command.env_remove(name);
             }
         }
-        command.envs(self.0.iter().map(|(name, value)| (name, value)));
+        command.envs(self.values.iter().map(|(name, value)| (name, value)));
     }
 }
 
+/// Whether a run around this process has this member of a pool.
+pub(super) fn is_given(pool: &str, member: &str) -> bool {
+    let has = |variable: &str| env::var(variable).is_ok_and(|given| given.split(',').any(|it| it == member));
+    has(MEMBER) || has(&format!("{}_MEMBER", prefix(pool)))
+}
+
+/// How the names of a pool's own variables begin.
+fn prefix(pool: &str) -> String {
+    format!("{POOL}_{}", word(&shown(pool)))
+}
+
 /// Why a job with `member_count` members would misread a label of this one.
-fn collision(member: &Member, member_count: usize) -> Option<String> {
+fn collision(stem: &str, member: &Member, member_count: usize) -> Option<String> {
     let name = &member.name;
     member.labels.iter().find_map(|(key, value)| {
-        let variable = format!("${MEMBER}_{}", word(key));
-        let twin = member.labels.iter().find(|other| other.0.eq_ignore_ascii_case(key) && other.1 != value);
+        let variable = format!("${stem}_{}", word(key));
+        let twin = member.labels.iter().find(|other| word(other.0) == word(key) && other.1 != value);
         if let Some((other, _)) = twin {
             return Some(format!(
                 "{name} has the labels {key} and {other}, and {variable} has only the first; rename one"
             ));
         }
         (member_count > 1 && value.contains(',')).then(|| {
-            format!("the label {key} of {name} contains a comma, so {variable} does not line up with ${MEMBER}")
+            format!("the label {key} of {name} contains a comma, so {variable} does not line up with ${stem}; use ${stem}_0_{} and so on", word(key))
         })
     })
 }
 
-/// A key as a part of a variable's name.
+/// A key, or the name of a pool, as a part of a variable's name.
 fn word(key: &str) -> String {
     key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
@@ -105,7 +160,13 @@ DISTRILOCK_TAKE="2"
 DISTRILOCK_MEMBER="a,b"
 DISTRILOCK_MEMBER_GPU_ID=",3"
 DISTRILOCK_MEMBER_TTY="/dev/\$x \"1\",2"
+DISTRILOCK_MEMBER_0="a"
+DISTRILOCK_MEMBER_0_TTY="/dev/\$x \"1\""
+DISTRILOCK_MEMBER_1="b"
+DISTRILOCK_MEMBER_1_GPU_ID="3"
+DISTRILOCK_MEMBER_1_TTY="2"
 "#;
-        assert_eq!(PoolEnvironment::of_share("rig", &share).to_file(), expected);
+        let own = expected.split_once('\n').unwrap().1.replace("DISTRILOCK", "DISTRILOCK_POOL_RIG");
+        assert_eq!(PoolEnvironment::of_shares(&[("rig", &share)]).to_file(), format!("{expected}{own}"));
     }
 }

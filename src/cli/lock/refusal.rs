@@ -28,7 +28,9 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
     {
         let mut names = lock.clone().map_or_else(|| options.names.0.clone(), |lock| vec![lock]);
         // A busy NAME must not hide a paused member, except from a run that it skips anyway.
-        names.extend(options.pool.name.clone().filter(|pool| plan.tried.is_empty() && !names.contains(pool)));
+        let pools = options.pool.names().filter(|pool| plan.tried.is_empty() && !names.contains(pool));
+        let pools: Vec<_> = pools.cloned().collect();
+        names.extend(pools);
         let found = timeout(EXPLAINED_WITHIN, obstacles(client, options, &names)).await.unwrap_or_default();
         let (of_closed, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, obstacle)| {
             matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
@@ -36,10 +38,18 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
         closed = of_closed.into_iter().next_back().or_else(|| Some((names.first()?.clone(), delay_in(message)?)));
         // The daemon names a holder, which says little about a pool.
         for (_, Obstacle { cause, why, .. }) in others.iter().filter(|(name, _)| Some(name) == lock.as_ref()) {
-            if matches!(cause, CauseWord::Full | CauseWord::Queue) {
+            if matches!(cause, CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch) {
                 *message = format!("{message} ({why})");
             }
         }
+    }
+    if let AcquireError::TooOld { option } = &mut error {
+        *option = match *option {
+            "among" => "--member",
+            "except" => "--except",
+            "plus" => "--pool, repeated for one pool",
+            other => other,
+        };
     }
     let refusal = CommandError::Acquire { server: client.server().clone(), error };
     match closed {
@@ -65,7 +75,7 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
     }
     let delay = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
     let mut obstacle = match options.pool.is(name) {
-        true => Account::of(client, lock).await.obstacle(&options.pool.request())?,
+        true => Account::of(client, lock).await.obstacle(&options.pool.request(name))?,
         false => lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?,
     };
     if obstacle.cause == CauseWord::Delay {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::holders::SHOWN_WITHIN;
 use crate::account::LockView;
 use crate::base::clock::{millis, now_ms};
+use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{Names, shown};
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::terminal::{StatusLine, controls_from_stderr, is_dumb};
@@ -30,7 +31,7 @@ const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a log is told that the wait goes on.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often the status of a service is renewed.
+/// How often the status of a service is renewed, and a pool is checked for a log.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often other daemons are asked about: up to which length of a wait, and at which interval, in
@@ -52,6 +53,42 @@ pub(crate) enum Audience<'a> {
     ServiceManager(&'a dyn Fn(&str)),
 }
 
+impl Audience<'_> {
+    fn is_log(self) -> bool {
+        matches!(self, Self::Job(_)) && !controls_from_stderr()
+    }
+}
+
+/// Whether a log gets lines about a wait.
+fn is_log_read(verbose: bool) -> bool {
+    verbose || env::var_os(CI_VARIABLE).is_some_and(|value| !value.is_empty())
+}
+
+/// Tells a log when a pool has changed so that it cannot serve the request. The daemon may end such
+/// a wait before the log's next regular line.
+pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, audience: Audience<'_>) -> Infallible {
+    if options.pool.is_empty() || !audience.is_log() || !is_log_read(options.verbose) {
+        return pending().await;
+    }
+    let began = Instant::now();
+    let mut pools: Vec<_> = options.pool.names().map(|pool| (pool, false)).collect();
+    loop {
+        sleep(STATUS_INTERVAL).await;
+        for (pool, is_logged) in &mut pools {
+            let peeked = client.peek_with_delay(pool.as_str(), false).await.ok().filter(is_mismatch);
+            let was_logged = std::mem::replace(is_logged, peeked.is_some());
+            if let Some(peeked) = peeked.filter(|_| !was_logged) {
+                output::message(&escaped(&describe(peeked, began.elapsed(), 0)));
+            }
+        }
+    }
+}
+
+/// Whether this session waits for a pool that cannot serve it as it is now.
+fn is_mismatch(peeked: &WithDelay<Peeked>) -> bool {
+    peeked.details.iter().any(|detail| detail.cause == Some(CauseWord::Mismatch))
+}
+
 /// Shows a wait for these locks until it is dropped. A log gets its first line only when the
 /// holders are known, which other daemons show after a moment: its next line comes much later.
 ///
@@ -63,8 +100,8 @@ pub(crate) async fn show(
     audience: Audience<'_>,
     verbose: bool,
 ) -> Infallible {
-    let is_logged = matches!(audience, Audience::Job(_)) && !controls_from_stderr();
-    if is_logged && !verbose && env::var_os(CI_VARIABLE).is_none_or(|value| value.is_empty()) {
+    let is_logged = audience.is_log();
+    if is_logged && !is_log_read(verbose) {
         return pending().await;
     }
     let (mut asked_ms, mut answer) = (0, None);
@@ -132,7 +169,11 @@ fn is_due(asked_ms: u64, now_ms: u64, waited_ms: u64) -> bool {
 /// Whether an answer says what is in the way.
 fn is_explained(peeked: &WithDelay<Peeked>) -> bool {
     let needs_paused = peeked.details.iter().any(|detail| detail.cause == Some(CauseWord::MemberPaused));
-    !peeked.holders.is_empty() || peeked.delay.is_some() || peeked.pause.is_some() || needs_paused
+    !peeked.holders.is_empty()
+        || peeked.delay.is_some()
+        || peeked.pause.is_some()
+        || needs_paused
+        || is_mismatch(peeked)
 }
 
 /// Whether the lock delay of an answer has ended since the answer came.
@@ -153,6 +194,7 @@ async fn has_changed_here(client: &Client, known: Option<&WithDelay<Peeked>>) ->
             it.holders.first().map(|holder| holder.session.clone()),
             it.delay.is_some(),
             it.pool.as_ref().map(|pool| pool.size),
+            is_mismatch(it),
         )
     };
     client.peek_with_delay(&known.lock, false).await.is_ok_and(|now| state(&now) != state(known))

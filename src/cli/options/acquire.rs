@@ -104,19 +104,19 @@ impl AcquireOptions {
         self.replace.is_none_or(|whom| whom == Replace::Waiting && self.sequence.is_some())
     }
 
-    /// Whether one of the NAMEs is the pool.
+    /// Whether one of the NAMEs is a pool.
     pub(crate) fn name_is_pool(&self) -> bool {
         self.names.0.iter().any(|name| self.pool.is(name))
     }
 
-    /// The pool, if it is taken beside the NAMEs.
-    pub(crate) fn pool_as_resource(&self) -> Option<&LockName> {
-        self.pool.name.as_ref().filter(|_| !self.name_is_pool())
+    /// The pools that are taken beside the NAMEs.
+    pub(crate) fn pools_as_resources(&self) -> impl Iterator<Item = &LockName> {
+        self.pool.names().filter(|pool| !self.names.0.contains(pool))
     }
 
     /// The locks that the job only uses.
     pub(crate) fn resources(&self) -> impl Iterator<Item = &LockName> {
-        self.leases.iter().map(|lease| &lease.name).chain(self.pool_as_resource())
+        self.leases.iter().map(|lease| &lease.name).chain(self.pools_as_resources())
     }
 
     /// The names, and the options that say what to take of them, as they can be typed into a shell.

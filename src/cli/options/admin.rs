@@ -9,7 +9,7 @@ use super::names::Whom;
 use super::usage_error::UsageError;
 use super::values;
 use crate::base::human_values::HumanValueError;
-use distrilock_protocol::limits::{KICK_AFTER_MS_MAX, KICK_REASON_BYTES_MAX};
+use distrilock_protocol::limits::{KICK_AFTER_MS_MAX, KICK_REASON_BYTES_MAX, MEMBER_BYTES_MAX};
 
 /// The options of `kick`.
 #[derive(Args, Clone, Debug)]
@@ -28,6 +28,16 @@ pub(crate) struct KickOptions {
     /// daemons have a session of that number, say which host is meant, as in s-3@db2
     #[arg(value_name = "SESSION|NAME", value_parser = Whom::parse)]
     pub(crate) whom: Whom,
+
+    /// If NAME is a pool: end only the job that has this member
+    #[arg(value_parser = member)]
+    pub(crate) member: Option<String>,
+}
+
+fn member(text: &str) -> Result<String, UsageError> {
+    text_of_at_most(text, MEMBER_BYTES_MAX)
+        .filter(|it| !it.is_empty() && !it.contains(','))
+        .ok_or(UsageError::OneMember)
 }
 
 fn reason(text: &str) -> Result<String, UsageError> {

@@ -6,7 +6,10 @@ use clap::{Args, ValueEnum};
 
 use super::acquire::lock_names;
 use super::names::{NamePattern, Names};
-use super::{pool_choice, values};
+use super::selection::{self, MemberList, Selection};
+use super::values;
+use distrilock_client::Labels;
+use distrilock_protocol::selector::Selector;
 
 /// The options of `peek` and `who`.
 #[derive(Args, Clone, Debug)]
@@ -24,8 +27,16 @@ pub(crate) struct PeekOptions {
     pub(crate) take: Option<u32>,
 
     /// Status 0 only if members with this label would be granted now; repeatable
-    #[arg(long = "where", value_name = "KEY=VALUE", conflicts_with_all = ["shared", "slots"], value_parser = pool_choice::label)]
+    #[arg(long = "where", value_name = "KEY[=VALUE]", conflicts_with_all = ["shared", "slots"], value_parser = selection::label)]
     pub(crate) labels: Vec<(String, String)>,
+
+    /// Status 0 only if this member, or one of these, would be granted now
+    #[arg(long = "member", value_name = "MEMBER[,...]", conflicts_with_all = ["shared", "slots"], value_parser = selection::members)]
+    pub(crate) members: Vec<MemberList>,
+
+    /// Status 0 only if a member other than these would be granted now; repeatable
+    #[arg(long, value_name = "MEMBER[,...]", conflicts_with_all = ["shared", "slots"], value_parser = selection::except)]
+    pub(crate) except: Vec<MemberList>,
 
     /// Status 0 only if a run with this sequence number would be granted now
     #[arg(long, value_name = "N", value_parser = values::sequence)]
@@ -38,6 +49,15 @@ pub(crate) struct PeekOptions {
     /// The name of the lock
     #[arg(value_name = "NAME", value_parser = lock_names())]
     pub(crate) names: Names,
+}
+
+impl PeekOptions {
+    /// The `take` and the `where` of the request, if the options ask about a part of a pool.
+    pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
+        let Self { take, labels, members, except, .. } = self.clone();
+        let selection = Selection { takes: Vec::from_iter(take), labels, members, except };
+        (!selection.is_empty()).then(|| Selector::encode(&[selection.selector()]))
+    }
 }
 
 /// The options of `ls`.

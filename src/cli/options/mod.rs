@@ -19,6 +19,7 @@ pub(super) mod pool;
 mod pool_choice;
 mod run;
 mod run_first;
+mod selection;
 pub(super) mod usage_error;
 pub(super) mod values;
 mod verb_groups;

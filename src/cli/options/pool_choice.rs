@@ -1,74 +1,159 @@
-//! `--pool`, `--take` and `--where`. If `--pool` comes first, the pool is the NAME of the run;
-//! after a NAME, it is a resource of that job, like a `--lease`.
+//! Each `--pool`, with the options that follow it. If `--pool` comes first, the pool is the NAME of
+//! the run; after a NAME, it is a resource of that job, like a `--lease`.
 
 use std::ffi::{OsStr, OsString};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 
-use clap::{Args, Command};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::headings::OF_LOCK;
 use super::names::{Names, as_argument};
+use super::selection::{self, MemberList, Selection};
 use super::usage_error::UsageError;
 use super::values::ValueError;
 use crate::account::LockRequest;
 use crate::base::human_values;
 use distrilock_client::{LockName, Wanted, shell};
 use distrilock_protocol::limits::{POOL_TAKE_MAX, WHERE_BYTES_MAX};
+use distrilock_protocol::selector::{KINDS_MAX, Selector};
 use distrilock_protocol::want::Mode;
 
-/// Which part of a pool to take.
-#[derive(Args, Clone, Debug)]
+/// The values of each option, without their order on the command line.
+#[derive(Args)]
 #[command(next_help_heading = OF_LOCK)]
-pub(crate) struct PoolChoice {
+struct PoolArguments {
     /// Take a slot or a member of this pool, which distrilock pool set has defined. It stands in
-    /// for NAME; after a NAME, the pool is taken as well, like a --lease
-    #[arg(long = "pool", id = "pool", value_name = "POOL", value_parser = name, conflicts_with = "any")]
-    pub(crate) name: Option<LockName>,
+    /// for NAME; after a NAME, the pool is taken as well, like a --lease. Repeat it for another
+    /// pool or another kind of member, each followed by its own options
+    #[arg(long, value_name = "POOL", value_parser = name, conflicts_with = "any")]
+    pool: Vec<LockName>,
 
     /// How many slots or members of the pool to take, all at once. Default: 1
     #[arg(long, value_name = "N", requires = "pool", value_parser = |text: &str| human_values::number::<u32>(text, &(1..=POOL_TAKE_MAX)))]
-    take: Option<u32>,
+    take: Vec<u32>,
 
-    /// Take only members that have this label with this value; repeatable
-    #[arg(long = "where", value_name = "KEY=VALUE", requires = "pool", value_parser = label)]
+    /// Take only members that have this label with this value, by default true; repeatable
+    #[arg(long = "where", value_name = "KEY[=VALUE]", requires = "pool", value_parser = selection::label)]
     labels: Vec<(String, String)>,
+
+    /// Take this member, or one of these; with --take, so many of them
+    #[arg(long, value_name = "MEMBER[,...]", requires = "pool", value_parser = selection::members)]
+    member: Vec<MemberList>,
+
+    /// Take none of these members; repeatable
+    #[arg(long, value_name = "MEMBER[,...]", requires = "pool", value_parser = selection::except)]
+    except: Vec<MemberList>,
+}
+
+/// Which parts of which pools to take.
+#[derive(Clone, Debug)]
+pub(crate) struct PoolChoice {
+    /// One for each `--pool`.
+    parts: Vec<(LockName, Selection)>,
+    /// Whether one of their options comes before the first `--pool`.
+    has_early_option: bool,
+}
+
+impl Args for PoolChoice {
+    fn augment_args(command: Command) -> Command {
+        PoolArguments::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        PoolArguments::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for PoolChoice {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let starts: Vec<usize> = matches.indices_of("pool").into_iter().flatten().collect();
+        let Some(&first) = starts.first() else { return Ok(Self { parts: Vec::new(), has_early_option: false }) };
+        let PoolArguments { pool, take, labels, member, except } = PoolArguments::from_arg_matches(matches)?;
+        let within = |places: Range<usize>| Selection {
+            takes: values_within(matches, "take", &take, &places),
+            labels: values_within(matches, "labels", &labels, &places),
+            members: values_within(matches, "member", &member, &places),
+            except: values_within(matches, "except", &except, &places),
+        };
+        let bounds = [&[0], &starts[1..], &[usize::MAX]].concat();
+        let parts = pool.into_iter().zip(bounds.windows(2).map(|pair| within(pair[0]..pair[1]))).collect();
+        Ok(Self { parts, has_early_option: !within(0..first).is_empty() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+/// The values of an option that are in this part of the command line.
+fn values_within<T: Clone>(matches: &ArgMatches, id: &str, values: &[T], places: &Range<usize>) -> Vec<T> {
+    let placed = matches.indices_of(id).into_iter().flatten().zip(values);
+    placed.filter(|(place, _)| places.contains(place)).map(|(_, value)| value.clone()).collect()
 }
 
 impl PoolChoice {
-    /// Whether this name is that of the pool.
-    pub(crate) fn is(&self, name: &LockName) -> bool {
-        self.name.as_ref() == Some(name)
+    /// Whether no pool is taken.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
     }
 
-    /// Asks for a lock as this part of a pool.
-    pub(crate) fn of(&self, wanted: Wanted) -> Wanted {
-        let wanted = wanted.pool(self.take.unwrap_or(1));
-        self.labels.iter().fold(wanted, |wanted, (key, value)| wanted.matching(key, value))
+    /// Whether this name is that of one of the pools.
+    pub(crate) fn is(&self, name: &LockName) -> bool {
+        self.parts.iter().any(|(pool, _)| pool == name)
+    }
+
+    /// The pools, each once, in the order of the command line.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
+        let all = self.parts.iter().map(|(pool, _)| pool).enumerate();
+        all.filter_map(|(at, pool)| self.parts[..at].iter().all(|earlier| earlier.0 != *pool).then_some(pool))
+    }
+
+    /// The kinds of member to take of a pool. Parts without conditions only add up.
+    pub(crate) fn kinds(&self, pool: &LockName) -> Vec<Selector> {
+        let kinds: Vec<_> = self.parts.iter().filter(|part| part.0 == *pool).map(|part| part.1.selector()).collect();
+        if kinds.iter().all(Selector::is_any) { vec![Selector::new(Selector::encode(&kinds).0)] } else { kinds }
+    }
+
+    /// What is asked of the daemon for a pool.
+    pub(crate) fn wanted(&self, pool: &LockName) -> Wanted {
+        self.kinds(pool).into_iter().enumerate().fold(Wanted::new(pool.as_str()), |wanted, (at, kind)| {
+            let wanted = if at == 0 { wanted.pool(kind.take) } else { wanted.plus(kind.take) };
+            let wanted = if kind.members.is_empty() { wanted } else { wanted.among(kind.members) };
+            kind.labels.into_iter().fold(wanted.except(kind.except), |wanted, (key, value)| wanted.matching(key, value))
+        })
     }
 
     /// The options as they can be typed into a shell.
     pub(super) fn typed(&self) -> impl Iterator<Item = String> {
-        let pool = self.name.iter().map(|name| format!("--pool {}", shell::word(&as_argument(name.as_str()))));
-        let labels = self.labels.iter().map(|(key, value)| format!("--where {key}={}", shell::word(value)));
-        pool.chain(self.take.map(|take| format!("--take {take}"))).chain(labels)
+        self.parts.iter().flat_map(|(pool, selection)| {
+            [format!("--pool {}", shell::word(&as_argument(pool.as_str())))].into_iter().chain(selection.typed())
+        })
     }
 
-    /// The request for this part of a pool.
-    pub(crate) fn request(&self) -> LockRequest {
-        let labels = self.labels.iter().cloned().collect();
-        LockRequest { take: self.take.unwrap_or(1), labels, ..LockRequest::new(Mode::POOL) }
+    /// The request for a pool, as its account takes it.
+    pub(crate) fn request(&self, pool: &LockName) -> LockRequest {
+        let (take, labels) = Selector::encode(&self.kinds(pool));
+        LockRequest { take, labels, ..LockRequest::new(Mode::POOL) }
     }
 
     /// Checks what clap cannot.
     pub(super) fn check(&self) -> Result<(), UsageError> {
-        let labels = &self.labels;
-        if let Some((key, _)) =
-            labels.iter().find(|(key, value)| labels.iter().any(|it| it.0 == *key && it.1 != *value))
-        {
-            return Err(UsageError::LabelTwice(key.clone()));
+        if self.has_early_option && self.parts.len() > 1 {
+            return Err(UsageError::OptionBeforePools);
         }
-        let bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if bytes > WHERE_BYTES_MAX { Err(UsageError::Label) } else { Ok(()) }
+        self.parts.iter().try_for_each(|(_, selection)| selection.check())?;
+        for kinds in self.names().map(|pool| self.kinds(pool)) {
+            let (take, conditions) = Selector::encode(&kinds);
+            if kinds.len() > KINDS_MAX || take > POOL_TAKE_MAX {
+                return Err(UsageError::TooMuchOfPool);
+            }
+            if conditions.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > WHERE_BYTES_MAX {
+                return Err(UsageError::LongSelection);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -77,12 +162,6 @@ fn name(text: &str) -> Result<LockName, ValueError> {
         Err(ValueError::Name(_)) if text.contains(',') => Err(ValueError::SeveralPools),
         names => Ok(names?.0[0].clone()),
     }
-}
-
-pub(super) fn label(text: &str) -> Result<(String, String), UsageError> {
-    let is_key = |key: &str| !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    let parts = text.split_once('=').filter(|(key, value)| is_key(key) && !value.contains(char::is_control));
-    parts.map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or(UsageError::Label)
 }
 
 /// The command line with the pool as its NAME, if it has `--pool` before any. clap would take the

@@ -157,7 +157,7 @@ impl RunOptions {
             _ if self.skip_if_busy && self.acquire.name_is_pool() => {
                 Err(UsageError::NotForPool("--skip-if-busy", own_name))
             }
-            _ if self.reenter && self.acquire.pool.name.is_some() => Err(UsageError::ReentersPool),
+            _ if self.reenter && !self.acquire.pool.is_empty() => Err(UsageError::ReentersPool),
             Some(_) if !self.join && self.acquire.replace.is_some() => Err(UsageError::ReplaceWaits),
             None if self.join => Err(UsageError::JoinsNothing),
             _ => self.acquire.check(),

@@ -6,7 +6,8 @@ use nix::unistd::Pid;
 
 use super::invocation::DISTRILOCK;
 use super::values::ValueError;
-use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, KICK_REASON_BYTES_MAX, WHERE_BYTES_MAX};
+use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, KICK_REASON_BYTES_MAX, POOL_TAKE_MAX, WHERE_BYTES_MAX};
+use distrilock_protocol::selector::KINDS_MAX;
 
 /// Options that make sense one by one, but not together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,17 +20,42 @@ pub(crate) enum UsageError {
     SharedSlots,
     #[error("{0} does not fit a pool as the NAME of a run; {1}")]
     NotForPool(&'static str, &'static str),
-    #[error("the NAME of a job comes before --pool, as in: distrilock run {} --pool POOL -- CMD; if that is CMD, put -- before it; a member is chosen by its labels, with --where", .0.escape_debug())]
+    #[error("the NAME of a job comes before --pool, as in: distrilock run {} --pool POOL -- CMD; if that is CMD, put -- before it; a member is chosen with --member, or by its labels, with --where", .0.escape_debug())]
     NameAfterPool(String),
     #[error("--reenter does not fit --pool: a run within another takes its own part of the pool")]
     ReentersPool,
     #[error(
-        "--where takes KEY=VALUE, as in board=rpi4, and knows only equality. A key has letters, digits and _, and all \
-         labels together have at most {WHERE_BYTES_MAX} bytes"
+        "--where takes KEY=VALUE or KEY, as in board=rpi4, and knows only equality; repeat it for several labels. \
+         --member and --except choose by name"
     )]
     Label,
-    #[error("--where has two values for {0}, and a member has only one")]
+    #[error(
+        "--where has two values for {0}, and a member has only one; for one member of each kind, repeat --pool before the second"
+    )]
     LabelTwice(String),
+    #[error("expected names of members, as in rig1,rig2; none is empty or has a control character")]
+    MemberName,
+    #[error("--member is repeated: add --take {0} to take all of those members, or --take 1 for any one of them")]
+    AllOrOneMember(usize),
+    #[error("--member leaves {named} to choose from, and the request needs {take}")]
+    TooFewMembers { named: usize, take: u32 },
+    #[error("--take is given twice for one --pool; for another kind of member, repeat --pool")]
+    TakeTwice,
+    #[error(
+        "with several --pool, each --take, --where, --member and --except follows its pool, as in: --pool gpu --take 2 \
+         --pool licence"
+    )]
+    OptionBeforePools,
+    #[error("a request can take at most {KINDS_MAX} kinds of member of one pool, and {POOL_TAKE_MAX} slots")]
+    TooMuchOfPool,
+    #[error(
+        "--where, --member and --except of one pool can have at most {WHERE_BYTES_MAX} bytes; give the members a label"
+    )]
+    LongSelection,
+    #[error("expected one member, without commas or control characters; repeat the command for each")]
+    OneMember,
+    #[error("kick takes one session, one lock, or a pool and its member; a pool called {0} is written name:{0}")]
+    MemberOfSession(String),
     #[error("a note can be at most {HELLO_NOTE_BYTES_MAX} bytes long and cannot contain control characters")]
     Note,
     #[error("a reason has 1 to {KICK_REASON_BYTES_MAX} bytes and no control characters")]

@@ -26,7 +26,7 @@ pub(crate) enum ValueError {
     Lease,
     #[error("expected one resource; repeat --lease for each")]
     SeveralLeases,
-    #[error("expected one pool; to use two, nest two runs")]
+    #[error("expected one pool; to use two, repeat --pool")]
     SeveralPools,
     #[error("expected one fence, but $DISTRILOCK_FENCE has one for each name; the first is ${{DISTRILOCK_FENCE%%,*}}")]
     SeveralFences,

@@ -15,6 +15,7 @@ use crate::cli::lock::holders;
 use crate::cli::lock::lists;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, Whom, as_argument, shown};
+use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{KickOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped, print};
@@ -34,10 +35,16 @@ const ENDED_POLL: Duration = Duration::from_millis(50);
 /// Tells the session, or the holders of the lock, and says who was told.
 pub(super) async fn main(client: &Client, options: &KickOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     match &options.whom {
+        Whom::Session { session, .. } if options.member.is_some() => {
+            Err(UsageError::MemberOfSession(session.clone()).into())
+        }
         Whom::Session { session, node } => kick_session(client, session, node.as_deref(), options, servers).await,
         Whom::Holders(names) => {
             let name = names.0.first().expect("it is a single name");
-            kick_both(client, names, name, options, servers).await
+            match &options.member {
+                Some(member) => kick_member(client, name, member, options, servers).await,
+                None => kick_both(client, names, name, options, servers).await,
+            }
         }
     }
 }
@@ -61,6 +68,61 @@ async fn kick_both(
         }
     }
     kick_holders(client, former, options, servers).await
+}
+
+/// Tells the holder of a member, at whichever of the named servers it is. Each is asked, since a
+/// peek does not list all holders of a large pool.
+async fn kick_member(
+    client: &Client,
+    pool: &LockName,
+    member: &str,
+    options: &KickOptions,
+    servers: &ServerOptions,
+) -> Result<u8, CommandError> {
+    let kick_at = async |daemon: &Client| {
+        let peeked = peek(daemon, pool, false).await?;
+        let kicked = daemon.kick_member(pool.as_str(), member, &options.reason, options.after).await?;
+        Ok::<_, RequestError>(told(&peeked, &kicked))
+    };
+    match kick_at(client).await {
+        Ok(told) => return print(&told).map(|()| status::DONE),
+        Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) => {}
+        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(KickError::TooOld.into()),
+        Err(error) => return Err(CommandError::request(client)(error)),
+    }
+    for server in servers.list()?.into_iter().filter(|server| server != client.server()) {
+        if let Ok(other) = connect_beside(server, servers).await
+            && uses_same_directory(client, &other)
+            && let Ok(told) = kick_at(&other).await
+        {
+            return print(&told).map(|()| status::DONE);
+        }
+    }
+    let peeked = peek(client, pool, true).await.map_err(CommandError::request(client))?;
+    Err(member_not_kicked(&Account::of(client, peeked).await, pool, member, &options.reason).into())
+}
+
+/// Why none of the named servers has a session with this member.
+fn member_not_kicked(Account { lock, own, .. }: &Account, pool: &LockName, member: &str, reason: &str) -> KickError {
+    let (name, typed) = (shown(pool.as_str()), as_argument(pool.as_str()));
+    let what = format!("the member {member} of {name}");
+    let is_listed = own.iter().flat_map(|own| &own.members).any(|it| it.name == member);
+    let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
+    match (lock.holder_of(member), &lock.delay) {
+        (Some(holder), _) if holder.node.is_some() && holder.mode == ModeWord::POOL => {
+            KickError::elsewhere(format!("{what} is held"), &[&typed, member], reason, [&holder.info])
+        }
+        _ if !is_listed && !is_in_use => KickError::Nobody(format!(
+            "{name} has no member {member}; see: {DISTRILOCK} pool ls {}",
+            shell::word(&typed)
+        )),
+        (Some(holder), _) if holder.mode != ModeWord::POOL => KickError::WholePool(pool.clone()),
+        (_, Some(left)) if has_crash_delay(lock) => KickError::Delayed(pool.clone(), delay::describe(left)),
+        _ if is_in_use || lock.unnamed_in_use() > 0 || lock.is_locked() && lock.holders.is_empty() => {
+            KickError::Unshown(what)
+        }
+        _ => KickError::Nobody(format!("nobody holds {what}")),
+    }
 }
 
 async fn kick_session(
@@ -98,7 +160,7 @@ async fn kick_session(
         }
     }
     let whom = format!("{session}@{}", seen.node.as_deref().unwrap_or_default());
-    Err(KickError::elsewhere(format!("session {session} is connected"), &whom, &options.reason, [seen]).into())
+    Err(KickError::elsewhere(format!("session {session} is connected"), &[&whom], &options.reason, [seen]).into())
 }
 
 /// The session that the user means, if it is another daemon's. Each daemon numbers its sessions
@@ -186,7 +248,7 @@ async fn kick_holders(
         return Ok(status::DONE);
     }
     let what = format!("the lock {} is held", shown(name.as_str()));
-    Err(KickError::elsewhere(what, &as_argument(name.as_str()), &options.reason, elsewhere).into())
+    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], &options.reason, elsewhere).into())
 }
 
 fn has_crash_delay(lock: &LockView) -> bool {
@@ -238,7 +300,7 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
             let whom = format!("{}@{node}", holder.session);
             parts.push(match holder.node {
                 Some(_) => {
-                    KickError::elsewhere("that job is connected".into(), &whom, reason, [&holder.info]).to_string()
+                    KickError::elsewhere("that job is connected".into(), &[&whom], reason, [&holder.info]).to_string()
                 }
                 None => format!(
                     "to end that job: {DISTRILOCK} kick {} --reason {}",
@@ -322,6 +384,12 @@ enum KickError {
     Unknown(LockName),
     #[error("the lock {} has no holder to kick, and becomes free by itself: it is in a {}", shown(.0.as_str()), .1)]
     Delayed(LockName, String),
+    #[error("the pool {} is held as a whole; to kick its holders, leave the member out", shown(.0.as_str()))]
+    WholePool(LockName),
+    #[error("{0} may be held through another daemon, which does not show that; name all daemons with --server")]
+    Unshown(String),
+    #[error("the daemon is too old to kick the holder of a member; kick its session, which distrilock who shows")]
+    TooOld,
 }
 
 /// How to ask the daemons of the sessions from this host, as far as their addresses are known.
@@ -337,7 +405,7 @@ impl KickError {
     /// why they shall end.
     fn elsewhere<'a>(
         what: String,
-        whom: &str,
+        whom: &[&str],
         reason: &str,
         sessions: impl IntoIterator<Item = &'a SessionInfo>,
     ) -> Self {
@@ -347,7 +415,8 @@ impl KickError {
             servers.extend(session.node_server.as_deref());
         }
         let list = |texts: BTreeSet<&str>, comma: &str| texts.into_iter().collect::<Vec<_>>().join(comma);
-        let (whom, reason) = (shell::word(whom).into_owned(), shell::word(reason).into_owned());
+        let whom = whom.iter().copied().map(shell::word).collect::<Vec<_>>().join(" ");
+        let reason = shell::word(reason).into_owned();
         Self::Elsewhere { what, whom, reason, nodes: list(nodes, ", "), servers: list(servers, ",") }
     }
 }
@@ -356,7 +425,13 @@ impl VerbError for KickError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Nobody(_) => status::BUSY,
-            Self::Elsewhere { .. } | Self::Several { .. } | Self::Unknown(_) | Self::Delayed(..) => status::REFUSED,
+            Self::Elsewhere { .. }
+            | Self::Several { .. }
+            | Self::Unknown(_)
+            | Self::Delayed(..)
+            | Self::WholePool(_)
+            | Self::Unshown(_) => status::REFUSED,
+            Self::TooOld => status::PROTOCOL,
         })
     }
 }

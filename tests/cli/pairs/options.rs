@@ -21,7 +21,7 @@ pub(super) struct Run {
     pub(super) any: bool,
     /// One of the two slots of a resource.
     pub(super) leases: bool,
-    /// One or two of the five members of another resource.
+    /// Up to three members of another resource.
     pub(super) takes_members: bool,
     pub(super) nonblock: bool,
     pub(super) has_time_limit: bool,
@@ -37,7 +37,8 @@ pub(super) struct Run {
 
 pub(super) struct Row {
     /// The last word names the row. `NAMES` stands for two names, `RESOURCE` for a third, `RIGS`
-    /// for a pool with members, and `POOL` for a pool in place of the name.
+    /// for a pool with members, and `POOL` for a pool in place of the name. `MORE` stands for a
+    /// second kind of member and a second pool.
     pub(super) words: &'static [&'static str],
     /// The rows above it with which it is a usage error.
     excludes: &'static [&'static str],
@@ -90,9 +91,11 @@ pub(super) const ROWS: &[Row] = &[
     row(&["--pool=RIGS"], &["--any", "--reenter"], |run| run.takes_members = true),
     row(&["--pool=RIGS", "--take=2"], &["--any", "--reenter"], |run| run.takes_members = true),
     row(&["--pool=RIGS", "--where=board=a"], &["--any", "--reenter"], |run| run.takes_members = true),
+    row(&["--pool=RIGS", "--member=m0,m1,m2,m3,m4,m5,m6", "--except=m0"], &["--any", "--reenter"], |run| run.takes_members = true),
+    row(&["--pool=RIGS", "MORE"], &["--any", "--reenter"], |run| run.takes_members = true),
     row(&["POOL"],
         &["--exclusive", "--shared", "--slots", "--any", "--reenter", "--once-per", "--once-per-success", "--join",
-          "--skip-if-busy", "--pool", "--take", "--where"],
+          "--skip-if-busy"],
         |run| run.mode = Mode::Pool),
 ];
 

@@ -16,7 +16,7 @@ const REASON: &str = "a freeze";
 pub(super) const ELSEWHERE: &str = "elsewhere-";
 
 /// How many members each pool has. All but one have the label that runs ask for.
-pub(super) const MEMBERS: usize = 5;
+pub(super) const MEMBERS: usize = 7;
 
 pub(super) struct Site {
     addresses: Vec<String>,
@@ -35,6 +35,7 @@ impl Site {
         let mut settings = String::new();
         for case in 0..with_pools {
             writeln!(settings, "[{ELSEWHERE}{case}]\nsize = 2\nhosts = ['another-host']").expect("it is a string");
+            writeln!(settings, "[licence-for-rigs-{case}]\nsize = 2").expect("it is a string");
             writeln!(settings, "[seats-{case}]\nsize = 2\n[{PAUSED}seats-{case}]\nsize = 2\n[rigs-{case}]")
                 .expect("it is a string");
             for member in 0..MEMBERS {

@@ -5,7 +5,7 @@ use distrilock_testing::{DISTRILOCK, V1};
 use serde_json::{Value, json};
 
 use super::model::{Outcome, Situation};
-use super::options::{Mode, Run};
+use super::options::{Mode, Run, flag};
 use super::process::{BRIEF, Process, STAYING, WORKS};
 use super::site::{ELSEWHERE, MEMBERS, PAUSED, Site};
 
@@ -48,10 +48,18 @@ impl<'a> Stage<'a> {
         // `--once-per`, the run also waits for this long.
         let limit = if run.once && run.nonblock { "--connect-timeout=15s" } else { "--connect-timeout=1m" };
         let start = ["run", "--server", server, limit].map(String::from);
-        let options = run.words.iter().filter(|word| !["NAMES", "POOL"].contains(word));
+        let options = run.words.iter().filter(|word| !["NAMES", "POOL", "MORE"].contains(word));
         let options = options.map(|word| word.replace("RESOURCE", resource).replace("RIGS", rigs));
-        // Before the names, `--pool` would take their place.
-        let (pool, options): (Vec<_>, Vec<_>) = options.partition(|word| word.starts_with("--pool"));
+        // Before the names, `--pool` would take their place. Of several, each precedes its options.
+        let has_more = run.words.contains(&"MORE");
+        let late: &[&str] = match has_more || run.mode == Mode::Pool {
+            true => &["--pool", "--take", "--where", "--member", "--except"],
+            false => &["--pool"],
+        };
+        let (mut pool, options): (Vec<_>, Vec<_>) = options.partition(|word| late.contains(&flag(word)));
+        if has_more {
+            pool.extend([format!("--pool={rigs}"), "--where=board=a".into(), format!("--pool=licence-for-{rigs}")]);
+        }
         let names = match run.mode {
             Mode::Pool => format!("--pool={first}"),
             _ if run.two_names => format!("{first},{second}"),

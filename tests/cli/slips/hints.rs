@@ -56,7 +56,7 @@ fn refusals_name_the_real_mistake() {
         refused("lock db cache", "with commas"),
         refused("run --lease tape,disk backup ./job", "repeat --lease").never("name:"),
         refused("run --lease cpu:4 backup ./job", "licence=1:4").never("name:"),
-        refused("run --pool rig,gpu ./job", "nest two runs").never("name:"),
+        refused("run --pool rig,gpu ./job", "repeat --pool").never("name:"),
         refused("run --fence a,b -c 'distrilock fence file $DISTRILOCK_FENCE'", "${DISTRILOCK_FENCE%%,*}").then(
             typed("distrilock run --fence a,b -c 'distrilock fence file ${DISTRILOCK_FENCE%%,*} ./job'").runs_job(),
         ),

@@ -67,7 +67,7 @@ fn is_alone(options: &HoldOptions) -> bool {
     let acquire = &options.acquire;
     !acquire.shared
         && acquire.slots.is_none()
-        && acquire.pool.name.is_none()
+        && acquire.pool.is_empty()
         && acquire.leases.is_empty()
         && acquire.names.0.len() == 1
 }

@@ -30,6 +30,7 @@
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.
+//! - `job_status` tells the daemon how CMD has ended.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
 //!
 //! docs/internals/decisions/0015 has the reasons. It calls the launcher the front, and the exec
@@ -42,6 +43,7 @@ mod exec_shim;
 mod guard;
 mod guarded_lock;
 mod job;
+mod job_status;
 mod launcher;
 mod launcher_link;
 mod no_fork;

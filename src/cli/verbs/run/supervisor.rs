@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::children::{self, ChildEvent, Ending};
 use super::guarded_lock::GuardedLock;
 use super::job::{Job, Reached};
+use super::job_status::{self, CANCELLING};
 use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::once;
 use super::phase::{Action, Event, Facts, Phase, Timer};
@@ -60,6 +61,8 @@ pub(super) struct Supervisor<'a> {
     passing_on: SignalForwarding,
     /// The signals that were meant for CMD.
     meant_for_cmd: SigSet,
+    /// The status to report before the release: none unless CMD ended without being cancelled.
+    job_status: Option<u8>,
 }
 
 impl<'a> Supervisor<'a> {
@@ -86,6 +89,7 @@ impl<'a> Supervisor<'a> {
             wake_at: None,
             passing_on: SignalForwarding::default(),
             meant_for_cmd: SigSet::empty(),
+            job_status: None,
         }
     }
 
@@ -191,7 +195,10 @@ impl<'a> Supervisor<'a> {
                 self.grace_until.get_or_insert(Instant::now() + SHUTDOWN_WAIT);
             }
             Action::Confirm { asks_daemon } => return self.confirm(asks_daemon).await,
-            Action::Record(status) => self.record_end(status).await,
+            Action::Record(status) => {
+                self.job_status = Some(status).filter(|_| !self.is_cancelled());
+                self.record_end(status).await;
+            }
             Action::Terminate => {
                 self.grace_until = Some(Instant::now() + self.kill_after);
                 // The echo of these cannot be waited for.
@@ -341,6 +348,14 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// Whether somebody has told the job to end. `--max-hold` does not count: that job has failed.
+    fn is_cancelled(&self) -> bool {
+        // The terminal sends Ctrl-C to CMD alone.
+        let is_interrupted = self.grace_until.is_none() && self.job.has_been_asked_to_end();
+        let is_signalled = CANCELLING.into_iter().any(|signal| self.meant_for_cmd.contains(signal));
+        is_interrupted || is_signalled || self.link.launcher_died()
+    }
+
     /// Records how CMD ended, if `--once-per` or `--once-per-success` wants to know.
     async fn record_end(&self, status: u8) {
         let (Some(lock), Some(once)) = (&self.lock, self.options.once()) else { return };
@@ -376,6 +391,9 @@ impl<'a> Supervisor<'a> {
 
     async fn release(&mut self) {
         let Some(lock) = self.lock.take() else { return };
+        if let Some(status) = self.job_status.filter(|_| !self.is_lost) {
+            job_status::report(lock.held(), status).await;
+        }
         let is_min_hold_over = self.options.min_hold.is_none_or(|time| self.granted_at.elapsed() >= time);
         // Processes can be left after `-o` or `--on-lost`, or if we may not kill them.
         lock.release(is_min_hold_over && children::reap() == Ok(true)).await;

@@ -6,7 +6,7 @@ use super::hello::limited;
 use super::timing::time;
 use super::{RequestObject, Wrong, missing, name};
 use crate::ids::SessionId;
-use crate::limits::KICK_REASON_BYTES_MAX;
+use crate::limits::{KICK_REASON_BYTES_MAX, MEMBER_BYTES_MAX};
 use crate::name::LockName;
 use crate::v1::{ErrorWord, Text};
 
@@ -29,6 +29,8 @@ pub enum Whom {
     Session(SessionId),
     /// The sessions that hold a lock through this daemon.
     Holders(LockName),
+    /// The session that has this member of a pool through this daemon.
+    Member(LockName, String),
 }
 
 /// The body of the reply to `kick`.
@@ -84,7 +86,10 @@ impl<'a> RequestObject<'a> {
                 let wrong = || bad("\"session\" is no session; they are called s-1, s-2a, and so on".into());
                 Whom::Session(session.parse().map_err(|_| wrong())?)
             }
-            (None, Some(Text(lock))) => Whom::Holders(name(&lock)?),
+            (None, Some(Text(lock))) => match limited("member", self.member.take(), MEMBER_BYTES_MAX)? {
+                Some(member) => Whom::Member(name(&lock)?, member),
+                None => Whom::Holders(name(&lock)?),
+            },
             (None, None) => return Err(missing("session\" or \"lock")),
             (Some(_), Some(_)) => return Err(bad("a kick has either \"session\" or \"lock\"".into())),
         };
@@ -95,11 +100,12 @@ impl<'a> RequestObject<'a> {
     }
 
     pub(super) fn of_kick(kick: &'a Kick) -> Self {
-        let (session, lock) = match &kick.whom {
-            Whom::Session(session) => (Some(Text::from(session.to_string())), None),
-            Whom::Holders(lock) => (None, Some(Text::from(lock.as_str()))),
+        let (session, lock, member) = match &kick.whom {
+            Whom::Session(session) => (Some(Text::from(session.to_string())), None, None),
+            Whom::Holders(lock) => (None, Some(Text::from(lock.as_str())), None),
+            Whom::Member(pool, member) => (None, Some(Text::from(pool.as_str())), Some(Text::from(member.as_str()))),
         };
         let reason = Some(Text::from(kick.reason.as_str()));
-        Self { session, lock, reason, after_ms: kick.after_ms.map(u64::from), ..Self::new("kick") }
+        Self { session, lock, member, reason, after_ms: kick.after_ms.map(u64::from), ..Self::new("kick") }
     }
 }

@@ -390,6 +390,8 @@ pub struct RequestObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Text<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<Text<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Text<'a>>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub after_ms: Option<u64>,

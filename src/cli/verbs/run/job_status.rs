@@ -1,0 +1,42 @@
+//! Reports CMD's exit status to the daemon, for the history and for a pool's `--pause-after`.
+
+use std::future::ready;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tokio::time::timeout;
+
+use super::children::Ending;
+use crate::cli::status;
+use distrilock_client::Held;
+
+/// The signals with which people and CI runners cancel a job.
+pub(super) const CANCELLING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+
+/// The statuses of a command that could not be started: our own, and those of a shell.
+const NOT_STARTED: [u8; 3] = [status::NOT_RUN, 126, 127];
+
+/// How long a failed job keeps its members while the daemon may be pausing them. Other daemons
+/// learn of a pause within 3 s.
+const PAUSED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Reports the status, unless it would blame a member for what is not its fault. Whatever the
+/// daemon answers, the run ends as it would have.
+pub(super) async fn report(held: &Held, exit_status: u8) {
+    let has_members = held.locks().iter().flat_map(|lock| &lock.share).any(|share| !share.members.is_empty());
+    // A signal may have gone to CMD alone.
+    let is_cancelled = CANCELLING.into_iter().any(|signal| Ending::Signal(signal).status() == exit_status);
+    if is_cancelled || has_members && NOT_STARTED.contains(&exit_status) {
+        return;
+    }
+    if has_members && exit_status != status::DONE {
+        let _ = timeout(PAUSED_WITHIN, held.report(exit_status)).await;
+        return;
+    }
+    // One poll sends it, so the release follows without a round trip.
+    tokio::select! {
+        biased;
+        _ = held.report(exit_status) => {}
+        () = ready(()) => {}
+    }
+}
