@@ -15,7 +15,8 @@ fn hundred_seeds_pass(first: u64) {
     let refusals = ["busy", "cancelled", "closing", "deadlock", "mismatch", "replaced", "storage", "timeout"];
     let checks = ["checks of the holders", "checks of the obstacle", "checks of the order"];
     let others = ["grants", "fault HandOver", "fault KillWithKeeper", "lost by a revoke", "operator Pause"];
-    for counted in [&refusals[..], &checks, &others].concat() {
+    let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
+    for counted in [&refusals[..], &checks, &others, &pools].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }
 }

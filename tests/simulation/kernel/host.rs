@@ -125,3 +125,6 @@ impl Host {
         }
     }
 }
+
+/// The users of every host, in the order of their numbers.
+pub const USERS: [&str; 3] = ["root", "alice", "bob"];

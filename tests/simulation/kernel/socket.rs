@@ -21,6 +21,7 @@ pub struct Socket {
     /// Whether the peer sends no more.
     is_hung_up: Cell<bool>,
     path: RefCell<Option<PathBuf>>,
+    peer_uid: Cell<u32>,
     changed: WaitQueue,
 }
 
@@ -79,11 +80,17 @@ pub fn watch_closes(fd: Fd, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// connect(2).
+/// connect(2), by root.
 pub fn connect(fd: Fd, path: &Path) -> Result<()> {
+    connect_as(0, fd, path)
+}
+
+/// connect(2), by any user.
+pub fn connect_as(uid: u32, fd: Fd, path: &Path) -> Result<()> {
     let listener = At::root(path).resolve()?.borrow().listener.upgrade().ok_or(Errno::ECONNREFUSED)?;
     let accepted = socket(fd)?.new_peer();
     accepted.path.replace(listener.path.borrow().clone());
+    accepted.peer_uid.set(uid);
     listener.deliver(&[], vec![Object::Socket(accepted)]);
     Ok(())
 }
@@ -96,6 +103,11 @@ pub fn accept(fd: Fd) -> Result<Fd> {
 /// getsockname(2).
 pub fn name(fd: Fd) -> Result<Option<PathBuf>> {
     Ok(socket(fd)?.path.borrow().clone())
+}
+
+/// The user in SO_PEERCRED of unix(7).
+pub fn peer_uid(fd: Fd) -> u32 {
+    socket(fd).map_or(0, |socket| socket.peer_uid.get())
 }
 
 /// sendmsg(2), with descriptors.

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::{self, Node, is_calm_since};
+use crate::members::MEMBERS;
 use crate::plan::plan;
 use crate::request::{Mode, Part, Request};
-use crate::settings::{Key, MEMBERS, is_paused, may_be};
+use crate::settings::{Key, is_paused, may_be, reservations};
 use crate::{operator, trace, witness};
 
 /// How old a daemon's knowledge of the others may be: a hold is shown after a second, and boards
@@ -44,7 +45,7 @@ pub(crate) fn observe() {
     });
     let is_true = match shown["pause"].is_null() {
         true => !is_paused(name, asked_us),
-        false => [name, "*"].into_iter().any(|name| may_be(Key::Paused(name), 1, asked_us)),
+        false => [name, "*"].map(Key::Paused).into_iter().chain(reservations(name)).any(|key| may_be(key, 1, asked_us)),
     };
     assert!(is_true, "account: {} is wrong about the pause: {shown}", node.name());
 }
@@ -71,18 +72,25 @@ pub(crate) fn check_obstacles() {
     };
     let _holders: Vec<Client> = (0..within(0..4)).map(hold).collect();
     let settings = [Key::Size, Key::Paused(name), Key::Restricted(name), Key::MemberPaused(pick(&MEMBERS).0)];
-    for key in settings.into_iter().filter(|_| one_in(4)) {
+    let reserved = [name, pick(&MEMBERS).0].map(|name| pick(&reservations(name)));
+    for key in settings.into_iter().chain(reserved).filter(|_| one_in(4)) {
         operator::apply(key, 1);
     }
     sleep(BOARD_LAG_US);
     for node in cluster::nodes() {
-        let (mut client, request) = (Client::connect("auditor", node), Request::of(Part::plain(name), 0));
+        let mut client = Client::connect_as(plan().any_user(), "auditor", node);
+        let request = Request::of(Part::plain(name), 0);
         let shown = peek(&mut client, name).unwrap_or_default();
         // A lock without settings that is simply held has no obstacle.
         let looks_free = shown["obstacle"].is_null() && (shown["locked"] == false || !shown["pool"].is_null());
         let reply = client.call(request.to_json()).unwrap_or_default();
         trace::count("checks of the obstacle");
-        assert!(reply["ok"] == looks_free, "account: {} says {shown}, and then {reply}", node.name());
+        assert!(
+            reply["ok"] == looks_free,
+            "account: {} says {shown}, and then {reply} to {}",
+            node.name(),
+            client.user
+        );
         client.call(request.release());
     }
 }

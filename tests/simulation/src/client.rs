@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kernel::descriptor::{self, Fd};
+use kernel::host::USERS;
 use kernel::path::At;
 use kernel::socket;
 use kernel::thread::{self, MS, NEVER, SECOND, now_us};
@@ -19,6 +20,7 @@ pub(crate) const STOP_US: u64 = SECOND;
 pub(crate) struct Client {
     pub(crate) name: String,
     pub(crate) node: Node,
+    pub(crate) user: &'static str,
     socket: Fd,
     input: Vec<u8>,
     last_id: u64,
@@ -35,15 +37,23 @@ pub(crate) struct Client {
     pub(crate) is_cut_by_proxy: bool,
     /// When it learned that its locks are lost.
     pub(crate) lost_us: Option<u64>,
+    /// The reason in the `revoke` that it got.
+    pub(crate) revoked_for: Value,
 }
 
 impl Client {
     pub(crate) fn connect(name: &str, node: Node) -> Self {
+        Self::connect_as("root", name, node)
+    }
+
+    pub(crate) fn connect_as(user: &'static str, name: &str, node: Node) -> Self {
+        let (uid, _) = (0..).zip(USERS).find(|(_, known)| *known == user).expect("every host has the user");
         let socket = socket::create();
-        socket::connect(socket, &node.socket()).expect("the service manager keeps listening");
+        socket::connect_as(uid, socket, &node.socket()).expect("the service manager keeps listening");
         Self {
             name: format!("{name}@{}", node.name()),
             node,
+            user,
             socket,
             input: Vec::new(),
             last_id: 0,
@@ -55,12 +65,14 @@ impl Client {
             cut_at_us: NEVER,
             is_cut_by_proxy: false,
             lost_us: None,
+            revoked_for: Value::Null,
         }
     }
 
     /// Sends `hello` and `timing`, and returns the id of the latter.
     pub(crate) fn greet(&mut self, is_direct: bool) -> u64 {
-        self.send(json!({"op": "hello", "name": self.name, "host": self.node.name()}));
+        // All claim to be alice, which must not let them pass her reservations.
+        self.send(json!({"op": "hello", "name": self.name, "user": "alice", "host": self.node.name()}));
         let mut timing = json!({"op": "timing", "silence_ms": SILENCE_US / MS, "stop_ms": STOP_US / MS});
         if is_direct {
             let file = At::root(&self.node.socket()).stat().expect("nobody deletes the socket");
@@ -168,6 +180,7 @@ impl Client {
                 self.replies.insert(id, message);
             }
             (_, Some("revoke")) => {
+                self.revoked_for = message["reason"].clone();
                 self.lose("by a revoke", message["by"] != "the daemon");
                 self.send(json!({"op": "stopping"}));
             }

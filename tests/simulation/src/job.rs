@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, STOP_US};
 use crate::cluster::{Node, is_calm_since};
-use crate::plan::{Feature, plan, uses};
+use crate::plan::{Action, Feature, plan, uses};
 use crate::request::{Request, set};
+use crate::settings::{self, Key};
+use crate::trace;
 use crate::witness::{self, Context};
 
 pub(crate) struct Job {
@@ -25,13 +27,14 @@ pub(crate) struct Job {
 /// Runs one job after a while.
 pub(crate) fn run_one() {
     sleep(within(0..3 * SECOND));
-    Job::run(Node::any(), None);
+    Job::run(plan().any_user(), Node::any(), None);
 }
 
 impl Job {
-    fn run(node: Node, outer_key: Option<Value>) {
+    fn run(user: &'static str, node: Node, outer_key: Option<Value>) {
         thread_local!(static NUMBER: Cell<u64> = const { Cell::new(1) });
-        let mut client = Client::connect(&format!("job{}", NUMBER.replace(NUMBER.get() + 1)), node);
+        let mut client = Client::connect_as(user, &format!("job{}", NUMBER.replace(NUMBER.get() + 1)), node);
+        trace::event(&client.name, "runs as", user);
         let soon = |feature| if uses(feature, 8) { now_us() + within(0..2 * plan().work_us_max) } else { NEVER };
         let is_direct = !uses(Feature::Proxy, 3);
         (client.cut_at_us, client.is_cut_by_proxy) = (soon(Feature::BrokenLink), !is_direct && one_in(2));
@@ -48,6 +51,7 @@ impl Job {
         for _ in 0..pick(&[1, 1, 3]) {
             job.lock_and_work(&[]);
         }
+        witness::check_kick(&job.client);
         if now_us() < job.dies_us {
             job.client.send(json!({"op": "bye"}));
         }
@@ -75,6 +79,7 @@ impl Job {
                     self.work(&request, held.is_empty());
                     self.stop_if_lost();
                     record.work_ends(self.client.lost_us);
+                    self.report(&request, record);
                     is_settled = self.release(&request);
                 }
             }
@@ -132,9 +137,10 @@ impl Job {
             return;
         };
         let node = if one_in(3) { Node::any() } else { self.client.node };
+        let user = self.client.user;
         let (running, ended) = std::sync::mpsc::channel();
         thread::spawn(thread::pid(), "inner job", move || {
-            Self::run(node, Some(key));
+            Self::run(user, node, Some(key));
             let _ = running.send(());
         });
         while !self.is_over() && ended.try_recv().is_err() {
@@ -145,6 +151,22 @@ impl Job {
     fn stop_if_lost(&self) {
         if let Some(lost_us) = self.client.lost_us {
             sleep((lost_us + self.stop_takes_us).saturating_sub(now_us()));
+        }
+    }
+
+    fn report(&mut self, request: &Request, record: witness::RecordId) {
+        for part in &request.parts {
+            if self.is_over() || !uses(Feature::Report, 2) {
+                continue;
+            }
+            // Nobody would resume a spare.
+            let rigs = record.rigs();
+            let fails = one_in(2) && (part.kinds.is_empty() || rigs.len() as u64 == part.take);
+            let may_pause = fails && part.name == "rigs" && plan().actions.contains(&Action::Policy);
+            let failed: Vec<Key> = rigs.into_iter().filter(|_| may_pause).map(Key::Failed).collect();
+            trace::count("reports");
+            let report = json!({"op": "report", "lock": part.name, "status": u8::from(fails)});
+            settings::change(&failed, 1, || self.expect_ok(report).then(now_us));
         }
     }
 

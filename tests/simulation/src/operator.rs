@@ -1,14 +1,16 @@
 //! The operator: changes pools, pauses and hosts, kicks and drains, each time at any daemon.
 
+use kernel::host::USERS;
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::{self, Node, is_calm_since};
+use crate::members::{self, MEMBERS};
 use crate::plan::{Action, plan};
 use crate::request::set;
-use crate::settings::{self, Key, MEMBERS};
+use crate::settings::{self, Key, reservations};
 use crate::trace;
 
 /// Does one thing after a while.
@@ -22,6 +24,17 @@ pub(crate) fn act() {
         Action::SwapMember => for_a_while(Key::HasMember(pick(&MEMBERS[2..]).0), 0),
         Action::PauseMember => for_a_while(Key::MemberPaused(pick(&MEMBERS[..2]).0), 1),
         Action::Pause => for_a_while(Key::Paused(if one_in(4) { "*" } else { name }), 1),
+        Action::Reserve => for_a_while(Key::Reserved(name, pick(&USERS)), 1),
+        Action::ReserveMember => for_a_while(Key::Reserved(pick(&MEMBERS[..2]).0, pick(&USERS)), 1),
+        Action::Policy => {
+            apply(Key::FixedOrder, within(0..2));
+            apply(Key::PauseAfter, within(0..3));
+            apply(Key::Failed(pick(&MEMBERS).0), 0);
+        }
+        Action::KickMember => {
+            let (member, _) = pick(&MEMBERS);
+            call(Node::any(), json!({"op": "kick", "lock": "rigs", "member": member, "reason": member}));
+        }
         Action::Hosts => for_a_while(Key::Restricted(name), 1),
         Action::Drain => for_a_while(Key::Drained(Node::any()), 1),
         Action::Kick => drop(call(Node::any(), json!({"op": "kick", "lock": name, "reason": "a test"}))),
@@ -44,11 +57,27 @@ fn for_a_while(key: Key, value: u64) {
     apply(key, 1 - value);
 }
 
+/// Makes `rigs` a large pool, if the seed wants that.
+pub(crate) fn add_spares() {
+    let spares: Vec<Value> = members::spares().map(|name| members::to_json(&name)).collect();
+    if !spares.is_empty() {
+        trace::count("large pools");
+        configure(&json!({"do": "set", "name": "rigs", "members": spares}));
+    }
+}
+
 /// Sets up the pools, and ends whatever keeps requests waiting.
 pub(crate) fn reset() {
+    if settings::possible(Key::PauseAfter, 0) != [0] {
+        assert!(apply(Key::PauseAfter, 0), "the policy cannot be set, although no fault is left");
+        // A report that is under way may still pause a member.
+        sleep(SECOND);
+    }
     let names = || plan().names.iter().copied();
     let members = MEMBERS.into_iter().flat_map(|(name, _)| [(Key::HasMember(name), 1), (Key::MemberPaused(name), 0)]);
     let off = names().chain(["*"]).map(Key::Paused).chain(names().map(Key::Restricted));
+    let rigs = MEMBERS.map(|(name, _)| name);
+    let off = off.chain(rigs.map(Key::Failed)).chain(names().chain(rigs).flat_map(reservations));
     let off = off.chain(cluster::nodes().into_iter().map(Key::Drained)).map(|key| (key, 0));
     for (key, value) in members.chain(off).chain([(Key::Size, 3)]) {
         if settings::possible(key, now_us()) != [value] {
@@ -68,22 +97,44 @@ pub(crate) fn apply(key: Key, value: u64) -> bool {
     };
     let change = match key {
         Key::Size => json!({"do": "set", "name": "seats", "size": value}),
-        Key::HasMember(name) if is_on => {
-            let board = MEMBERS.iter().find_map(|(member, board)| (*member == name).then_some(board));
-            json!({"do": "set", "name": "rigs", "members": [{"name": name, "labels": {"board": board}}]})
-        }
+        Key::FixedOrder => json!({"do": "policy", "name": "rigs", "fixed_order": is_on}),
+        Key::PauseAfter => json!({"do": "policy", "name": "rigs", "pause_after": value}),
+        Key::Reserved(name, user) => reservation(name, user, is_on),
+        Key::HasMember(name) if is_on => json!({"do": "set", "name": "rigs", "members": [members::to_json(name)]}),
         Key::HasMember(name) => json!({"do": "remove", "name": "rigs", "members": [name]}),
-        Key::MemberPaused(name) => pause("rigs", Some(name)),
+        Key::MemberPaused(name) | Key::Failed(name) => pause("rigs", Some(name)),
         Key::Paused(name) => pause(name, None),
         Key::Restricted(name) => {
             let hosts: Vec<_> = cluster::nodes().into_iter().skip(1).filter(|_| is_on).map(Node::name).collect();
             json!({"do": "set", "name": name, "hosts": hosts})
         }
         Key::Drained(node) => {
-            return settings::change(key, value, || submit(node, json!({"op": "drain", "end": !is_on})));
+            return settings::change(&[key], value, || submit(node, json!({"op": "drain", "end": !is_on})));
         }
     };
-    settings::change(key, value, || submit(Node::any(), json!({"op": "configure", "changes": [change]})))
+    // `resume` ends all pauses of its name or member.
+    let keys = match key {
+        Key::Paused(name) if !is_on => [&[key][..], &reservations(name)].concat(),
+        Key::MemberPaused(name) | Key::Failed(name) if !is_on => {
+            [&[Key::MemberPaused(name), Key::Failed(name)][..], &reservations(name)].concat()
+        }
+        _ => vec![key],
+    };
+    settings::change(&keys, value, || configure(&change))
+}
+
+fn reservation(name: &str, user: &str, is_on: bool) -> Value {
+    let mut change = json!({"do": if is_on { "reserve" } else { "lift" }, "name": name, "reason": user});
+    if MEMBERS.iter().any(|(member, _)| *member == name) {
+        (change["name"], change["member"]) = ("rigs".into(), name.into());
+    }
+    let identity = if user == "root" { "me".to_owned() } else { format!("unix:{user}") };
+    set(&mut change, "allow", is_on.then(|| vec![identity]));
+    change
+}
+
+fn configure(change: &Value) -> Option<u64> {
+    submit(Node::any(), json!({"op": "configure", "changes": [change]}))
 }
 
 fn call(node: Node, request: Value) -> Option<Value> {

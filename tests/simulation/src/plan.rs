@@ -3,6 +3,7 @@
 
 use std::sync::OnceLock;
 
+use kernel::host::USERS;
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND};
 
@@ -25,12 +26,12 @@ macro_rules! choices {
 choices! {
     /// What jobs may do beyond taking one lock.
     Feature: Shared, WrongMode, Several, Try, TimeLimit, Fence, Priority, Replace, Sequence, Pipeline, Cancel, Die,
-    Proxy, BrokenLink, SecondLock, Nest, Stamp
+    Proxy, BrokenLink, SecondLock, Nest, Stamp, ByName, Kinds, Report
 }
 
 choices! {
     /// What the operator may do.
-    Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read
+    Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read, Policy, Reserve, ReserveMember, KickMember
 }
 
 choices! {
@@ -46,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) work_us_max: u64,
     pub(crate) preempt_one_in: u64,
     pub(crate) names: Vec<&'static str>,
+    /// Further members of `rigs`. Beyond 64 members, a pool queues by blocks of them.
+    pub(crate) spares: u64,
     features: Vec<Feature>,
     pub(crate) actions: Vec<Action>,
     pub(crate) faults: Vec<Fault>,
@@ -66,9 +69,10 @@ fn some<T: Copy>(all: &[T], count: u64) -> Vec<T> {
 }
 
 impl Plan {
-    /// Whether jobs wait while they hold a lock.
-    pub(crate) fn has_cycles(&self) -> bool {
-        [Feature::SecondLock, Feature::Nest].iter().any(|feature| self.features.contains(feature))
+    /// Who runs a job. Users differ only where reservations can tell them apart.
+    pub(crate) fn any_user(&self) -> &'static str {
+        let reserves = self.actions.iter().any(|action| matches!(action, Action::Reserve | Action::ReserveMember));
+        if reserves { pick(&USERS) } else { "root" }
     }
 
     fn choose() -> Self {
@@ -77,13 +81,16 @@ impl Plan {
         if faults.contains(&Fault::KillWithKeeper) {
             faults.retain(|fault| !matches!(fault, Fault::FailingCalls | Fault::FullDisk));
         }
+        let names: Vec<_> = NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect();
         Self {
             is_nfs: one_in(3),
             daemons: pick(&[3, 3, 3, 4, 5]),
             clients: within(3..10),
             work_us_max: pick(&[50 * MS, SECOND, 3 * SECOND, 8 * SECOND]),
             preempt_one_in: pick(&[0, 20, 200]),
-            names: NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect(),
+            // With 61, each swap takes the pool across that limit.
+            spares: if names.contains(&"rigs") && one_in(4) { pick(&[61, 130]) } else { 0 },
+            names,
             features: some(Feature::ALL, pick(&[1, 2, 2, 4])),
             actions: some(Action::ALL, 3),
             faults,

@@ -4,6 +4,7 @@ use kernel::random::{one_in, pick, within};
 use kernel::thread::{SECOND, now_us};
 use serde_json::{Value, json};
 
+use crate::members::{self, Kind};
 use crate::plan::{Feature, plan, uses};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +21,8 @@ pub(crate) struct Part {
     pub(crate) name: &'static str,
     pub(crate) mode: Mode,
     pub(crate) take: u64,
-    /// The value of the label `board` that members must have.
-    pub(crate) board: Option<&'static str>,
+    /// Which members it selects; none if it says only `take`.
+    pub(crate) kinds: Vec<Kind>,
     /// Whether `replace` and `sequence` leave this name alone.
     pub(crate) is_resource: bool,
 }
@@ -42,7 +43,7 @@ impl Part {
     /// One slot or member of a pool, or else the whole lock.
     pub(crate) fn plain(name: &'static str) -> Self {
         let mode = if matches!(name, "seats" | "rigs") { Mode::Pool } else { Mode::Exclusive };
-        Self { name, mode, take: 1, board: None, is_resource: false }
+        Self { name, mode, take: 1, kinds: Vec::new(), is_resource: false }
     }
 
     fn random(name: &'static str) -> Self {
@@ -53,9 +54,12 @@ impl Part {
             "a" | "t" if uses(Feature::Shared, 2) => Mode::Shared,
             _ => Self::plain(name).mode,
         };
-        let board = pick(&[None, Some("arm"), Some("x86")]).filter(|_| name == "rigs" && mode == Mode::Pool);
+        if name == "rigs" && mode == Mode::Pool {
+            let kinds = Kind::random();
+            return Self { take: kinds.iter().map(|kind| kind.take).sum(), kinds, ..Self::plain(name) };
+        }
         let take = if matches!(mode, Mode::Slots(_) | Mode::Pool) { pick(&[1, 1, 2]) } else { 1 };
-        Self { name, mode, take, board, is_resource: false }
+        Self { mode, take, ..Self::plain(name) }
     }
 
     fn to_json(&self) -> Value {
@@ -66,7 +70,7 @@ impl Part {
             Mode::Pool => json!({"mode": "pool", "take": self.take}),
         };
         object["lock"] = self.name.into();
-        set(&mut object, "where", self.board.map(|board| json!({"board": board})));
+        set(&mut object, "where", members::conditions(&self.kinds));
         set(&mut object, "resource", self.is_resource.then_some(true));
         object
     }
@@ -86,9 +90,6 @@ impl Request {
             if uses(Feature::Try, 4) { Some(0) } else { uses(Feature::TimeLimit, 3).then(|| within(1..5000)) };
         let part = |name| Part { is_resource: name != main && one_in(3), ..Part::random(name) };
         let parts: Vec<Part> = names.map(part).collect();
-        // Daemons do not find a cycle through a wait for certain members (decision 41).
-        let may_hang = plan().has_cycles() && parts.iter().any(|part| part.board.is_some());
-        let wait_ms = wait_ms.or(may_hang.then_some(20_000));
         Some(Self {
             parts,
             wait_ms,

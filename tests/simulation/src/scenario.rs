@@ -6,8 +6,8 @@ use kernel::host::{self, Host};
 use kernel::thread::{self, NEVER, SECOND, now_us, sleep};
 use kernel::{process, random};
 
-use crate::plan::plan;
-use crate::{account, cluster, faults, job, operator, trace, witness};
+use crate::plan::{Action, plan};
+use crate::{account, cluster, faults, job, operator, policy, trace, witness};
 
 /// Within this time, some request must end while others are left: a deadlock across daemons lasts
 /// 20 s at most, and a lock delay or a job's work less.
@@ -30,6 +30,7 @@ fn play() -> u8 {
     cluster::start();
     sleep(SECOND);
     operator::reset();
+    operator::add_spares();
 
     let clients = Actors::start(plan().clients, job::run_one);
     let others = [
@@ -46,6 +47,9 @@ fn play() -> u8 {
     operator::reset();
     await_jobs(&clients);
     account::check_nothing_is_left();
+    if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
+        policy::check();
+    }
     account::check_obstacles();
     0
 }

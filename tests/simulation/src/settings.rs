@@ -2,14 +2,12 @@
 
 use std::cell::RefCell;
 
+use kernel::host::USERS;
 use kernel::thread::{NEVER, now_us};
 
 use crate::cluster::Node;
 
-/// The members that the pool `rigs` can have, each with its label `board`.
-pub(crate) const MEMBERS: [(&str, &str); 4] = [("rig0", "arm"), ("rig1", "arm"), ("rig2", "x86"), ("rig3", "x86")];
-
-/// A setting. Its value is 0 until it is changed; all but the size are 0 or 1.
+/// A setting. Its value is 0 until it is changed; all but the counts are 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Key {
     /// Of the pool `seats`.
@@ -18,6 +16,14 @@ pub(crate) enum Key {
     MemberPaused(&'static str),
     /// A name, or `*`.
     Paused(&'static str),
+    /// A name or a member of `rigs`, and the one user who passes this pause of it.
+    Reserved(&'static str, &'static str),
+    /// Whether a job has failed on a member, which the daemon may therefore have paused.
+    Failed(&'static str),
+    /// Of the pool `rigs`.
+    FixedOrder,
+    /// Of the pool `rigs`.
+    PauseAfter,
     /// Whether a name's hosts lack the first one.
     Restricted(&'static str),
     Drained(Node),
@@ -34,12 +40,19 @@ struct Change {
 thread_local!(static CHANGES: RefCell<Vec<Change>> = RefCell::default());
 
 /// Records a change while `send` makes it, which returns from when all daemons follow it.
-pub(crate) fn change(key: Key, value: u64, send: impl FnOnce() -> Option<u64>) -> bool {
-    let index = CHANGES.with_borrow_mut(|changes| {
-        changes.push(Change { key, value, sent_us: now_us(), confirmed_us: NEVER });
-        changes.len() - 1
+pub(crate) fn change(keys: &[Key], value: u64, send: impl FnOnce() -> Option<u64>) -> bool {
+    let added = CHANGES.with_borrow_mut(|changes| {
+        changes.extend(keys.iter().map(|&key| Change { key, value, sent_us: now_us(), confirmed_us: NEVER }));
+        changes.len() - keys.len()..changes.len()
     });
-    send().map(|confirmed_us| CHANGES.with_borrow_mut(|changes| changes[index].confirmed_us = confirmed_us)).is_some()
+    let Some(confirmed_us) = send() else { return false };
+    CHANGES.with_borrow_mut(|changes| changes[added].iter_mut().for_each(|change| change.confirmed_us = confirmed_us));
+    true
+}
+
+/// All reservations that a name or a member can have.
+pub(crate) fn reservations(name: &'static str) -> [Key; 3] {
+    USERS.map(|user| Key::Reserved(name, user))
 }
 
 /// The values that a daemon may have followed at some time from then until now.

@@ -9,10 +9,14 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::cluster::{self, DEAD_AFTER_US, Node, REPLY_US_MAX, is_calm_since};
+use crate::members::{self, MEMBERS};
 use crate::plan::plan;
 use crate::request::{Mode, Part, Request};
-use crate::settings::{self, Key, MEMBERS, is_on, is_paused, may_be};
+use crate::settings::{self, Key, is_on, is_paused, may_be, reservations};
 use crate::trace::{self, count, seconds};
+
+/// For how long a waiter survives while its pool cannot serve it.
+const MISFIT_GRACE_US: u64 = 30 * SECOND;
 
 /// What else the job of a request is doing.
 #[derive(Clone, Copy, Default)]
@@ -27,6 +31,7 @@ pub(crate) struct Record {
     pub(crate) job: String,
     pub(crate) node: Node,
     pub(crate) part: Part,
+    user: &'static str,
     request: Request,
     context: Context,
     is_cancelled: bool,
@@ -58,6 +63,7 @@ pub(crate) fn asked(client: &Client, request: &Request, context: Context) -> Rec
         job: client.name.clone(),
         node: client.node,
         part: part.clone(),
+        user: client.user,
         request: request.clone(),
         context,
         is_cancelled: false,
@@ -73,7 +79,23 @@ pub(crate) fn asked(client: &Client, request: &Request, context: Context) -> Rec
     id
 }
 
+/// The kick of a member, whose reason is its name, ends no job that has only other members.
+pub(crate) fn check_kick(client: &Client) {
+    let member = &client.revoked_for;
+    if MEMBERS.iter().any(|(name, _)| member == name) {
+        count("checks of a kick");
+        let may_have = |it: &Record| it.part.name == "rigs" && (it.units.is_empty() || it.units.contains(member));
+        let is_meant = records(|all| all.iter().any(|record| record.job == client.name && may_have(record)));
+        assert!(is_meant, "kick: {} never had {member}", client.name);
+    }
+}
+
 impl RecordId {
+    /// The members that the request got, except spares.
+    pub(crate) fn rigs(self) -> Vec<&'static str> {
+        records(|all| all[self.0..].iter().take_while(|record| record.id == self).flat_map(Record::rigs).collect())
+    }
+
     fn update(self, change: impl FnMut(&mut Record)) {
         RECORDS.with_borrow_mut(|all| all[self.0..].iter_mut().take_while(|record| record.id == self).for_each(change));
     }
@@ -91,6 +113,9 @@ impl RecordId {
         let mut parts = grant["locks"].as_array().map_or(std::slice::from_ref(grant), Vec::as_slice).iter();
         self.update(|record| record.accept(parts.next().expect("a grant has each name")));
         records(|all| {
+            if all[self.0].request.parts.iter().filter(|part| part.mode == Mode::Pool).count() > 1 {
+                count("grants of several pools");
+            }
             for record in all[self.0..].iter().take_while(|record| record.id == self) {
                 let is_earlier = |other: &&Record| other.work_began_us != NEVER && other.id != self;
                 let earlier: Vec<_> =
@@ -148,12 +173,20 @@ impl Record {
         let list = |field: &str| grant[field].as_array().cloned().unwrap_or_default().into_iter();
         let number = |value: &Value| value.as_u64().expect("slots are numbers");
         let ranges = list("ranges").flat_map(|range| number(&range[0])..number(&range[0]) + number(&range[1]));
-        let members = list("members").filter(|it| self.part.board.is_none_or(|board| it["labels"]["board"] == board));
+        let members: Vec<Value> = list("members").collect();
+        let kinds = &self.part.kinds;
+        assert!(members::are_as_selected(kinds, &members), "selection: {self} wants {kinds:?}, and got {grant}");
+        if kinds.len() > 1 {
+            count("grants of several kinds");
+        }
+        if kinds.iter().any(|kind| !kind.among.is_empty() || !kind.except.is_empty()) {
+            count("grants by name");
+        }
         self.units = match self.part.mode {
             Mode::Exclusive | Mode::Shared => Vec::new(),
             Mode::Slots(_) if self.part.take == 1 => vec![grant["slot"].clone()],
             Mode::Slots(_) => list("taken").collect(),
-            Mode::Pool => ranges.map(Value::from).chain(members.map(|member| member["name"].clone())).collect(),
+            Mode::Pool => ranges.map(Value::from).chain(members.iter().map(|member| member["name"].clone())).collect(),
         };
         (self.work_began_us, self.fence) = (now_us(), grant["fence"].as_u64());
         let is_whole =
@@ -162,6 +195,15 @@ impl Record {
             is_whole && grant["lock"] == self.part.name && self.fence.is_some() == self.request.fence,
             "{self} got {grant}"
         );
+    }
+
+    fn rigs(&self) -> impl Iterator<Item = &'static str> {
+        MEMBERS.into_iter().map(|(name, _)| name).filter(|name| self.units.iter().any(|unit| unit == name))
+    }
+
+    /// The reservations of a name or a member that this request must not pass.
+    fn reservations_of_others(&self, name: &'static str) -> impl Iterator<Item = Key> {
+        reservations(name).into_iter().filter(move |key| *key != Key::Reserved(name, self.user))
     }
 
     fn excludes(&self, other: &Self) -> bool {
@@ -182,7 +224,15 @@ impl Record {
         assert!(self.context.is_nested || !is_paused(name, decided_after_us), "pause: {self} was granted during one");
         let is_unlisted = self.node == cluster::nodes()[0] && is_on(Key::Restricted(name), decided_after_us);
         assert!(!is_unlisted, "hosts: {self} was granted on a host that is not listed");
-        for (member, _) in MEMBERS.into_iter().filter(|(member, _)| self.units.iter().any(|unit| unit == member)) {
+        for reserved in self.rigs().chain((!self.context.is_nested).then_some(name)) {
+            for key in self.reservations_of_others(reserved) {
+                assert!(!is_on(key, decided_after_us), "pause: {self} of {} has passed {key:?}", self.user);
+            }
+            if is_on(Key::Reserved(reserved, self.user), decided_after_us) {
+                count("grants to the owner of a reservation");
+            }
+        }
+        for member in self.rigs() {
             assert!(!is_on(Key::MemberPaused(member), decided_after_us), "pause: {self} got the paused {member}");
             assert!(may_be(Key::HasMember(member), 1, decided_after_us), "members: {self} got the removed {member}");
         }
@@ -214,7 +264,7 @@ impl Record {
             (Some(own), Some(earlier)) => {
                 assert!(own >= earlier, "sequence: {self} has {own}, after {earlier} of {other}")
             }
-            (None, None) if self.request.replace.and(other.request.replace).is_some() => {
+            (None, None) if self.user == other.user && self.request.replace.and(other.request.replace).is_some() => {
                 let is_older = self.arrived_us.saturating_add(REPLY_US_MAX) < other.asked_us;
                 assert!(!is_older, "replace: {self} was granted after the newer {other}");
             }
@@ -233,17 +283,32 @@ impl Record {
         if !waited_in_line || may_jump || other.work_began_us < self.asked_us || !self.excludes(other) {
             return;
         }
-        let needs_paused = self.part.mode == Mode::Pool && self.may_lack_members();
-        if !needs_paused && is_calm_since(self.asked_us) {
+        let is_held_back =
+            self.may_be_reserved(self.part.name) || self.part.mode == Mode::Pool && self.may_lack_units();
+        if !is_held_back && is_calm_since(self.asked_us) {
             count("checks of the order");
             assert!(other.asked_us < self.arrived_us + known_after_us, "order: {other} overtook {self}");
         }
     }
 
-    fn may_lack_members(&self) -> bool {
-        let lacks =
-            |name| may_be(Key::MemberPaused(name), 1, self.asked_us) || may_be(Key::HasMember(name), 0, self.asked_us);
-        self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| lacks(name))
+    fn may_be_reserved(&self, name: &'static str) -> bool {
+        self.reservations_of_others(name).any(|key| may_be(key, 1, self.asked_us))
+    }
+
+    /// Whether its pool may have been too small for it, even without pauses.
+    fn may_not_fit(&self) -> bool {
+        match self.part.name {
+            "seats" => may_be(Key::Size, self.part.take - 1, self.asked_us),
+            "rigs" => MEMBERS.into_iter().any(|(name, _)| may_be(Key::HasMember(name), 0, self.asked_us)),
+            _ => false,
+        }
+    }
+
+    fn may_lack_units(&self) -> bool {
+        let may_be_on = |key| may_be(key, 1, self.asked_us);
+        let is_out =
+            |name| may_be_on(Key::MemberPaused(name)) || may_be_on(Key::Failed(name)) || self.may_be_reserved(name);
+        self.may_not_fit() || self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| is_out(name))
     }
 
     fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
@@ -253,7 +318,7 @@ impl Record {
         // Other daemons learn within seconds that a waiter has left.
         let mut rivals = others.clone().filter(|other| other.gone_us.saturating_add(2 * SECOND) >= self.asked_us);
         let is_blocked = rivals.clone().count() > 0 || [name, "*"].map(Key::Paused).into_iter().any(may_be_on);
-        let is_blocked = is_blocked || self.may_lack_members();
+        let is_blocked = is_blocked || self.may_be_reserved(name) || self.may_lack_units();
         match error {
             "busy" => request.tries() && is_blocked,
             "timeout" => request.wait_ms.is_some_and(|ms| {
@@ -269,10 +334,13 @@ impl Record {
                     || request.sequence.is_some() && others.any(|other| other.request.sequence > request.sequence)
             }
             "mismatch" => {
-                let is_too_small = name == "seats" && may_be(Key::Size, self.part.take - 1, self.asked_us);
-                let cannot_serve = Part::plain(name).mode != Mode::Pool || is_too_small || self.may_lack_members();
-                self.part.mode == Mode::Pool && cannot_serve
-                    || rivals.any(|other| !self.excludes(other) && other.part.mode != self.part.mode)
+                // A request for several names comes to each one at a time of its own.
+                let is_in_grace =
+                    request.parts.len() == 1 && (SECOND..MISFIT_GRACE_US).contains(&(now_us() - self.asked_us));
+                let cannot_serve = Part::plain(name).mode != Mode::Pool || self.may_not_fit() && !is_in_grace;
+                let is_pool = self.part.mode == Mode::Pool;
+                let disagrees = rivals.any(|other| !self.excludes(other) && other.part.mode != self.part.mode);
+                is_pool && cannot_serve || disagrees && (!is_pool || request.tries())
             }
             _ => false,
         }

@@ -52,6 +52,22 @@ pub mod host_names {
     }
 }
 
+pub mod names {
+    pub use distrilock_client::names::*;
+
+    fn users() -> impl Iterator<Item = User> {
+        (0..).zip(kernel::host::USERS).map(|(uid, name)| User { name: name.into(), uid, gid: 0 })
+    }
+
+    pub fn user(name: &str) -> std::io::Result<Option<User>> {
+        Ok(users().find(|user| user.name == name))
+    }
+
+    pub fn user_of(uid: u32) -> std::io::Result<Option<User>> {
+        Ok(users().find(|user| user.uid == uid))
+    }
+}
+
 pub mod readiness {
     use sim_tokio::io::unix::AsyncFd;
 

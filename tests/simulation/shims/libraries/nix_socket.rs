@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use kernel::{Errno, Result, libc, socket as unix};
 use nix::sys::socket::UnixCredentials;
 pub use nix::sys::socket::{AddressFamily, Backlog, Shutdown, SockFlag, SockType, SockaddrLike, UnixAddr, sockopt};
-use sim_std::os::fd::{AsFd, OwnedFd, RawFd};
+use sim_std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 /// The address of a socket of any family, which is always Unix.
 pub struct SockaddrStorage;
@@ -46,27 +46,27 @@ pub fn getpeername(_: RawFd) -> Result<SockaddrStorage> {
 
 pub trait SocketOption {
     type Value;
-    fn value() -> Self::Value;
+    fn value(fd: RawFd) -> Self::Value;
 }
 
 impl SocketOption for sockopt::PeerCredentials {
     type Value = UnixCredentials;
 
-    fn value() -> UnixCredentials {
-        libc::ucred { pid: 1, uid: 0, gid: 0 }.into()
+    fn value(fd: RawFd) -> UnixCredentials {
+        libc::ucred { pid: 1, uid: unix::peer_uid(fd), gid: 0 }.into()
     }
 }
 
 impl SocketOption for sockopt::SocketError {
     type Value = i32;
 
-    fn value() -> i32 {
+    fn value(_: RawFd) -> i32 {
         0
     }
 }
 
-pub fn getsockopt<O: SocketOption>(_: &impl AsFd, _: O) -> Result<O::Value> {
-    Ok(O::value())
+pub fn getsockopt<O: SocketOption>(socket: &impl AsFd, _: O) -> Result<O::Value> {
+    Ok(O::value(socket.as_fd().as_raw_fd()))
 }
 
 pub fn setsockopt<O, V>(_: &impl AsFd, _: O, _: &V) -> Result<()> {
