@@ -200,9 +200,16 @@ pub(crate) const SETTINGS_NAMES_MAX: usize = 50_000;
 /// All settings together, as JSON.
 pub(crate) const SETTINGS_BYTES_MAX: usize = 8 << 20;
 
-/// The pauses of one name's members, as JSON: a reply has room for them beside the members and the
-/// name's own pause, which is never refused for its size.
-pub(crate) const MEMBER_PAUSES_BYTES_MAX: usize = 12 << 10;
+/// The stacked pauses of one name or one member, as JSON: some hundred, which a request is compared
+/// with. The first pause is never refused for its size.
+pub(crate) const STACKED_PAUSES_BYTES_MAX: usize = 12 << 10;
+
+/// Outcomes of jobs that wait to be counted: all members of four of the largest pools.
+pub(crate) const JOB_OUTCOMES_MAX: usize = 4 * distrilock_protocol::limits::MEMBERS_MAX;
+
+/// How long a user's first connections wait for the user's name, which reservations are for, in
+/// milliseconds. A directory server that works answers sooner.
+pub(crate) const USER_NAME_WAIT_MS: u64 = 1000;
 
 /// Patterns that are paused. Each request on the slow path is compared with all of them.
 pub(crate) const PATTERNS_MAX: usize = 64;
@@ -219,7 +226,7 @@ pub(crate) const STAGED_MAX: usize = 4;
 /// For how long such parts wait for the next one, in milliseconds.
 pub(crate) const STAGED_KEPT_MS: u64 = 60_000;
 
-/// Names of one change that get a line of their own in the journal.
+/// Names of one change that get a line of their own in the journal, and the steps in such a line.
 pub(crate) const SETTINGS_LOGGED_MAX: usize = 100;
 
 /// Names whose admissions are copied while their shard is locked.

@@ -75,6 +75,21 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         Ok(answer)
     }
 
+    /// Queues a question for a thread that answers all waiting ones at once, in their order, even
+    /// if their receivers are gone.
+    pub(crate) fn run_in_batch(
+        self: &Arc<Self>,
+        question: Q,
+        answer: impl Fn(&[Q]) -> Vec<A> + Send + 'static,
+    ) -> Result<oneshot::Receiver<A>, SubmitError> {
+        self.submit(question, move |mut jobs| {
+            while let Some(batch) = jobs.next_batch() {
+                let (questions, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+                replies.into_iter().zip(answer(&questions)).for_each(|(reply, answer)| _ = reply.send(answer));
+            }
+        })
+    }
+
     /// Whether a job is queued or running.
     pub(crate) fn is_busy(&self) -> bool {
         let queue = locked(&self.queue);

@@ -60,6 +60,8 @@ pub(super) struct Connection {
     timer: Option<Pin<Box<Sleep>>>,
     /// What it has of the daemon's buffers, in bytes.
     charged: u32,
+    /// Its requests wait for the name of its user, which a reservation may allow.
+    awaits_name: bool,
 }
 
 /// Why the connection's task wakes.
@@ -140,6 +142,7 @@ impl Connection {
             let identity = Arc::clone(&identity);
             tokio::task::spawn_blocking(move || identity.look_up_user());
         }
+        let awaits_name = session.shared().locks.name_settings.any() && identity.awaits_name();
         mailbox.identify(identity);
         mailbox.facts.connected(if session.codec().is_websocket() {
             ConnectionKind::WebSocket
@@ -159,6 +162,7 @@ impl Connection {
             left: None,
             timer: None,
             charged: 0,
+            awaits_name,
         }
     }
 
@@ -172,6 +176,11 @@ impl Connection {
         // The previous process has ended the session, which keeps its locks for a while.
         if self.session.ended().is_some() {
             return Poll::Ready(Ended::Session);
+        }
+        while self.awaits_name {
+            let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(Duration::from_millis(1))));
+            ready!(timer.as_mut().poll(cx));
+            (self.timer, self.awaits_name) = (None, self.mailbox.identity().awaits_name());
         }
         loop {
             // Even with nothing to write: no connection continues for ever before the others have

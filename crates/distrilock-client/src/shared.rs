@@ -171,6 +171,8 @@ pub(crate) struct Handle {
     pub(crate) is_enclosed: bool,
     /// Whether any name had settings when the session began.
     pub(crate) has_settings: bool,
+    /// A change in several parts has this alone: the daemon would mix it with any other.
+    pub(crate) configuring: tokio::sync::RwLock<()>,
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,
 }

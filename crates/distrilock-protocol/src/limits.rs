@@ -88,8 +88,8 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// Members that one request can take: its grant lists them in one message.
 pub const MEMBERS_PER_REQUEST_MAX: u32 = 1024;
 
-/// The longest name of a member: the UUID of a GPU with its prefix, or a host name.
-pub const MEMBER_BYTES_MAX: usize = 64;
+/// The longest name of a member: the path of a device, or a whole name in the DNS.
+pub const MEMBER_BYTES_MAX: usize = 255;
 
 /// The longest name of a label.
 pub const LABEL_KEY_BYTES_MAX: usize = 64;
@@ -106,7 +106,10 @@ pub const HOST_BYTES_MAX: usize = 255;
 /// The longest reason of a pause: a sentence.
 pub const PAUSE_REASON_BYTES_MAX: usize = 256;
 
-/// The members and hosts of one name as JSON: they fit into one message with the name's pauses.
+/// The identities that may pass one pause, together: a team. Each refusal and list repeats them.
+pub const ALLOW_BYTES_MAX: usize = 512;
+
+/// One member with its labels, or the hosts of one name, as JSON: each has to fit into a message.
 pub const NAME_SETTINGS_BYTES_MAX: usize = 48 * 1024;
 
 /// How many slots or members of a pool one request may take: all of the largest.

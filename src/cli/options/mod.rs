@@ -467,7 +467,7 @@ pub(super) enum AccessVerb {
         /// The name of the lock
         name: String,
 
-        /// What: look, lock, kick, admin or configure
+        /// What: look, lock, kick, admin, configure or reserve
         #[arg(value_name = "RIGHT", default_value = "lock")]
         what: String,
 

@@ -50,8 +50,8 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     let lock = Names::one(name).map_err(|error| QuestionError(error.to_string()))?.0.remove(0);
     let name = escaped(&shown(lock.as_str()));
     let right = RIGHTS.iter().find(|(word, _)| word == what).map(|(_, right)| *right);
-    let right =
-        right.ok_or_else(|| QuestionError(format!("{what:?} is none of look, lock, kick, admin, configure")))?;
+    let right = right
+        .ok_or_else(|| QuestionError(format!("{what:?} is none of look, lock, kick, admin, configure, reserve")))?;
     let (extent, how) = match slots {
         _ if right != Right::Lock => (None, ""),
         Some(take) => (Some(Extent::Slots { of: *take, take: *take }), " with that many slots"),
