@@ -584,8 +584,11 @@ pub(crate) const HISTORY_SHORT_PER_MINUTE_MAX: u32 = 120;
 pub(crate) const HISTORY_CHANGES_MAX: usize = 65_536;
 /// The names of members in one line of the history, which leaves half of it to the other texts.
 pub(crate) const HISTORY_LINE_MEMBERS_BYTES_MAX: usize = HISTORY_LINE_BYTES_MAX / 2;
-/// The names of members in one event of a reply, which has to fit a frame.
-pub(crate) const HISTORY_EVENT_MEMBERS_BYTES_MAX: usize = 56 * 1024;
+/// Ends of pauses that a daemon records in a second only because it has noticed them. Every daemon
+/// notices them, and all their copies must not push the holds out.
+pub(crate) const HISTORY_NOTICED_MAX: usize = 256;
+/// An event in a reply, which has to fit a frame. Names of members beyond it are left out.
+pub(crate) const HISTORY_EVENT_BYTES_MAX: usize = 56 * 1024;
 
 /// For how long the holds of a closed file count as going on, in milliseconds, until the next file
 /// has them: a restart, and a second.

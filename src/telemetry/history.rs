@@ -326,6 +326,19 @@ mod tests {
         }
     }
 
+    /// Short jobs that fail are recorded up to a limit, and each mark serves one hold.
+    #[test]
+    fn short_failures_are_limited() {
+        let (history, past) =
+            (History::new(Audit::Off), Past::Ended { held_ms: 1, waited_ms: 0, end: HoldEnd::Released });
+        for _ in 0..=HISTORY_SHORT_PER_MINUTE_MAX {
+            history.marks.failed(&name(), SessionId(1));
+            assert!(record(&history, past).is_none() && !history.marks.may_have(&name()));
+        }
+        let endings = history.backlog.take();
+        assert_eq!((endings.list.len(), endings.missed), (HISTORY_SHORT_PER_MINUTE_MAX as usize, 1));
+    }
+
     /// In a flood, an event that no sink has room for is counted, but not created.
     #[test]
     fn dropped_events_are_not_created() {

@@ -519,6 +519,14 @@ pub(super) struct HistoryOptions {
     #[arg(long, conflicts_with_all = ["here", "unit", "machine", "directory", "file"])]
     pub(super) summary: bool,
 
+    /// The summary for each member of a pool
+    #[arg(long, conflicts_with_all = ["here", "unit", "machine", "directory", "file"])]
+    pub(super) by_member: bool,
+
+    /// Show only pauses and changes of settings
+    #[arg(long, conflicts_with_all = ["summary", "by_member", "here", "unit", "machine", "directory", "file"])]
+    pub(super) changes: bool,
+
     /// Show only what this host's journal has, as -u, -M, -D and --file do
     #[arg(long)]
     pub(super) here: bool,

@@ -1,9 +1,13 @@
-//! Converts a [`HistoryEvent`] to the form in which the lock directory stores it.
+//! Converts events to the form in which the lock directory stores them.
 
 use sha2::{Digest, Sha256};
 
+use super::record::{Extension, pieces};
+use crate::base::clock::now_ms;
+use crate::base::wall_clock::unix_ms;
 use crate::locks::settings_table::SettingsTable;
 use crate::telemetry::history_event::HistoryEvent;
+use crate::telemetry::settings_event::{Membership, SettingsEvent, pool_size};
 use distrilock_engine::{Claim, Extent};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1;
@@ -12,7 +16,11 @@ use distrilock_protocol::v1;
 /// shows, so that a later process arrives at the same number.
 pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -> u64 {
     let Claim { session, since_ms, .. } = claim;
-    let digest = Sha256::digest(format!("{node} {name} {session} {since_ms} {is_held}"));
+    id_of_text(&format!("{node} {name} {session} {since_ms} {is_held}"))
+}
+
+fn id_of_text(text: &str) -> u64 {
+    let digest = Sha256::digest(text);
     // JSON tools keep 53 bits.
     digest[..6].iter().fold(0, |id, byte| id << 8 | u64::from(*byte))
 }
@@ -32,6 +40,11 @@ impl Encoder<'_> {
         here_ms.saturating_add_signed(self.ahead_ms)
     }
 
+    /// Returns how far the clock that stamps files is ahead of this host's wall clock.
+    pub(super) fn ahead_of_wall_ms(&self) -> i64 {
+        self.at(now_ms()).wrapping_sub(unix_ms()).cast_signed()
+    }
+
     pub(super) fn encode(&self, event: &HistoryEvent) -> v1::HistoryEvent {
         let HistoryEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
@@ -47,11 +60,39 @@ impl Encoder<'_> {
         stored.asked_at_ms = since_ms.saturating_sub(claim.waited_ms);
         stored.granted_at_ms = held_ms.map(|_| since_ms);
         stored.ended_at_ms = event.ended.as_ref().map(|_| since_ms.saturating_add(took_ms));
+        stored.replaced = event.is_replaced;
         extent_of(claim, &mut stored);
         if let Some(pool) = self.settings.get(name.as_str()).filter(|_| stored.mode == "pool") {
-            stored.slots = pool.size.or(u32::try_from(pool.members.len()).ok()).filter(|size| *size > 0);
+            stored.slots = Some(pool_size(pool)).filter(|size| *size > 0);
         }
         stored
+    }
+}
+
+/// Moves a change to a clock that is ahead of the wall clock. Returns it with its id, at which all
+/// daemons arrive for the same pause.
+pub(super) fn encode_change(mut change: v1::HistoryChange, ahead_ms: i64) -> (u64, v1::HistoryChange) {
+    let v1::HistoryChange { lock, what, at_ms, member, text, .. } = &change;
+    let id = id_of_text(&format!("{lock} {what} {at_ms} {} {text}", member.as_deref().unwrap_or_default()));
+    for at_ms in [Some(&mut change.at_ms), change.until_ms.as_mut(), change.ended_at_ms.as_mut()].into_iter().flatten()
+    {
+        *at_ms = at_ms.saturating_add_signed(ahead_ms);
+    }
+    (id, change)
+}
+
+/// Returns the records of an event, on a clock that is ahead of the wall clock.
+pub(super) fn encode_settings(event: SettingsEvent, ahead_ms: i64) -> Vec<Extension> {
+    match event {
+        SettingsEvent::Change(change) => {
+            let (id, change) = encode_change(*change, ahead_ms);
+            vec![Extension::Change(id, change)]
+        }
+        SettingsEvent::Membership(Membership { lock, at_ms, is_added, members }) => {
+            let at_ms = at_ms.saturating_add_signed(ahead_ms);
+            let record = |members| Extension::Membership(Membership { lock: lock.clone(), at_ms, is_added, members });
+            pieces(&members).map(record).collect()
+        }
     }
 }
 
@@ -67,10 +108,10 @@ fn extent_of(claim: &Claim, event: &mut v1::HistoryEvent) {
         }
         Extent::Pool(take) => {
             event.take = Some(take.count());
-            // A line of the history has 32 KiB at most.
-            if let Some(share) = claim.slots.share().filter(|share| share.take <= 256) {
+            if let Some(share) = claim.slots.share() {
                 event.members = share.members.iter().map(|member| member.name.clone()).collect();
-                event.taken = share.slots().collect();
+                // A share can have a million slots, whose numbers mean nothing to people.
+                event.taken = share.slots().take_while(|_| share.take <= 256).collect();
             }
         }
     }

@@ -11,6 +11,7 @@
 //! memory of what it has read, exist only while somebody asks.
 
 mod appender;
+mod changes;
 mod earlier;
 mod event;
 mod prune;
@@ -21,6 +22,7 @@ mod segment;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod writer;
 
 use std::io;
@@ -32,7 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::state::PeerState;
-use crate::access::Allowed;
+use crate::access::{Allowed, Demand, Right};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::worker::{Jobs, SubmitError, Worker};
@@ -43,8 +45,10 @@ use crate::limits::{
 use crate::locks::Locks;
 use crate::settings::Settings;
 use crate::telemetry::Telemetry;
+use changes::Changes;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{HistoryPage, HistoryQuery};
+use event::Encoder;
 use reader::{Reader, Scope};
 use reading::{Reading, since_ms};
 pub(crate) use record::Closing;
@@ -163,7 +167,7 @@ impl DirectoryHistory {
     /// The thread that writes.
     fn write(&self) {
         let Self { locks, peers, telemetry, node, bytes, started_ms, .. } = self;
-        let sources = Sources { locks, backlog: &telemetry.history.backlog, peers, node, started_ms: *started_ms };
+        let sources = Sources { locks, history: &telemetry.history, peers, node, started_ms: *started_ms };
         let mut writer = Writer::new(sources, *bytes);
         let every = Duration::from_millis(HISTORY_EVERY_MS);
         let mut earliest = Instant::now();
@@ -208,7 +212,9 @@ impl DirectoryHistory {
             for (HistoryQuestion { query, allowed, bytes }, to) in
                 questions.into_iter().filter(|(_, to)| !to.is_closed())
             {
-                let sees = |lock: &LockName| allowed.as_ref().is_none_or(|allowed| allowed.sees(lock));
+                let sees = |lock: Option<&LockName>| {
+                    allowed.as_ref().is_none_or(|it| it.allows(Demand { right: Right::Look, lock, want: None }))
+                };
                 let at = |ahead_ms| now_ms().saturating_add_signed(ahead_ms);
                 // Whoever has asked may have stopped waiting.
                 let _ =
@@ -238,11 +244,15 @@ impl DirectoryHistory {
             .take()
             .filter(|known| known.since_ms < asked_ms && now_ms() - known.needed_ms < HISTORY_READ_KEPT_MS);
         let (since_ms, needed_ms) = longer.map_or((asked_ms, now_ms()), |known| (known.since_ms, known.needed_ms));
+        // In this order: the round records the end of each pause that these settings lack.
+        let settings = self.locks.name_settings.current();
         let fails_since_ms = self.await_round();
         let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
         let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
         let mut new = reader.read(files, scope)?;
         new.needed_ms = needed_ms;
+        let ahead_of_wall_ms = Encoder { node: &self.node, ahead_ms, settings: &settings }.ahead_of_wall_ms();
+        new.changes = Changes::join(reader.segments(), settings, ahead_of_wall_ms, scope.now_ms);
         let gap = |from_ms, cause| Gap { from_ms: at(from_ms), until_ms: u64::MAX, cause, node: self.node.clone() };
         new.gaps.extend(fails_since_ms.map(|from_ms| gap(from_ms, GapCause::Unwritten)));
         new.gaps.extend((self.bytes == 0).then(|| gap(self.started_ms, GapCause::Off)));

@@ -11,7 +11,7 @@ use super::reading::Reading;
 use super::record::{Closing, Gap, GapCause};
 use super::segment::{Entry, Segment};
 use super::writer::NO_END;
-use crate::limits::{HISTORY_CONTINUED_MS, HISTORY_LINE_BYTES_MAX};
+use crate::limits::HISTORY_CONTINUED_MS;
 use crate::storage::Files;
 use crate::storage::board_file::ReadBoards;
 use crate::storage::history::{HistoryFolder, ListedSegment};
@@ -89,6 +89,11 @@ impl Reader {
         }
         self.join(&mut reading, now_ms);
         Ok(reading)
+    }
+
+    /// Returns the segments of the last reading.
+    pub(super) fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.found.values().filter_map(|found| found.content.as_ref())
     }
 
     fn join(&self, reading: &mut Reading, now_ms: u64) {
@@ -200,8 +205,7 @@ impl Unended {
 
     fn entries(self) -> impl Iterator<Item = Arc<Entry>> {
         let events = self.0.into_iter().flat_map(|(id, known)| known.into_iter().map(move |(event, _)| (id, event)));
-        let entries = events.filter_map(|(id, event)| Entry::of(id, &event));
-        entries.filter(|entry| entry.line.len() <= HISTORY_LINE_BYTES_MAX).map(Arc::new)
+        events.filter_map(|(id, event)| Entry::of(id, &event)).map(Arc::new)
     }
 }
 

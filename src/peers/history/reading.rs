@@ -1,17 +1,22 @@
 //! [`Reading`]: the history as it was read, and the pages that are made of it. A page costs what it
 //! has and what it passes over, so all pages together cost as much as the reading.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
+use serde::Serialize;
+
+use super::changes::{Changes, ended_ms};
 use super::record::{Gap, GapCause};
 use super::segment::Entry;
-use super::summary::summary;
+use super::summary::Subject;
+use crate::base::name_pattern;
 use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{HistoryPage, HistoryQuery};
+use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary};
 
 /// How many hosts a sentence names.
 const NODES_MAX: usize = 5;
@@ -27,8 +32,17 @@ pub(super) struct Reading {
     pub(super) pruned_ms: u64,
     pub(super) entries: Vec<Arc<Entry>>,
     pub(super) gaps: Vec<Gap>,
+    pub(super) changes: Changes,
+    /// The summaries of the pool whose members were last asked for, which may fill many pages.
+    members: RefCell<Option<MemberSummaries>>,
     /// `entries` sorted by name, once a summary needs that.
     by_name: OnceCell<Vec<Arc<Entry>>>,
+}
+
+struct MemberSummaries {
+    pool: LockName,
+    period: RangeInclusive<u64>,
+    all: Vec<HistorySummary>,
 }
 
 /// When the period of a question begins, if it says.
@@ -45,15 +59,18 @@ impl Reading {
             pruned_ms: 0,
             entries: Vec::new(),
             gaps: Vec::new(),
+            changes: Changes::default(),
+            members: RefCell::default(),
             by_name: OnceCell::new(),
         }
     }
 
-    /// A page with the locks that somebody `sees`. It ends once it has `bytes` bytes.
+    /// A page with the locks that somebody `sees`, where `None` stands for all. It ends once it has
+    /// `bytes` bytes.
     pub(super) fn page(
         &self,
         query: &HistoryQuery,
-        sees: &dyn Fn(&LockName) -> bool,
+        sees: &dyn Fn(Option<&LockName>) -> bool,
         bytes: usize,
         now_ms: u64,
     ) -> HistoryPage {
@@ -61,10 +78,18 @@ impl Reading {
         let mut page = HistoryPage::default();
         (page.now_ms, page.until_ms) = (now_ms, query.until_ms.unwrap_or(now_ms).min(now_ms));
         page.since_ms = asked_ms.unwrap_or(0).max(kept_ms).min(page.until_ms);
-        let is_wanted = |lock: &LockName| query.lock.as_ref().is_none_or(|wanted| wanted == lock) && sees(lock);
+        let is_wanted = |lock: &LockName| query.lock.as_ref().is_none_or(|wanted| wanted == lock) && sees(Some(lock));
         // Another daemon's estimate of the clock may be a little ahead.
         let asked = asked_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX);
-        if query.summary {
+        if query.settings {
+            let is_shown = |change: &HistoryChange| match &query.lock {
+                Some(lock) => name_pattern::matches(&change.lock, lock.as_str()) && sees(Some(lock)),
+                None => sees(LockName::parse(change.lock.as_bytes()).ok().as_ref()),
+            };
+            self.add_changes(query, &asked, &is_shown, bytes, &mut page);
+        } else if query.by_member {
+            self.add_members(query, &is_wanted, bytes, &mut page);
+        } else if query.summary {
             self.add_summaries(query, &is_wanted, bytes, &mut page);
         } else {
             self.add_events(query, &asked, &is_wanted, bytes, &mut page);
@@ -98,8 +123,39 @@ impl Reading {
                 return;
             }
             (last, bytes) = (entry.order(), bytes.saturating_sub(entry.line.len()));
-            page.events.push(entry.event());
+            page.events.push(entry.event_for_reply());
         }
+    }
+
+    fn add_changes(
+        &self,
+        query: &HistoryQuery,
+        period: &RangeInclusive<u64>,
+        is_shown: &dyn Fn(&HistoryChange) -> bool,
+        mut bytes: usize,
+        page: &mut HistoryPage,
+    ) {
+        let (all, mut last) = (&self.changes.all, query.last_event().unwrap_or((u64::MAX, u64::MAX)));
+        let earlier = &all[..all.partition_point(|(id, change)| (change.at_ms, *id) < last)];
+        let overlaps = |it: &HistoryChange| it.at_ms.max(*period.start()) <= ended_ms(it).min(*period.end());
+        for (id, change) in earlier.iter().rev().filter(|(_, change)| overlaps(change) && is_shown(change)) {
+            if !push_within(&mut page.changes, change.clone(), &mut bytes) {
+                page.next = Some(format!("{}-{}", last.0, last.1));
+                return;
+            }
+            last = (change.at_ms, *id);
+        }
+    }
+
+    /// Returns the entries of each name from this one on.
+    fn names_from(&self, first: &str) -> impl Iterator<Item = &[Arc<Entry>]> {
+        let by_name = self.by_name.get_or_init(|| {
+            let mut entries = self.entries.clone();
+            entries.sort_by(|one, other| one.lock.cmp(&other.lock));
+            entries
+        });
+        by_name[by_name.partition_point(|entry| entry.lock.as_str() < first)..]
+            .chunk_by(|one, other| one.lock == other.lock)
     }
 
     fn add_summaries(
@@ -109,24 +165,46 @@ impl Reading {
         mut bytes: usize,
         page: &mut HistoryPage,
     ) {
-        let by_name = self.by_name.get_or_init(|| {
-            let mut entries = self.entries.clone();
-            entries.sort_by(|one, other| one.lock.cmp(&other.lock));
-            entries
-        });
-        let (after, period) = (query.after.as_deref().unwrap_or_default(), page.since_ms..=page.until_ms);
-        let later = &by_name[by_name.partition_point(|entry| entry.lock.as_str() <= after)..];
-        for entries in later.chunk_by(|one, other| one.lock == other.lock).filter(|entries| is_wanted(&entries[0].lock))
-        {
-            let events = entries.iter().filter(|entry| overlaps(entry, &period)).map(|entry| entry.event());
-            let Some(summary) = summary(events, &period, page.now_ms) else { continue };
-            let summary_bytes = serde_json::to_vec(&summary).expect("it is plain text and numbers").len() + 1;
-            if summary_bytes > bytes && !page.summaries.is_empty() {
+        let (after, period) = (query.after.as_deref().unwrap_or_default(), &(page.since_ms..=page.until_ms));
+        for entries in self.names_from(after).filter(|it| it[0].lock.as_str() != after && is_wanted(&it[0].lock)) {
+            let subject =
+                Subject { lock: entries[0].lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
+            let Some(summary) = subject.summary(events_in(entries, period)) else { continue };
+            if !push_within(&mut page.summaries, summary, &mut bytes) {
                 page.next = page.summaries.last().map(|last| last.lock.clone());
                 return;
             }
-            bytes = bytes.saturating_sub(summary_bytes);
-            page.summaries.push(summary);
+        }
+    }
+
+    fn add_members(
+        &self,
+        query: &HistoryQuery,
+        is_wanted: &dyn Fn(&LockName) -> bool,
+        mut bytes: usize,
+        page: &mut HistoryPage,
+    ) {
+        // A cursor has to be safe in a URL.
+        let digits = |it: &HistorySummary| HEXLOWER.encode(it.member.as_deref().unwrap_or_default().as_bytes());
+        let (after, period) = (query.last_member().unwrap_or_default(), &(page.since_ms..=page.until_ms));
+        let pools = self.changes.settings.iter().filter(|it| !it.members.is_empty() && it.name.as_str() >= after.0);
+        let idle = pools.filter_map(|pool| Some((LockName::parse(pool.name.as_bytes()).ok()?, &self.entries[..0])));
+        let mut names = BTreeMap::from_iter(idle);
+        names.extend(self.names_from(after.0).map(|entries| (entries[0].lock.clone(), entries)));
+        let mut known = self.members.borrow_mut();
+        for (pool, entries) in names.iter().filter(|(pool, _)| is_wanted(pool)) {
+            known.take_if(|known| known.pool != *pool || known.period != *period);
+            let MemberSummaries { all, .. } = known.get_or_insert_with(|| {
+                let subject = Subject { lock: pool.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
+                let all = subject.by_member(events_in(entries, period));
+                MemberSummaries { pool: pool.clone(), period: period.clone(), all }
+            });
+            for summary in &all[all.partition_point(|it| (pool.as_str(), digits(it).as_str()) <= after)..] {
+                if !push_within(&mut page.summaries, summary.clone(), &mut bytes) {
+                    page.next = page.summaries.last().map(|last| format!("{}.{}", last.lock, digits(last)));
+                    return;
+                }
+            }
         }
     }
 
@@ -138,6 +216,19 @@ impl Reading {
         }
         nodes.into_iter().map(|(cause, nodes)| sentence(cause, &nodes)).collect()
     }
+}
+
+/// Adds an item to a page, if it is the first or fits the `bytes` that are left.
+fn push_within<T: Serialize>(items: &mut Vec<T>, item: T, bytes: &mut usize) -> bool {
+    let needed = serde_json::to_vec(&item).expect("it is plain text and numbers").len() + 1;
+    let fits = needed <= *bytes || items.is_empty();
+    *bytes = bytes.saturating_sub(needed);
+    items.extend(fits.then_some(item));
+    fits
+}
+
+fn events_in(entries: &[Arc<Entry>], period: &RangeInclusive<u64>) -> impl Iterator<Item = HistoryEvent> {
+    entries.iter().filter(|entry| overlaps(entry, period)).map(|entry| entry.event())
 }
 
 fn overlaps(entry: &Entry, period: &RangeInclusive<u64>) -> bool {

@@ -4,9 +4,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::record::{Closing, Gap, Record};
+use super::record::{Closing, Extension, Gap, Record, member_bytes};
+use crate::limits::{HISTORY_EVENT_BYTES_MAX, HISTORY_LINE_BYTES_MAX};
+use crate::telemetry::settings_event::Membership;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::HistoryEvent;
+use distrilock_protocol::v1::{HistoryChange, HistoryEvent};
 
 /// A hold or a wait.
 #[derive(Debug)]
@@ -44,6 +46,17 @@ impl Entry {
         }
     }
 
+    /// Returns the event with as many members as fit a reply.
+    pub(super) fn event_for_reply(&self) -> HistoryEvent {
+        let (mut event, mut bytes) = (self.event(), self.line.len());
+        while bytes > HISTORY_EVENT_BYTES_MAX
+            && let Some(member) = event.members.pop()
+        {
+            bytes -= member_bytes(&member);
+        }
+        event
+    }
+
     /// Pages are in this order, from its end.
     pub(super) fn order(&self) -> (u64, u64) {
         (self.asked_at_ms, self.id)
@@ -59,6 +72,10 @@ pub(super) struct Segment {
     /// What has no end in this segment.
     pub(super) open: HashMap<u64, HistoryEvent>,
     pub(super) late: Vec<(u64, HistoryEvent)>,
+    pub(super) changes: Vec<(u64, HistoryChange)>,
+    pub(super) memberships: Vec<Membership>,
+    /// The members of holds whose records are still to come.
+    members: HashMap<u64, Vec<String>>,
     pub(super) gaps: Vec<Gap>,
     pub(super) unlisted_ms: Option<u64>,
     pub(super) pruned_ms: u64,
@@ -84,12 +101,26 @@ impl Segment {
     }
 
     fn add(&mut self, line: &[u8]) -> Option<()> {
-        match Record::parse(line)? {
-            Record::Head { node, is_off } => (self.node, self.is_off) = (node, is_off),
+        let mut record = (line.len() <= HISTORY_LINE_BYTES_MAX).then(|| Record::parse(line))??;
+        let mut is_extended = false;
+        if let Record::Open(id, event) | Record::End(id, event) | Record::Late(id, event) = &mut record
+            && let Some(members) = self.members.remove(id)
+        {
+            event.members.extend(members);
+            is_extended = true;
+        }
+        match record {
+            Record::Head { extension: Some(extension), .. } => match extension {
+                Extension::Change(id, change) => self.changes.push((id, change)),
+                Extension::Membership(membership) => self.memberships.push(membership),
+                Extension::Members(id, members) => self.members.entry(id).or_default().extend(members),
+            },
+            Record::Head { node, is_off, .. } => (self.node, self.is_off) = (node, is_off),
             Record::Open(id, event) => drop(self.open.insert(id, event)),
             Record::Over(id) => drop(self.open.remove(&id)),
             Record::End(id, event) => {
-                self.ended.push(Arc::new(Entry::new(id, &event, line)?));
+                let entry = if is_extended { Entry::of(id, &event) } else { Entry::new(id, &event, line) };
+                self.ended.push(Arc::new(entry?));
                 self.open.remove(&id);
             }
             Record::Late(id, event) => self.late.push((id, event)),

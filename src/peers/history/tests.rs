@@ -46,11 +46,11 @@ impl Site {
     }
 
     fn process(bound: u64) -> Appender {
-        Appender::new(Bound(bound), &Record::Head { node: "db1".into(), is_off: false })
+        Appender::new(Bound(bound), &Record::Head { node: "db1".into(), is_off: false, extension: None })
     }
 
     fn append(&self, process: &mut Appender, records: &[Record], closing: Option<Closing>) {
-        let lines: Vec<u8> = records.iter().flat_map(Record::line).collect();
+        let lines: Vec<u8> = records.iter().flat_map(|record| record.clone().lines("db1")).collect();
         let batch = Batch { lines: &lines, started_ms: self.began_ms, now_ms: self.now_ms(), closing };
         process.continues(&self.files, true);
         process.append(&self.files, &batch).unwrap();
@@ -76,7 +76,7 @@ impl Site {
         let reading = Reader::default().read(&self.files, scope).unwrap();
         let mut pages = Vec::new();
         loop {
-            let page = reading.page(&query, &|lock| lock.as_str() != "secret", bytes, now_ms);
+            let page = reading.page(&query, &|lock| lock.is_some_and(|lock| lock.as_str() != "secret"), bytes, now_ms);
             query.after.clone_from(&page.next);
             pages.push(page);
             if query.after.is_none() {
@@ -201,6 +201,22 @@ fn damage_costs_its_lines() {
         let is_whole = whole[..place].ends_with(b"\n");
         assert_eq!(site.all().incomplete.is_empty(), is_whole, "{place}");
     }
+}
+
+/// The largest hold, with the longest names, is stored whole in lines that release 0.4 can read. A
+/// reply has the names that fit a frame.
+#[test]
+fn a_hold_keeps_all_its_members() {
+    let site = Site::new();
+    let members = Vec::from_iter((0..1024).map(|number| format!("{number:\">255}")));
+    let hold = site.event("rig", (1, Some(1), Some(2)), &json!({"mode": "pool", "take": 1024, "members": members}));
+    site.write(&[Record::End(1, hold)], Closing::Stop);
+    let page = site.all();
+    assert!(page.incomplete.is_empty() && json!(page).to_string().len() < 60_000);
+    assert!(page.events[0].members.len() > 100 && members.starts_with(&page.events[0].members));
+    let mut query = HistoryQuery::default();
+    (query.summary, query.by_member) = (true, true);
+    assert_eq!(site.pages(query, 32_000, 0).iter().map(|page| page.summaries.len()).sum::<usize>(), 1024);
 }
 
 /// A daemon of release 0.3 has a board, and records nothing.

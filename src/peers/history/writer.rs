@@ -5,19 +5,26 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::Arc;
 
 use super::appender::{Appender, Batch};
 use super::earlier;
-use super::event::{Encoder, id_of};
+use super::event::{Encoder, encode_settings, id_of};
 use super::prune::Bound;
 use super::record::{Closing, Gap, GapCause, Record};
 use crate::base::clock::now_ms;
-use crate::limits::{HISTORY_BYTES_RANGE, HISTORY_FROM_MS, HISTORY_OPEN_MAX, HISTORY_RELEASES_EVERY_MS};
+use crate::base::wall_clock::unix_ms;
+use crate::limits::{
+    HISTORY_BYTES_RANGE, HISTORY_FROM_MS, HISTORY_NOTICED_MAX, HISTORY_OPEN_MAX, HISTORY_RELEASES_EVERY_MS,
+};
+use crate::locks::settings_table::SettingsTable;
 use crate::locks::{Locks, Shards};
 use crate::peers::state::PeerState;
 use crate::storage::board_file::ReadBoards;
-use crate::telemetry::backlog::{Backlog, Ending, Endings};
+use crate::telemetry::backlog::{Ending, Endings};
+use crate::telemetry::history::History;
 use crate::telemetry::history_event::HistoryEvent;
+use crate::telemetry::settings_event::{SettingsEvent, ended_pauses};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 
@@ -28,7 +35,7 @@ pub(super) const NO_END: &str = "no end recorded";
 #[derive(Clone, Copy)]
 pub(super) struct Sources<'a> {
     pub(super) locks: &'a Locks,
-    pub(super) backlog: &'a Backlog,
+    pub(super) history: &'a History,
     pub(super) peers: &'a PeerState,
     pub(super) node: &'a str,
     /// When this process started, on its own clock.
@@ -57,6 +64,8 @@ pub(super) struct Writer<'a> {
     open: HashMap<u64, Box<Open>>,
     /// The exit statuses of jobs whose holds go on, and when each was recorded.
     statuses: HashMap<(LockName, SessionId), (u8, u64)>,
+    /// The settings as of the last round.
+    settings: Arc<SettingsTable>,
     /// What has ended, and is not written yet.
     lines: Vec<u8>,
     /// Since when something is missing, if that is not written yet.
@@ -81,9 +90,10 @@ impl<'a> Writer<'a> {
             sources,
             bound,
             is_off,
-            appender: Appender::new(bound, &Record::Head { node: sources.node.to_owned(), is_off }),
+            appender: Appender::new(bound, &Record::Head { node: sources.node.to_owned(), is_off, extension: None }),
             open: HashMap::new(),
             statuses: HashMap::new(),
+            settings: sources.locks.name_settings.current(),
             lines: Vec::new(),
             missed_from_ms: None,
             unlisted_ms: None,
@@ -99,11 +109,13 @@ impl<'a> Writer<'a> {
     /// # Errors
     /// If it cannot be written. The next round tries again.
     pub(super) fn round(&mut self, closing: Option<Closing>) -> io::Result<bool> {
-        let Sources { locks, backlog, peers, node, started_ms } = self.sources;
+        let Sources { locks, history: History { backlog, .. }, peers, node, started_ms } = self.sources;
+        self.notice_ended_pauses();
         let (files, now_ms) = (&locks.storage.files, now_ms());
         let has_segment = self.appender.continues(files, false);
         if self.is_off && has_segment && closing.is_none() {
             backlog.take();
+            while backlog.next_of_settings().is_some() {}
             return Ok(false);
         }
         // In this order: what ends in between is in both.
@@ -127,6 +139,7 @@ impl<'a> Writer<'a> {
             let from_ms = encoder.at(self.looked_ms.saturating_sub(HISTORY_FROM_MS));
             self.unlisted_ms = self.unlisted_ms.or(Some(from_ms)).filter(|_| !has_all);
         }
+        self.add_settings(&encoder, closing.is_some());
         self.looked_ms = now_ms;
         if !is_due && !self.is_behind() && self.open.values().all(|open| open.is_written) {
             return Ok(false);
@@ -137,6 +150,34 @@ impl<'a> Writer<'a> {
         self.open.values_mut().for_each(|open| open.is_written = true);
         (self.lines, self.missed_from_ms, self.written_unlisted_ms) = (Vec::new(), None, self.unlisted_ms);
         Ok(true)
+    }
+
+    /// Nobody else records the end of a pause that expires, or that release 0.4 ends.
+    fn notice_ended_pauses(&mut self) {
+        let old = std::mem::replace(&mut self.settings, self.sources.locks.name_settings.current());
+        if Arc::ptr_eq(&old, &self.settings) {
+            return;
+        }
+        let left = |name: &str| self.settings.get(name).map_or(&[][..], |settings| &settings.pauses[..]);
+        let ended = old.iter().flat_map(|old| ended_pauses(old, left(&old.name), None, unix_ms()));
+        let events = ended.take(HISTORY_NOTICED_MAX).map(|change| SettingsEvent::Change(change.into()));
+        self.sources.history.backlog.add_settings(events.collect());
+    }
+
+    /// Adds changes of settings as far as the holds have left room; the others wait for the next
+    /// round, if there is one.
+    fn add_settings(&mut self, encoder: &Encoder<'_>, is_last: bool) {
+        let (backlog, ahead_ms) = (&self.sources.history.backlog, encoder.ahead_of_wall_ms());
+        while self.lines.len() < self.bound.write_bytes()
+            && let Some(event) = backlog.next_of_settings()
+        {
+            for extension in encode_settings(event, ahead_ms) {
+                self.add(extension.record(encoder.node));
+            }
+        }
+        if is_last && backlog.next_of_settings().is_some() {
+            self.miss();
+        }
     }
 
     fn is_behind(&self) -> bool {
@@ -151,7 +192,8 @@ impl<'a> Writer<'a> {
             return None;
         }
         let mut lasting = Lasting::new();
-        for (name, claim, is_held) in shards.claims().flatten() {
+        for (name, mut claim, is_held) in shards.claims().flatten() {
+            self.sources.history.marks.of(&name, &claim).correct(&mut claim, is_held);
             if now_ms.saturating_sub(claim.since_ms).max(claim.waited_ms) < HISTORY_FROM_MS {
                 self.changes = None;
             } else if lasting.len() == HISTORY_OPEN_MAX {
@@ -191,14 +233,14 @@ impl<'a> Writer<'a> {
                     let mut stored = encoder.encode(&event);
                     let id = id_of(&stored.node, name, claim, held_ms.is_some());
                     if event.orphan.is_some() {
-                        self.add(&Record::Late(id, stored));
+                        self.add(Record::Late(id, stored));
                         continue;
                     }
                     let status = held_ms.and_then(|_| self.statuses.remove(&(name.clone(), claim.session)));
                     stored.status = status.filter(|(_, at_ms)| *at_ms >= claim.since_ms).map(|(status, _)| status);
                     ended.insert(id);
                     self.open.remove(&id);
-                    self.add(&Record::End(id, stored));
+                    self.add(Record::End(id, stored));
                 }
             }
         }
@@ -225,7 +267,7 @@ impl<'a> Writer<'a> {
         });
         for (id, mut event) in gone {
             (event.ended_at_ms, event.ended) = (Some(encoder.at(self.looked_ms)), Some(NO_END.to_owned()));
-            self.add(&if event.granted_at_ms.is_some() { Record::Late(id, event) } else { Record::Over(id) });
+            self.add(if event.granted_at_ms.is_some() { Record::Late(id, event) } else { Record::Over(id) });
         }
         self.changes.take_if(|_| is_unsure);
         let mut bytes: usize = self.open.values().map(|open| open.bytes as usize).sum();
@@ -234,7 +276,7 @@ impl<'a> Writer<'a> {
             if bytes >= self.bound.write_bytes() {
                 return false;
             }
-            let line_bytes = Record::Open(id, encoder.encode(&open.event)).line().len();
+            let line_bytes = Record::Open(id, encoder.encode(&open.event)).lines(encoder.node).len();
             bytes += line_bytes;
             open.bytes = u32::try_from(line_bytes).unwrap_or(u32::MAX);
             self.open.insert(id, open);
@@ -242,9 +284,9 @@ impl<'a> Writer<'a> {
         true
     }
 
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: Record) {
         if self.lines.len() < self.bound.write_bytes() {
-            self.lines.extend(record.line());
+            self.lines.extend(record.lines(self.sources.node));
         } else {
             self.miss();
         }
@@ -266,7 +308,7 @@ impl<'a> Writer<'a> {
             lines.extend(Record::Unlisted(self.unlisted_ms).line());
         }
         for (id, open) in self.open.iter().filter(|(_, open)| !open.is_written) {
-            lines.extend(Record::Open(*id, encoder.encode(&open.event)).line());
+            lines.extend(Record::Open(*id, encoder.encode(&open.event)).lines(encoder.node));
         }
         let (node, until_ms) = (encoder.node.to_owned(), encoder.at(now_ms));
         let missed = |from_ms| Gap { from_ms: encoder.at(from_ms), until_ms, cause: GapCause::Missed, node };

@@ -9,12 +9,14 @@ use tokio::time::timeout;
 
 use super::moment::{FORMS, instant};
 use super::rows::ROWS_MAX;
+use crate::base::name_pattern;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::HistoryOptions;
 use crate::cli::options::names::{exact_names, is_chosen};
 use crate::cli::status;
 use crate::limits::HISTORY_ANSWER_MS_MAX;
 use distrilock_client::{Client, ErrorWord, HistoryPage, HistoryQuery, RequestError, Server};
+use distrilock_protocol::v1::is_pattern;
 
 /// Clocks that differ by less than this are the same, in milliseconds.
 const SAME_CLOCK_MS: i64 = 1000;
@@ -28,13 +30,17 @@ pub(super) enum DirectoryError {
     Time(String),
     #[error("{0}: the daemon is older than this command, and has no history of all hosts: upgrade distrilockd")]
     TooOld(Server),
+    #[error(
+        "{0}: the daemon is older than this command, and has no history of members and settings: upgrade distrilockd"
+    )]
+    NoDetails(Server),
 }
 
 impl VerbError for DirectoryError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Time(_) => status::USAGE,
-            Self::TooOld(_) => status::PROTOCOL,
+            Self::TooOld(_) | Self::NoDetails(_) => status::PROTOCOL,
         })
     }
 }
@@ -67,8 +73,33 @@ pub(super) fn period(options: &HistoryOptions) -> Result<Period, DirectoryError>
 /// The events or the summaries of the names that were asked for.
 pub(super) async fn fetch(client: &Client, options: &HistoryOptions, period: Period) -> Result<Fetched, CommandError> {
     let mut query = HistoryQuery::default();
-    let mut names = BTreeSet::from_iter(exact_names(&options.names).unwrap_or_default());
-    (query.lock, query.summary) = (names.pop_first().filter(|_| names.is_empty()), options.summary);
+    (query.summary, query.by_member) = (options.summary || options.by_member, options.by_member);
+    fetch_pages(client, options, period, query).await
+}
+
+/// The pauses and changes of settings of the names that were asked for.
+pub(super) async fn fetch_changes(
+    client: &Client,
+    options: &HistoryOptions,
+    period: Period,
+) -> Result<Fetched, CommandError> {
+    let mut query = HistoryQuery::default();
+    query.settings = true;
+    fetch_pages(client, options, period, query).await
+}
+
+async fn fetch_pages(
+    client: &Client,
+    options: &HistoryOptions,
+    period: Period,
+    mut query: HistoryQuery,
+) -> Result<Fetched, CommandError> {
+    let names = BTreeSet::from_iter(exact_names(&options.names).unwrap_or_default());
+    query.lock = names.first().filter(|_| names.len() == 1).cloned();
+    // A paused pattern may match any of the names that another pattern stands for.
+    let covers =
+        |pattern: &str| names.is_empty() || names.iter().any(|name| name_pattern::matches(pattern, name.as_str()));
+    let concerns = |name: &str| is_chosen(&options.names, name) || is_pattern(name) && covers(name);
     let there = |ahead_ms: i64| {
         let [since, until] = period.map(|at| at.map(|at| u64::try_from(at.as_millisecond() - ahead_ms).unwrap_or(0)));
         (since, until)
@@ -86,14 +117,15 @@ pub(super) async fn fetch(client: &Client, options: &HistoryOptions, period: Per
     let mut all = HistoryPage::default();
     (all.now_ms, all.since_ms, all.until_ms) = (page.now_ms, page.since_ms, page.until_ms);
     all.incomplete = std::mem::take(&mut page.incomplete);
-    query.until_ms = query.until_ms.or(options.summary.then_some(page.until_ms));
+    query.until_ms = query.until_ms.or(query.summary.then_some(page.until_ms));
     loop {
         all.events.extend(page.events.into_iter().filter(|event| is_chosen(&options.names, &event.lock)));
         all.summaries.extend(page.summaries.into_iter().filter(|summary| is_chosen(&options.names, &summary.lock)));
+        all.changes.extend(page.changes.into_iter().filter(|change| concerns(&change.lock)));
         if all.incomplete.is_empty() {
             all.incomplete = page.incomplete;
         }
-        if page.next.is_none() || all.events.len() >= ROWS_MAX {
+        if page.next.is_none() || all.events.len() + all.changes.len() >= ROWS_MAX {
             all.next = page.next;
             return Ok(Fetched { all, ahead_ms });
         }
@@ -107,6 +139,9 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
     match timeout(ANSWER_WITHIN, client.history(query)).await {
         Ok(Err(RequestError::Refused { word: ErrorWord::UnknownOp, .. })) => {
             Err(DirectoryError::TooOld(server()).into())
+        }
+        Ok(Err(RequestError::Refused { word: ErrorWord::BadRequest, .. })) if query.settings || query.by_member => {
+            Err(DirectoryError::NoDetails(server()).into())
         }
         Ok(page) => page.map_err(CommandError::request(client)),
         Err(_) => Err(CommandError::NoAnswer { server: server(), after: ANSWER_WITHIN, so: "its history is missing" }),

@@ -4,6 +4,7 @@
 //! `directory`. This host's journal reaches further back, and may have short holds: journalctl(1)
 //! reads it, `event` understands its JSON, and `rows` makes a hold of a grant and its end.
 
+mod changes;
 mod directory;
 mod event;
 mod merge;
@@ -29,7 +30,8 @@ use crate::cli::options::{HistoryOptions, ServerOptions, values};
 use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, message, print};
 use crate::cli::text::table::columns;
-use directory::{Fetched, fetch, period};
+use changes::ChangeRow;
+use directory::{Fetched, fetch, fetch_changes, period};
 use event::{FIELDS, IDS, JournalEntry};
 use moment::{FORMS, exact, for_journal, local};
 use row::Row;
@@ -40,6 +42,9 @@ use rows::{FoundRows, ROWS_MAX, Rows};
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 const HEADINGS: [&str; 7] = ["LOCK", "HOLDER", "FROM", "TO", "HELD", "WAITED", "ENDED"];
+
+/// How many members of a hold the table names, so that one large hold does not widen all rows.
+const MEMBERS_MAX: usize = 8;
 
 /// Why there is no history, or not all of it.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +75,10 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     {
         message("warning: --since is later than --until; swap them");
     }
-    if options.summary {
+    if options.changes {
+        return changes::main(options, servers);
+    }
+    if options.summary || options.by_member {
         return summary::main(options, servers);
     }
     if machine.is_some() || directory.is_some() || !file.is_empty() || !unit.is_empty() {
@@ -79,19 +87,28 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     if options.here {
         return of_journal(options, OtherLog::of_daemon(servers).as_ref());
     }
-    let mut other_log = None;
+    let (mut other_log, mut changes) = (None, Vec::new());
     let fetched = block_on(async {
         let period = period(options)?;
         let client = connect_to_ask(servers).await?;
         other_log = OtherLog::of_client(&client);
-        let fetched = fetch(&client, options, period).await?;
+        let mut fetched = fetch(&client, options, period).await?;
+        // Programs take each line of JSON for a hold or a wait.
+        if !options.json {
+            match fetch_changes(&client, options, period).await {
+                Ok(fetched) => changes = changes::rows(&fetched),
+                // The daemon is too old to record them.
+                Err(error) if error.status(status::DONE) == status::PROTOCOL => {}
+                Err(error) => fetched.all.incomplete.push(format!("pauses and changes are missing: {error}")),
+            }
+        }
         for name in exact_names(&options.names).iter().flatten().filter(|_| fetched.all.events.is_empty()).take(1) {
             point_to_pools(&client, name).await;
         }
         Ok(fetched)
     });
     match fetched {
-        Ok(fetched) => of_both(options, fetched, other_log),
+        Ok(fetched) => of_both(options, fetched, changes, other_log),
         Err(error) => {
             let why = error.to_string();
             message(&format!(
@@ -104,19 +121,24 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
 }
 
 /// The journal adds to the lock directory here, so it is no failure if there is none.
-fn of_both(options: &HistoryOptions, mut fetched: Fetched, other_log: Option<OtherLog>) -> Result<u8, CommandError> {
+fn of_both(
+    options: &HistoryOptions,
+    mut fetched: Fetched,
+    changes: Vec<ChangeRow>,
+    other_log: Option<OtherLog>,
+) -> Result<u8, CommandError> {
     let child = journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn().ok();
     let (mut found, ended) = child.map(|child| read(options, child)).transpose()?.unwrap_or_default();
     let incomplete = std::mem::take(&mut fetched.all.incomplete);
     merge::merge(&mut found, fetched);
-    if let Some(log) = other_log.filter(|_| found.rows.is_empty()) {
+    if let Some(log) = other_log.filter(|_| found.rows.is_empty() && changes.is_empty()) {
         message("the history in the lock directory has nothing that matches; it omits holds of less than a second");
         message(&log.to_text());
     }
     if !found.rows.iter().any(|row| is_time(&row.lock)) {
         warn_of_time_as_name(options);
     }
-    show(options, &found)?;
+    show(options, &found, changes)?;
     incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
     if !ended.success() {
         message("this host's journal cannot be read, so older and shorter holds are missing; --here says why");
@@ -148,7 +170,7 @@ fn of_journal(options: &HistoryOptions, other_log: Option<&OtherLog>) -> Result<
     let (found, ended) = read(options, child)?;
     // If it is known why there is nothing, headings alone would say no more.
     if !found.rows.is_empty() || other_log.is_none() {
-        show(options, &found)?;
+        show(options, &found, Vec::new())?;
     } else {
         explain(&found);
     }
@@ -185,8 +207,8 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
     Ok((rows.finish(), ended))
 }
 
-fn show(options: &HistoryOptions, found: &FoundRows) -> Result<(), CommandError> {
-    print(&if options.json { to_json(&found.rows) } else { table(&found.rows, &TimeZone::system()) })?;
+fn show(options: &HistoryOptions, found: &FoundRows, changes: Vec<ChangeRow>) -> Result<(), CommandError> {
+    print(&if options.json { to_json(&found.rows) } else { table(&found.rows, changes, &TimeZone::system()) })?;
     explain(found);
     Ok(())
 }
@@ -240,7 +262,7 @@ fn to_json(rows: &VecDeque<Row>) -> String {
         if let Some(recorded) = &row.recorded {
             object["ongoing"] = json!(row.to_us.is_none());
             let more = json!(recorded);
-            for member in ["identity", "slots", "taken", "take", "members", "status"] {
+            for member in ["identity", "slots", "taken", "take", "members", "status", "replaced"] {
                 more.get(member).into_iter().for_each(|value| object[member] = value.clone());
             }
         }
@@ -249,7 +271,7 @@ fn to_json(rows: &VecDeque<Row>) -> String {
     objects.collect()
 }
 
-fn table(rows: &VecDeque<Row>, zone: &TimeZone) -> String {
+fn table(rows: &VecDeque<Row>, changes: Vec<ChangeRow>, zone: &TimeZone) -> String {
     let span = |ms: &Option<u64>| ms.map_or("-".to_owned(), duration);
     let mut lines = vec![HEADINGS.map(str::to_owned)];
     // A path through a link is held under two names.
@@ -257,7 +279,13 @@ fn table(rows: &VecDeque<Row>, zone: &TimeZone) -> String {
     let holds: HashSet<_> = rows.iter().filter(|row| row.is_hold).map(|row| hold(&row.lock, row)).collect();
     let repeats =
         |row: &Row| row.is_hold && usual_present(&row.lock).is_some_and(|lock| holds.contains(&hold(&lock, row)));
-    lines.extend(rows.iter().filter(|row| !repeats(row)).map(|row| {
+    let widened =
+        |ChangeRow { cells: [lock, by, from, to, what], .. }| [lock, by, from, to, span(&None), span(&None), what];
+    let mut changes = changes.into_iter().peekable();
+    for row in rows.iter().filter(|row| !repeats(row)) {
+        while let Some(change) = changes.next_if(|change| row.to_us.is_none_or(|to_us| change.at_us < to_us)) {
+            lines.push(widened(change));
+        }
         let Row { lock, holder, held_ms, waited_ms, ended, .. } = row;
         let ended = match (ended, row.is_hold) {
             (Some(ended), true) => match row.recorded.as_ref().and_then(|recorded| recorded.status) {
@@ -271,11 +299,16 @@ fn table(rows: &VecDeque<Row>, zone: &TimeZone) -> String {
         };
         let (from, to) = (local(row.from_us, zone), local(row.to_us, zone));
         let lock = match row.recorded.as_ref().filter(|recorded| !recorded.members.is_empty()) {
+            Some(recorded) if recorded.members.len() > MEMBERS_MAX => {
+                let more = recorded.members.len().max(recorded.take.unwrap_or(0) as usize) - MEMBERS_MAX;
+                format!("{} ({} and {more} more)", shown(lock), recorded.members[..MEMBERS_MAX].join(", "))
+            }
             Some(recorded) => format!("{} ({})", shown(lock), recorded.members.join(", ")),
             None => shown(lock).to_string(),
         };
-        [escaped(&lock), escaped(holder), from, to, span(held_ms), span(waited_ms), ended]
-    }));
+        lines.push([escaped(&lock), escaped(holder), from, to, span(held_ms), span(waited_ms), ended]);
+    }
+    lines.extend(changes.map(widened));
     columns(&lines, None)
 }
 
@@ -295,7 +328,7 @@ mod tests {
         }
         let found = rows.finish();
         assert_eq!(
-            table(&found.rows, &TimeZone::UTC),
+            table(&found.rows, Vec::new(), &TimeZone::UTC),
             "LOCK     HOLDER                         FROM                 TO                   HELD         WAITED  ENDED\n\
              nightly  backup@db1, pid 4711, pg_dump  2026-11-28 03:00:00  2026-11-28 03:12:30  12 min 30 s  0 s     released\n\
              nightly  ci@web2                        -                    2026-11-28 03:12:31  -            5 s     not granted: timed out\n\

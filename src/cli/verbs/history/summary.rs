@@ -1,4 +1,4 @@
-//! `history --summary`: how each name was used.
+//! `history --summary`: how each name, or each member of a pool, was used.
 
 use std::io::{self, IsTerminal};
 
@@ -17,7 +17,7 @@ use crate::cli::text::table::{Limit, columns};
 use crate::cli::text::terminal;
 use distrilock_client::HistorySummary;
 
-const HEADINGS: [&str; 6] = ["LOCK", "BUSY", "RUNS", "MEDIAN WAIT", "MAX WAIT", "TOP USERS"];
+const HEADINGS: [&str; 8] = ["LOCK", "BUSY", "PAUSED", "RUNS", "FAILED", "MEDIAN WAIT", "MAX WAIT", "TOP USERS"];
 
 /// How many users the table names.
 const USERS_MAX: usize = 3;
@@ -29,7 +29,12 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     let period = period(options)?;
     let fetched = block_on(async { fetch(&connect_to_ask(servers).await?, options, period).await })?;
     let columns_max = if io::stdout().is_terminal() { terminal::size(io::stdout()).columns } else { COLUMNS };
-    print(&if options.json { to_json(&fetched) } else { table(&fetched, &TimeZone::system(), columns_max) })?;
+    // Members often differ only in the ends of long names.
+    let limit = (!options.by_member).then_some(Limit { columns_max, cut_first: 1 });
+    print(&if options.json { to_json(&fetched) } else { table(&fetched, &TimeZone::system(), limit) })?;
+    if options.by_member && fetched.all.summaries.is_empty() {
+        message("no pool with members matches; for other locks, use --summary alone");
+    }
     fetched.all.incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
     Ok(status::DONE)
 }
@@ -48,25 +53,35 @@ fn to_json(fetched: &Fetched) -> String {
     all.summaries.iter().map(line).collect()
 }
 
-fn table(fetched: &Fetched, zone: &TimeZone, columns_max: usize) -> String {
+fn table(fetched: &Fetched, zone: &TimeZone, limit: Option<Limit>) -> String {
     let all = &fetched.all;
     let [from, to] = [all.since_ms, all.until_ms].map(|at_ms| local(Some(fetched.here_us(at_ms)), zone));
     let mut lines = vec![HEADINGS.map(str::to_owned)];
     lines.extend(all.summaries.iter().map(cells));
-    let table = columns(&lines, Some(Limit { columns_max, cut_first: 1 }));
+    let table = if all.summaries.iter().any(|summary| summary.paused > 0.0 || summary.failed > 0) {
+        columns(&lines, limit)
+    } else {
+        let narrowed =
+            |[lock, busy, _, runs, _, median, max, users]: [String; 8]| [lock, busy, runs, median, max, users];
+        columns(&Vec::from_iter(lines.into_iter().map(narrowed)), limit)
+    };
     format!("From {from} to {to} ({})\n{table}", duration(all.until_ms.saturating_sub(all.since_ms)))
 }
 
-fn cells(summary: &HistorySummary) -> [String; 6] {
-    let percent = match summary.busy * 100.0 {
-        percent if percent < 0.5 && summary.held_ms > 0 => "<1%".to_owned(),
-        percent => format!("{percent:.0}%"),
-    };
+fn percent(share: f64, is_any: bool) -> String {
+    if share < 0.005 && is_any { "<1%".to_owned() } else { format!("{:.0}%", share * 100.0) }
+}
+
+fn cells(summary: &HistorySummary) -> [String; 8] {
+    let busy = percent(summary.busy, summary.held_ms > 0);
+    let member = summary.member.as_ref().map(|member| format!(" ({member})")).unwrap_or_default();
     let users = summary.users.iter().take(USERS_MAX).map(|user| escaped(&user.user));
     [
-        escaped(&shown(&summary.lock)),
-        summary.slots.map_or(percent.clone(), |slots| format!("{percent} of {slots}")),
+        escaped(&(shown(&summary.lock) + &member)),
+        summary.slots.map_or(busy.clone(), |slots| format!("{busy} of {slots}")),
+        percent(summary.paused, summary.paused > 0.0),
         summary.runs.to_string(),
+        summary.failed.to_string(),
         summary.wait_median_ms.map_or("-".to_owned(), duration),
         duration(summary.wait_max_ms),
         Vec::from_iter(users).join(", "),
