@@ -76,7 +76,54 @@ def an_older_daemon_has_no_pools(stage: Stage) -> None:
         assert said["error"] == "bad_request" and "too old" in said["why"], f"the client says {said}"
 
 
+def members_of_a_pool_are_selected(stage: Stage) -> None:
+    """The program chooses by name, leaves some out, and asks for two kinds. Names and labels stay
+    as labs have them. The client takes no grant of other members, or in another order of kinds."""
+    stage.client.needs("select")
+    phone: Message = {"name": "lab/Pixel 7:5555", "labels": {"plc:S7/a-b": "true"}}
+    cases: list[tuple[list[Message], Message, list[Message], list[Message]]] = [
+        ([{"take": 1, "members": [phone["name"], "rig1"]}], {"@member": "lab/Pixel 7:5555,rig1"}, [phone], [RIG2]),
+        ([{"take": 1, "where": WHERE, "except": ["rig1"]}], {**WHERE, "@except": "rig1"}, [RIG2], [RIG1]),
+        (
+            [{"take": 2, "except": ["rig3"]}, {"take": 1, "where": phone["labels"]}],
+            {"1/@take": "2", "1/@except": "rig3", "2/@take": "1", "2/plc:S7/a-b": "true"},
+            [RIG1, RIG2, phone],
+            [phone, RIG1, RIG2],
+        ),
+    ]
+    for kinds, where, right, wrong in cases:
+        stage.begin()
+        for lock, members in ("a", right), ("b", wrong):
+            request = stage.acquire(lock=lock, mode="pool", kinds=kinds)
+            assert (request.get("take", 1), request.get("where")) == (len(right), where), f"the client asks {request}"
+            stage.peer.yes(request, lock=lock, mode="pool", take=len(right), members=members)
+            if members is wrong:
+                stage.client.answer("failed", "refused")
+                continue
+            said = stage.client.answer("held")
+            assert said["members"] == right, f"the client says {said}"
+            stage.client.tell("release")
+            stage.peer.yes(stage.peer.expect("release"), lock=lock)
+            stage.client.answer("released")
+
+
+def the_outcome_of_a_job_is_reported(stage: Stage) -> None:
+    """A daemon takes the report, an older one does not know the request, and a third cannot write
+    the resulting pause. Only the last is an error, and the lock stays held."""
+    stage.client.needs("report")
+    stage.hold()
+    for status, error, result in (0, "", "reported"), (3, "unknown_op", "reported"), (255, "storage", "refused"):
+        stage.client.tell("report", status=status)
+        request = stage.peer.expect("report")
+        assert (request.get("lock"), request.get("status")) == ("a", status), f"the client asks {request}"
+        stage.peer.no(request, error) if error else stage.peer.yes(request)
+        stage.client.answer(result)
+    stage.client.do("check", "held")
+
+
 SCENARIOS = [
+    members_of_a_pool_are_selected,
+    the_outcome_of_a_job_is_reported,
     members_of_a_pool_are_granted,
     slots_of_a_pool_are_granted,
     a_grant_of_another_part_of_a_pool,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from scripted import Message, reply
 from stage import Stage
 
@@ -64,6 +66,60 @@ def settings_change_between_two_pages(stage: Stage) -> None:
     stage.client.answer("failed")
 
 
+def a_large_pool_is_read_in_pieces(stage: Stage) -> None:
+    """The client asks for pieces only after the refusal `limit`, and joins their members and
+    pauses. It begins again if the revision changes. A second `limit` is an error."""
+    stage.client.needs("pieces")
+    stage.begin()
+
+    def piece(part: int, revision: int, **fields: object) -> None:
+        request = stage.peer.expect("settings")
+        asked = [request.get(name) for name in ("lock", "part", "after")]
+        assert asked == ["rig" if part else None, part, None], f"the client asks {request}"
+        stage.peer.yes(request, revision=revision, names=[{"name": "rig", **fields}], parts=3, more=part == 0)
+
+    stage.client.tell("settings")
+    request = stage.peer.expect("settings")
+    assert "part" not in request, f"a daemon of 0.4 would refuse {request}"
+    stage.peer.no(request, "limit")
+    for part, revision, member in (0, 1, "old"), (1, 2, "rig2"), (0, 2, "rig1"), (1, 2, "rig2"):
+        piece(part, revision, members=[{"name": member}])
+    piece(2, 2, pauses=[{"member": "rig1", "by": "joe", "reason": "broken", "since_unix_ms": 1}])
+    request = stage.peer.expect("settings")
+    assert (request.get("after"), request.get("lock")) == ("rig", None), f"the client asks {request}"
+    stage.peer.yes(request, revision=2, names=[{"name": "seat", "size": 1}])
+    said = stage.client.answer("listed")
+    assert (said["names"], said["members"]) == (["rig", "seat"], ["rig1", "rig2", "rig1"]), f"the client says {said}"
+    with stage.answering(lambda request: stage.peer.no(request, "limit")):
+        stage.client.do("settings", "refused")
+
+
+def a_large_pool_is_set_in_parts(stage: Stage) -> None:
+    """Two calls at once set more members than fit into a message. Their parts do not mix, since the
+    daemon would apply the beginning of one with the end of the other. A refusal ends a call."""
+    stage.client.needs("pieces")
+    stage.begin()
+    names = [f"{n}-{'é' * 100}" for n in range(400)]
+    stage.client.tell("set_members", locks=["a", "b"], names=names)
+    for _ in "ab":
+        changes: list[Message] = []
+        for part in range(len(names)):
+            request = stage.peer.expect("configure")
+            size = len(json.dumps(request, ensure_ascii=False, separators=(",", ":")).encode())
+            assert size <= 65_536 and request.get("part", 0) == part, f"part {part} is too long or out of turn"
+            changes += request["changes"]
+            if not request.get("more"):
+                break
+            stage.peer.yes(request)
+        assert len({change["name"] for change in changes}) == 1, "the parts of two calls are mixed"
+        assert [each["name"] for change in changes for each in change["members"]] == names, "members are missing"
+        stage.peer.yes(request, revision=1, changed=1)
+    stage.client.answer("configured")
+    stage.client.tell("set_members", locks=["a"], names=names)
+    stage.peer.no(stage.peer.expect("configure"), "denied")
+    stage.client.answer("refused")
+
+
 def _entries(summary: bool, lock: str) -> Message:
     if summary:
         counts = {"busy": 0.5, "held_ms": 1, "runs": 1, "failed": 0, "gave_up": 0, "wait_max_ms": 0, "users": []}
@@ -103,10 +159,32 @@ def the_history_breaks_off(stage: Stage) -> None:
     assert said["error"] == "storage", f"the client says {said}"
 
 
+def the_history_has_members_and_pauses(stage: Stage) -> None:
+    """Summaries by member and pauses come in pages, of which the last is empty."""
+    stage.client.needs("changes")
+    stage.begin()
+    pause = {"lock": "rig", "what": "paused", "at_ms": 6_000_000, "by": "joe", "text": "broken"}
+    for option, flags, kind, row in [
+        ("by_member", {"summary", "by_member"}, "summaries", _entries(True, "rig")["summaries"][0]),
+        ("changes", {"settings"}, "changes", pause),
+    ]:
+        stage.client.tell("history", age_ms=3_600_000, summary="summary" in flags, **{option: True})
+        for member in "rig1", "rig2", None:
+            request = stage.peer.expect("history")
+            assert request.keys() & {"summary", "by_member", "settings"} == flags, f"the client asks {request}"
+            page: Message = {kind: [{**row, "member": member}], "next": member} if member else {}
+            stage.peer.yes(request, **{**PERIOD, "events": [], "summaries": [], **page})
+        said = stage.client.answer("listed")
+        assert said["members"] == ["rig1", "rig2"], f"the client says {said}"
+
+
 SCENARIOS = [
     a_refusal_says_whether_the_lock_is_paused,
     a_pause_names_the_daemons_that_did_not_confirm_it,
     settings_change_between_two_pages,
     the_history_comes_in_pages,
     the_history_breaks_off,
+    the_history_has_members_and_pauses,
+    a_large_pool_is_read_in_pieces,
+    a_large_pool_is_set_in_parts,
 ]

@@ -21,6 +21,8 @@ type Client struct {
 	closing   context.Context // ends with Close
 	close     context.CancelFunc
 
+	configuring chan struct{} // has room for one element, which keeps the parts of two changes apart
+
 	mutex  sync.Mutex
 	extras map[*connection]bool
 	idle   map[*connection]*time.Timer // extras that hold nothing, until their timer closes them
@@ -32,6 +34,7 @@ func newClient(d *dialer, to server, main *connection) *Client {
 		dialer: d, server: to, main: main, queues: &queues{began: time.Now(), byKey: map[queueKey]*callQueue{}},
 		ancestors: ancestorPeeks{byName: map[string]*ancestorPeek{}},
 		extras:    map[*connection]bool{}, idle: map[*connection]*time.Timer{}, shared: map[string]*hold{},
+		configuring: make(chan struct{}, 1),
 	}
 	c.closing, c.close = context.WithCancel(context.Background())
 	return c

@@ -59,17 +59,20 @@ func refuseNested(ctx context.Context, daemon Daemon, a *acquireParams) error {
 	if a.wait != nil || FromContext(ctx) == nil || ctx.Done() == nil {
 		return nil
 	}
-	taken := map[string]int{}
+	taken, members := map[string]int{}, map[string][]Member{}
 	for lock := FromContext(ctx); lock != nil; lock = FromContext(lock.parent) {
 		its := lock.connection.daemon
 		if its.DirectoryID != daemon.DirectoryID || its.DirectoryID == "" && its.Server != daemon.Server || lock.Err() != nil {
 			continue
 		}
-		for _, held := range lock.claim.params.wanted {
+		for i, held := range lock.claim.params.wanted {
 			taken[held.Name] += held.Take
+			members[held.Name] = append(members[held.Name], lock.claim.grants[i].share.Members...)
 			for _, w := range a.wanted {
 				fits := w.Shared && held.Shared || held.Slots > 0 && taken[w.Name]+w.Take <= w.Slots
-				fits = fits || w.pool != nil && !held.exclusive() // Only the daemon knows what else it has.
+				if w.pool != nil {
+					fits = held.pool != nil && !w.pool.needsOneOf(members[w.Name])
+				}
 				if w.Name == held.Name && !fits {
 					return failf(ErrDeadlock, "the work under the lock %s would wait for itself; acquire it only once", w.Name)
 				}

@@ -12,6 +12,8 @@ type HistoryQuery struct {
 	Since, Until time.Time     // the period, on the lock directory's clock
 	Age          time.Duration // how long ago the period begins, in place of Since
 	Summary      bool          // asks for a summary of each name in place of the events
+	ByMember     bool          // asks for a summary of each member of a pool in their place
+	Changes      bool          // asks for the pauses and the changes of the settings in their place
 }
 
 // History is what happened in a period, at all daemons of the lock directory.
@@ -20,6 +22,25 @@ type History struct {
 	Since, Until time.Time        // the period, cut to the time for which there is a history
 	Events       []HistoryEvent   // the latest request first
 	Summaries    []HistorySummary // in the order of their names
+	Changes      []HistoryChange  // the latest first
+}
+
+// HistoryChange is a pause, or a change of the settings.
+type HistoryChange struct {
+	Name string // a lock or a pattern
+	What string // paused or changed; ignore other words
+	At   time.Time
+	By   string
+	Text string // the reason, or what has changed
+
+	// Of a pause. Until is its planned end, and EndedAt is zero while it lasts.
+	Member         string
+	Allow          []string
+	Until, EndedAt time.Time
+	Ended, EndedBy string
+
+	// Of a change of a pool's size, or of the number of its members.
+	Slots, SlotsBefore int
 }
 
 // HistoryEvent is a hold with the wait before it, or a wait without a grant.
@@ -30,8 +51,9 @@ type HistoryEvent struct {
 	// GrantedAt is zero if it was not granted, and EndedAt while it goes on.
 	AskedAt, GrantedAt, EndedAt time.Time
 
-	Ended  string // how, for people
-	Status *int   // the exit status of the job, if it was recorded
+	Ended    string // how, for people
+	Status   *int   // the exit status of the job, if it was recorded
+	Replaced bool   // by a newer request
 }
 
 // HistorySummary says how a name was used in a period.
@@ -43,6 +65,10 @@ type HistorySummary struct {
 	Runs, Failed, GaveUp int           // holds, those that are known to have failed, and waits in vain
 	WaitMedian, WaitMax  time.Duration
 	Users                []HistoryUser // the greatest first
+
+	Member   string  // with [HistoryQuery.ByMember]
+	Paused   float64 // from 0 to 1: how much was paused and unused, which Busy leaves out
+	Replaced int     // holds and waits that a newer request has ended
 }
 
 // HistoryUser is somebody who has held a lock.
@@ -61,7 +87,7 @@ func (c *Client) History(ctx context.Context, query HistoryQuery) (History, erro
 	}
 	var all History
 	var missing []string
-	for cursors := map[string]bool{}; len(cursors)+len(all.Events)+len(all.Summaries) <= entriesMax; {
+	for cursors := map[string]bool{}; len(cursors)+len(all.Events)+len(all.Summaries)+len(all.Changes) <= entriesMax; {
 		page, err := ask(ctx, c.main, nil, request, decodeHistoryPage)
 		if err != nil {
 			return History{}, err
@@ -74,6 +100,7 @@ func (c *Client) History(ctx context.Context, query HistoryQuery) (History, erro
 			setTime(request, "until_ms", page.Until)
 		}
 		all.Events, all.Summaries = append(all.Events, page.Events...), append(all.Summaries, page.Summaries...)
+		all.Changes = append(all.Changes, page.Changes...)
 		for _, why := range page.incomplete {
 			if !contains(missing, why) {
 				missing = append(missing, why)
@@ -107,7 +134,13 @@ func (query HistoryQuery) request() (object, error) {
 	if query.Age > 0 {
 		request["age_ms"] = toMS(query.Age)
 	}
-	if query.Summary {
+	if query.ByMember {
+		request["by_member"] = true
+	}
+	if query.Changes {
+		request["settings"] = true
+	}
+	if query.Summary || query.ByMember {
 		request["summary"] = true
 	}
 	setTime(request, "since_ms", query.Since)
@@ -125,6 +158,7 @@ func decodeHistoryPage(m *message) historyPage {
 	return historyPage{History{
 		m.time("now_ms"), m.time("since_ms"), m.time("until_ms"),
 		each(m, "events", decodeHistoryEvent), each(m, "summaries", decodeHistorySummary),
+		each(m, "changes", decodeHistoryChange),
 	}, member[string](m, "next"), m.texts("incomplete")}
 }
 
@@ -134,6 +168,7 @@ func decodeHistoryEvent(m *message) HistoryEvent {
 	return HistoryEvent{
 		Name: m.text("lock"), Party: party, Ended: m.text("ended"), Status: member[*int](m, "status"),
 		AskedAt: m.time("asked_at_ms"), GrantedAt: m.time("granted_at_ms"), EndedAt: m.time("ended_at_ms"),
+		Replaced: member[bool](m, "replaced"),
 	}
 }
 
@@ -142,8 +177,18 @@ func decodeHistorySummary(m *message) HistorySummary {
 		Name: m.text("lock"), Slots: member[int](m, "slots"), Busy: member[float64](m, "busy"), Held: m.duration("held_ms"),
 		Runs: member[int](m, "runs"), Failed: member[int](m, "failed"), GaveUp: member[int](m, "gave_up"),
 		WaitMedian: m.duration("wait_median_ms"), WaitMax: m.duration("wait_max_ms"),
+		Member: m.exactText("member"), Paused: member[float64](m, "paused"), Replaced: member[int](m, "replaced"),
 		Users: each(m, "users", func(m *message) HistoryUser {
 			return HistoryUser{m.text("user"), member[int](m, "runs"), m.duration("held_ms")}
 		}),
+	}
+}
+
+func decodeHistoryChange(m *message) HistoryChange {
+	return HistoryChange{
+		Name: m.text("lock"), What: m.text("what"), At: m.time("at_ms"), By: m.text("by"), Text: m.text("text"),
+		Member: m.exactText("member"), Allow: m.texts("allow"), Until: m.time("until_ms"),
+		EndedAt: m.time("ended_at_ms"), Ended: m.text("ended"), EndedBy: m.text("ended_by"),
+		Slots: member[int](m, "slots"), SlotsBefore: member[int](m, "slots_before"),
 	}
 }

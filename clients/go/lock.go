@@ -2,6 +2,7 @@ package distrilock
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 )
@@ -154,6 +155,21 @@ func (l *Lock) Grants() []Grant {
 func (l *Lock) Verify(ctx context.Context) error {
 	for _, name := range l.claim.params.names {
 		if _, err := askAbout(ctx, l, object{"op": "verify", "lock": name}, (*message).ok); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Report tells the daemon the job's exit status, 0 to 255, before the release. It appears in the
+// history, and a failure counts towards [SetPauseAfter]. Daemons up to release 0.4 ignore it.
+func (l *Lock) Report(ctx context.Context, status int) error {
+	if status < 0 || status > 255 {
+		return failf(ErrBadRequest, "an exit status is from 0 to 255, not %d", status)
+	}
+	for _, name := range l.claim.params.names {
+		_, err := askAbout(ctx, l, object{"op": "report", "lock": name, "status": status}, (*message).ok)
+		if err != nil && !errors.Is(err, ErrUnknownOp) {
 			return err
 		}
 	}

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
+	"unicode"
 )
 
 const lineBytesMax = 65536
@@ -165,6 +167,14 @@ func within[T any](m *message, members map[string]json.RawMessage, decode func(*
 
 func (m *message) ok() bool                { return string(m.raw("ok")) == "true" || member[bool](m, "ok") }
 func (m *message) text(name string) string { return printable(member[string](m, name)) }
+
+// exactText keeps invisible characters other than controls: a member's name may have them.
+func (m *message) exactText(name string) string {
+	if text := member[string](m, name); strings.IndexFunc(text, unicode.IsControl) < 0 {
+		return text
+	}
+	return m.text(name)
+}
 
 func (m *message) texts(name string) []string {
 	texts := member[[]string](m, name)

@@ -49,7 +49,7 @@ func (k *call) heldByRun(runs map[outerRun]bool) string {
 			if !runs[outerRun{w.Name, holder.Session}] {
 				continue
 			}
-			if w.pool != nil && holder.Mode != "exclusive" {
+			if w.pool != nil && holder.Mode == "pool" {
 				continue // Only the daemon knows what else the pool has.
 			}
 			taken += len(holder.Taken)

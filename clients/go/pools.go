@@ -32,11 +32,12 @@ type PoolUse struct {
 	Members []string // those that are held
 }
 
-// poolOption is one call of [Pool].
+// poolOption is one call of [Pool] or [PoolOf].
 type poolOption struct {
 	take  int
 	where Labels
 	names []string
+	err   error // why it is not valid
 }
 
 // Pool takes this many slots or members of a pool, whose size or members come from its settings.
@@ -44,7 +45,7 @@ type poolOption struct {
 // call's names or, without any, to all that have no mode of their own. A request that the pool
 // could never grant fails with [ErrMismatch].
 func Pool(take int, where Labels, names ...string) Option {
-	option := poolOption{take, where.clone(), names}
+	option := poolOption{take, where.clone(), names, nil}
 	return func(a *acquireParams) { a.pools = append(a.pools, option) }
 }
 
@@ -112,12 +113,15 @@ func (a *acquireParams) checkPools() error {
 		return failf(ErrBadRequest, "Pool says how much to take, and does not go with Shared, Slots or Take")
 	}
 	for _, p := range a.pools {
+		if p.err != nil {
+			return p.err
+		}
 		bytes := 0
 		for key, value := range p.where {
 			bytes += len(key) + len(value)
 		}
 		if p.take < 1 || p.take > poolTakeMax || bytes > whereBytesMax {
-			return failf(ErrBadRequest, "Pool takes 1 to %d, by labels of at most %d bytes", poolTakeMax, whereBytesMax)
+			return failf(ErrBadRequest, "Pool takes 1 to %d, by labels and names of at most %d bytes", poolTakeMax, whereBytesMax)
 		}
 		for _, name := range p.names {
 			if !contains(a.names, name) {
@@ -139,18 +143,22 @@ func (p *poolOption) fits(share Share) bool {
 			return false
 		}
 	}
-	for _, m := range share.Members {
-		if m.Name != "" && m.Labels.include(p.where) {
-			matching[m.Name] = true
+	rest, isAny := share.Members, true
+	for _, kind := range p.kinds() {
+		isAny = isAny && kind.isAny()
+		for n := 0; n < kind.Take && len(rest) > 0; n, rest = n+1, rest[1:] {
+			if rest[0].Name != "" && kind.matches(rest[0]) {
+				matching[rest[0].Name] = true
+			}
 		}
 	}
 	if share.Members == nil {
-		return slots == p.take && p.where == nil
+		return slots == p.take && isAny
 	}
 	return slots == 0 && len(share.Members) == p.take && len(matching) == p.take
 }
 
-func decodeMember(m *message) Member { return Member{m.text("name"), member[Labels](m, "labels")} }
+func decodeMember(m *message) Member { return Member{m.exactText("name"), member[Labels](m, "labels")} }
 
 func decodeRanges(m *message) (ranges []SlotRange) {
 	for _, pair := range member[[][2]int](m, "ranges") {

@@ -92,10 +92,63 @@ func TestTheHistoryHasAHold(t *testing.T) {
 	equal(t, history.Summaries[0].Runs, 1)
 }
 
+// Only a nested call that needs the work's own member is a deadlock.
+func TestMembersAreChosenByNameAndKind(t *testing.T) {
+	client, phone := withPools(t), Member{"lab/Pixel 7\u200d", Labels{"plc:S7": "true"}}
+	must(client.Configure(background, SetMembers("rig", phone)))
+	kinds := PoolOf("rig", Selector{}.Except("rig1"), Selector{Where: phone.Labels}.Among(phone.Name))
+	lock := must(client.LockAll(background, []string{"rig", "licence"}, kinds, Pool(1, nil, "licence")))
+	equal(t, lock.Members(), []Member{rig2, phone})
+	is(t, errorOf(client.Lock(lock.Context(), "rig", PoolOf("rig", Selector{}.Among("rig2")))), ErrDeadlock)
+	either := PoolOf("rig", Selector{}.Among("rig2", "rig1"))
+	inner := must(client.Lock(lock.Context(), "rig", either))
+	equal(t, inner.Members(), []Member{rig1})
+	is(t, errorOf(client.Lock(inner.Context(), "rig", either)), ErrDeadlock)
+	check(lock.Release())
+	shared := must(client.Lock(background, "licence", Shared()))
+	is(t, errorOf(client.Lock(shared.Context(), "licence", Pool(1, nil))), ErrDeadlock)
+}
+
+func TestAFailedMemberIsPausedAndThenReserved(t *testing.T) {
+	client := withPools(t)
+	must(client.Configure(background, SetFixedOrder("rig", true), SetPauseAfter("rig", 1)))
+	lock := must(client.Lock(background, "rig", Pool(1, rpi4)))
+	check(lock.Report(background, 3))
+	check(lock.Release())
+	rig := must(client.SettingsOf(background, "rig"))
+	equal(t, []any{rig.FixedOrder, rig.PauseAfter, rig.Pauses[0].Member}, []any{true, 1, "rig1"})
+	must(client.Configure(background, Resume("rig", "rig1"), Reserve("rig", Pause{Member: "rig1", Reason: "repair"}, "me"),
+		Reserve("rig", Pause{Member: "rig2", Reason: "demo"}, "token:sales")))
+	check(must(client.TryLock(background, "rig", Pool(1, rpi4))).Release())
+	is(t, errorOf(client.TryLock(background, "rig", Pool(1, x86))), ErrBusy)
+	equal(t, must(client.SettingsOf(background, "rig")).Pauses[1].Allowed(), []string{"token:sales"})
+	eventually("the failure is recorded", func() bool {
+		rows := must(client.History(background, HistoryQuery{Name: "rig", ByMember: true})).Summaries
+		return rows != nil && rows[0].Member == "rig1" && rows[0].Failed == 1
+	})
+	eventually("the reservation is recorded", func() (found bool) {
+		for _, row := range must(client.History(background, HistoryQuery{Changes: true})).Changes {
+			found = found || row.What == "paused" && row.Text == "demo" && contains(row.Allow, "token:sales")
+		}
+		return found
+	})
+}
+
+func TestAPoolHasTenThousandMembers(t *testing.T) {
+	client, phones := withPools(t), make([]Member, 10_000)
+	for n := range phones {
+		phones[n] = Member{fmt.Sprintf("phone%05d", n), Labels{"serial": fmt.Sprint(n)}}
+	}
+	must(client.Configure(background, SetMembers("phone", phones...)))
+	equal(t, must(client.Settings(background))[1:], []Settings{{Name: "phone", Members: phones}, {Name: "rig", Members: []Member{rig1, rig2}}})
+}
+
 func TestWrongOptionsForPoolsAreNotSent(t *testing.T) {
 	for _, options := range [][]Option{
 		{Pool(0, nil)}, {Pool(1, nil), Take(2)}, {Pool(1, nil), Shared()}, {Pool(1, nil, "other")},
 		{Pool(1, Labels{"a": strings.Repeat("x", 70_000)})},
+		{PoolOf("a")}, {PoolOf("a", make([]Selector, 9)...)}, {PoolOf("a", Selector{Take: -1}, Selector{Take: 2})},
+		{PoolOf("a", Selector{}.Among())}, {PoolOf("a", Selector{}.Except("x,y"))}, {PoolOf("other", Selector{})},
 	} {
 		is(t, errorOf(newAcquireParams([]Wanted{{Name: "a"}}, options)), ErrBadRequest)
 	}

@@ -2,6 +2,8 @@ package distrilock
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"time"
 )
 
@@ -16,6 +18,9 @@ type Settings struct {
 	Members []Member // in the order of their names
 	Hosts   []string // those that may hold it; none means all
 	Pauses  []Pause  // its own first, and then those of members
+
+	FixedOrder bool // see [SetFixedOrder]
+	PauseAfter int  // see [SetPauseAfter]
 }
 
 // Pause lets holders finish, and grants nothing new.
@@ -28,6 +33,17 @@ type Pause struct {
 	By      string
 	Since   time.Time
 	Pattern string // in a [LockInfo]: the paused pattern that the lock matches
+	Owner   string // the verified identity that has made a reservation
+
+	allow string // one identity a line, since programs compare pauses with ==
+}
+
+// Allowed returns the identities that may pass the pause, if it is a reservation.
+func (p Pause) Allowed() []string {
+	if p.allow == "" {
+		return nil
+	}
+	return strings.Split(p.allow, "\n")
 }
 
 // A Change is one step of [Client.Configure].
@@ -55,6 +71,18 @@ func SetHosts(name string, hosts ...string) Change {
 	return Change{object{"do": "set", "name": name, "hosts": append([]string{}, hosts...)}}
 }
 
+// SetFixedOrder makes a pool grant its first free member, with 2 before 10. By default, members
+// take turns.
+func SetFixedOrder(name string, isFixed bool) Change {
+	return Change{object{"do": "policy", "name": name, "fixed_order": isFixed}}
+}
+
+// SetPauseAfter makes a pool pause a member after this many failed jobs in a row, or never with 0.
+// See [Lock.Report].
+func SetPauseAfter(name string, failures int) Change {
+	return Change{object{"do": "policy", "name": name, "pause_after": failures}}
+}
+
 // RemoveSettings removes the size, the members and the hosts of a name. Its pauses stay.
 func RemoveSettings(name string) Change { return Change{object{"do": "remove", "name": name}} }
 
@@ -66,11 +94,23 @@ func RemoveMember(name, member string) Change {
 // ClearSettings removes the sizes, members and hosts of all names. Pauses stay.
 func ClearSettings() Change { return Change{object{"do": "clear"}} }
 
-// SetPause pauses a name, a pattern or one member of a pool. The pause needs a Reason.
+// SetPause pauses a name, a pattern or one member of a pool. The pause needs a Reason. A reservation
+// that you have read stays one.
 func SetPause(name string, pause Pause) Change {
 	change := Resume(name, pause.Member)
 	change.members["do"], change.members["reason"] = "pause", pause.Reason
 	setTime(change.members, "until_unix_ms", pause.Until)
+	if pause.allow != "" {
+		change.members["do"], change.members["allow"] = "reserve", pause.Allowed()
+	}
+	return change
+}
+
+// Reserve sets a pause that these verified identities may pass, such as "unix:alice". "me" is the
+// client's own.
+func Reserve(name string, pause Pause, allow ...string) Change {
+	change := SetPause(name, pause)
+	change.members["do"], change.members["allow"] = "reserve", append([]string{}, allow...)
 	return change
 }
 
@@ -107,38 +147,65 @@ type Unconfirmed struct {
 // Configure changes the settings of the lock directory, by all of these changes or by none. It
 // returns once every daemon honours them, except those in [Configured.Unconfirmed].
 func (c *Client) Configure(ctx context.Context, changes ...Change) (Configured, error) {
-	objects := make([]object, len(changes))
-	for i, change := range changes {
-		objects[i] = change.members
+	parts, err := configureParts(changes)
+	if err != nil {
+		return Configured{}, err
 	}
-	request := object{"op": "configure", "changes": objects}
-	// A line that is too long would cost the connection its locks.
-	if len(encode(request)) > lineBytesMax-len(`"id":18446744073709551615,`) {
-		return Configured{}, failf(ErrLimit, "the changes exceed 64 KiB; make several calls, or use distrilock pool apply")
+	select {
+	case c.configuring <- struct{}{}:
+		defer func() { <-c.configuring }()
+	case <-ctx.Done():
+		return Configured{}, ctx.Err()
 	}
-	return ask(ctx, c.main, nil, request, func(m *message) Configured {
-		return Configured{member[uint64](m, "revision"), member[int](m, "changed"),
-			each(m, "unconfirmed", func(m *message) Unconfirmed {
-				return Unconfirmed{m.text("node"), member[uint32](m, "pid"), m.text("cause")}
-			})}
-	})
+	var done Configured
+	for i := 0; err == nil && i < len(parts); i++ {
+		request := object{"op": "configure", "changes": parts[i]}
+		if len(parts) > 1 {
+			request["part"], request["more"] = i, i+1 < len(parts)
+		}
+		done, err = ask(ctx, c.main, nil, request, decodeConfigured)
+	}
+	return done, err
+}
+
+func decodeConfigured(m *message) Configured {
+	return Configured{member[uint64](m, "revision"), member[int](m, "changed"),
+		each(m, "unconfirmed", func(m *message) Unconfirmed {
+			return Unconfirmed{m.text("node"), member[uint32](m, "pid"), m.text("cause")}
+		})}
 }
 
 // Settings returns the settings of all names, in their order.
 func (c *Client) Settings(ctx context.Context) ([]Settings, error) {
+	return c.readSettings(ctx, object{"op": "settings"})
+}
+
+// SettingsOf returns the settings of one name, or of one pattern as it is written. If it has none,
+// only Name is set.
+func (c *Client) SettingsOf(ctx context.Context, name string) (Settings, error) {
+	all, err := c.readSettings(ctx, object{"op": "settings", "lock": name})
+	if len(all) == 0 {
+		return Settings{Name: name}, err
+	}
+	return all[0], nil
+}
+
+func (c *Client) readSettings(ctx context.Context, request object) ([]Settings, error) {
 	var all []Settings
 	var revision uint64
 	for read := 0; read <= entriesMax; read++ {
-		request, after := object{"op": "settings"}, ""
-		if len(all) > 0 {
+		after := ""
+		if delete(request, "after"); len(all) > 0 {
 			after = all[len(all)-1].Name
 			request["after"] = after
 		}
-		page, err := ask(ctx, c.main, nil, request, decodeSettingsPage)
+		page, isTorn, err := c.readSettingsPage(ctx, request)
 		switch {
+		case errors.Is(err, ErrLimit) && request["part"] == nil:
+			request["part"] = 0 // A name is too large for one message. Daemons up to 0.4 have none such.
 		case err != nil:
 			return nil, err
-		case len(all) > 0 && page.revision != revision:
+		case isTorn, len(all) > 0 && page.revision != revision:
 			all = nil // Half of a change must not be seen.
 		case !page.more:
 			return append(all, page.names...), nil
@@ -151,20 +218,32 @@ func (c *Client) Settings(ctx context.Context) ([]Settings, error) {
 	return nil, protocolError("the settings do not end")
 }
 
-// SettingsOf returns the settings of one name, or of one pattern as it is written. If it has none,
-// only Name is set.
-func (c *Client) SettingsOf(ctx context.Context, name string) (Settings, error) {
-	page, err := ask(ctx, c.main, nil, object{"op": "settings", "lock": name}, decodeSettingsPage)
-	if len(page.names) == 0 {
-		return Settings{Name: name}, err
+// readSettingsPage joins the pieces of a large name. They are torn if the settings change between
+// them.
+func (c *Client) readSettingsPage(ctx context.Context, request object) (page settingsPage, isTorn bool, err error) {
+	if page, err = ask(ctx, c.main, nil, request, decodeSettingsPage); len(page.names) == 0 {
+		return page, false, err
 	}
-	return page.names[0], nil
+	whole := &page.names[len(page.names)-1]
+	for part := 1; part < page.parts; part++ {
+		piece, err := ask(ctx, c.main, nil, object{"op": "settings", "lock": whole.Name, "part": part}, decodeSettingsPage)
+		if err != nil || piece.revision != page.revision {
+			return page, true, err
+		}
+		if len(piece.names) != 1 || piece.names[0].Name != whole.Name || part+len(whole.Members)+len(whole.Pauses) > entriesMax {
+			return page, true, protocolError("the settings do not end")
+		}
+		whole.Members = append(whole.Members, piece.names[0].Members...)
+		whole.Pauses = append(whole.Pauses, piece.names[0].Pauses...)
+	}
+	return page, false, nil
 }
 
 type settingsPage struct {
 	revision uint64
 	names    []Settings
 	more     bool
+	parts    int
 }
 
 func decodeSettingsPage(m *message) settingsPage {
@@ -172,14 +251,16 @@ func decodeSettingsPage(m *message) settingsPage {
 		return Settings{
 			Name: member[string](m, "name"), Size: member[int](m, "size"), Members: each(m, "members", decodeMember),
 			Hosts: m.texts("hosts"), Pauses: each(m, "pauses", decodePause),
+			FixedOrder: member[bool](m, "fixed_order"), PauseAfter: member[int](m, "pause_after"),
 		}
 	})
-	return settingsPage{member[uint64](m, "revision"), names, member[bool](m, "more")}
+	return settingsPage{member[uint64](m, "revision"), names, member[bool](m, "more"), member[int](m, "parts")}
 }
 
 func decodePause(m *message) Pause {
 	return Pause{
-		Member: m.text("member"), Reason: m.text("reason"), Until: m.time("until_unix_ms"),
+		Member: m.exactText("member"), Reason: m.text("reason"), Until: m.time("until_unix_ms"),
 		By: m.text("by"), Since: m.time("since_unix_ms"), Pattern: m.text("pattern"),
+		Owner: m.text("owner"), allow: strings.Join(m.texts("allow"), "\n"),
 	}
 }

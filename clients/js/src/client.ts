@@ -25,7 +25,7 @@ import {
   type Names,
   withoutSelfReplace,
 } from "./params.js";
-import { type Change, type Configured, configure, readSettings, type Settings } from "./settings.js";
+import { type Change, type Configured, configure, partsOf, readSettings, type Settings } from "./settings.js";
 import { checkSkip, refuseWork } from "./slips.js";
 import {
   type History,
@@ -57,6 +57,8 @@ export class Client implements AsyncDisposable {
   readonly #extras: ExtraConnections;
   /** How often `lock` was called. */
   #calls = 0;
+  /** The latest change that is under way. The parts of two must not mix. */
+  #configuring: Promise<Configured> | undefined;
   #closing: Promise<void> | undefined;
 
   /** Use `connect()` to get one. */
@@ -206,8 +208,14 @@ export class Client implements AsyncDisposable {
    * Changes the settings of the lock directory, by all of these changes or by none. Resolves once
    * every daemon honours them, except those in the result's `unconfirmed`.
    */
-  configure(...changes: Change[]): Promise<Configured> {
-    return configure((request) => this.#ask(request), changes);
+  async configure(...changes: Change[]): Promise<Configured> {
+    const parts = partsOf(changes);
+    const send = () => configure((request) => this.#ask(request), parts);
+    const own = this.#configuring?.then(send, send) ?? send();
+    this.#configuring = own;
+    return own.finally(() => {
+      if (this.#configuring === own) this.#configuring = undefined;
+    });
   }
 
   /**

@@ -7,11 +7,13 @@ export type { HistoryOptions } from "./history.js";
 export { Lock, type Run } from "./lock.js";
 export { nameOfText, shownName } from "./names.js";
 export type { HeldLock, LockOptions, Names, Sharing, Wanted } from "./params.js";
+export type { Selector } from "./selector.js";
 export type { Change, Configured, Settings } from "./settings.js";
 export type {
   Delay,
   Detail,
   History,
+  HistoryChange,
   HistoryEvent,
   HistorySummary,
   Labels,

@@ -18,32 +18,52 @@ export interface HistoryOptions {
   untilMs?: number | undefined;
   /** Asks for a summary of each name in place of the events. */
   summary?: boolean | undefined;
+  /** Asks for a summary of each member of a pool in place of the events. */
+  byMember?: boolean | undefined;
+  /** Asks for the pauses and the changes of the settings in place of the events. */
+  changes?: boolean | undefined;
 }
 
 const TIME = milliseconds(0, Number.MAX_SAFE_INTEGER);
-const RULES: Rules<HistoryOptions> = { name: TEXT, ageMs: TIME, sinceMs: TIME, untilMs: TIME, summary: FLAG };
+const RULES: Rules<HistoryOptions> = {
+  name: TEXT,
+  ageMs: TIME,
+  sinceMs: TIME,
+  untilMs: TIME,
+  summary: FLAG,
+  byMember: FLAG,
+  changes: FLAG,
+};
 
 export async function readHistory(ask: Ask, server: string, options: HistoryOptions): Promise<History> {
   checkOptions(options, RULES);
-  const { name, ageMs, sinceMs, untilMs, summary } = options;
+  const { name, ageMs, sinceMs, untilMs, summary, byMember, changes } = options;
   if (ageMs !== undefined && sinceMs !== undefined) throw new TypeError("give either ageMs or sinceMs");
   checkAge(ageMs);
   checkTimestamp("sinceMs", sinceMs);
   checkTimestamp("untilMs", untilMs);
   const whole = (ms: number | undefined) => ms && Math.round(ms);
-  const request = { op: "history", lock: name === undefined ? name : lockName(name), summary: summary || undefined };
+  const request = {
+    op: "history",
+    lock: name === undefined ? name : lockName(name),
+    summary: summary || byMember || undefined,
+    by_member: byMember || undefined,
+    settings: changes || undefined,
+  };
   let period: Message = { age_ms: whole(ageMs), since_ms: whole(sinceMs), until_ms: whole(untilMs) };
   let history: History | undefined;
   const [missing, cursors] = [new Set<string>(), new Set<string>()];
   for (;;) {
     const reply = await ask({ ...request, ...period });
     const { next, incomplete = [], ...page } = view<History & { next?: string; incomplete?: string[] }>(reply, "pool");
-    history ??= { ...page, events: [], summaries: [] };
+    history ??= { ...page, events: [], summaries: [], ...(changes && { changes: [] }) };
     history.events.push(...page.events);
     history.summaries.push(...page.summaries);
+    if (changes) history.changes?.push(...(page.changes ?? []));
     for (const why of incomplete) missing.add(why);
     if (next === undefined) break;
-    if (cursors.has(next) || cursors.size + history.events.length + history.summaries.length > LIST_MAX) {
+    const rows = history.events.length + history.summaries.length + (history.changes?.length ?? 0);
+    if (cursors.has(next) || cursors.size + rows > LIST_MAX) {
       throw new DistrilockError(`${server}: its history does not end; ask for a shorter period`);
     }
     cursors.add(next);

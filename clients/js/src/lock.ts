@@ -1,7 +1,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import type { Connection } from "./connection.js";
-import { type LostError, NotHeldError } from "./errors.js";
+import { type LostError, NotHeldError, UnknownOpError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
 import type { HeldLock } from "./params.js";
@@ -157,6 +157,19 @@ export class Lock implements AsyncDisposable {
     });
     const { status = null, ageMs = 0, periodMs } = run;
     await this.#stamp({ status, age_ms: Math.round(ageMs), period_ms: periodMs && Math.round(periodMs) });
+  }
+
+  /**
+   * Reports the job's exit status, 0 to 255, before the release. It appears in the history, and a
+   * failure counts towards a pool's `pauseAfter`. Daemons up to 0.4 ignore it.
+   */
+  async report(status: number): Promise<void> {
+    checkOptions({ status: status ?? null }, { status: integer(0, 255) });
+    try {
+      for (const name of this.names) await this.#askEach({ op: "report", status }, [name]);
+    } catch (error) {
+      if (!(error instanceof UnknownOpError)) throw error;
+    }
   }
 
   #stamp(members: Message): Promise<Message[]> {

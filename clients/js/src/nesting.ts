@@ -20,7 +20,7 @@ const SHOWN_WITHIN_MS = 8000;
 
 function conflictsWith({ shared, slots, pool, take = 1 }: Wanted, holders: Party[]): boolean {
   // Only the daemon knows what else a pool has.
-  if (pool) return holders.some(({ mode }) => mode === "exclusive");
+  if (pool) return holders.some(({ mode, taken }) => mode !== "slots" || taken?.length);
   const taken = holders.reduce((sum, holder) => sum + (holder.taken?.length ?? 0), 0);
   if (slots && taken > 0) return taken + take > slots;
   return holders.some(({ mode }) => !(shared && mode === "shared"));

@@ -20,6 +20,10 @@ export function integer(least: number, most: number): Rule {
   return [`a whole number from ${least} to ${most}`, fits];
 }
 
+export function listOf(usage: string, fits: Rule[1], least = 0): Rule {
+  return [`an array of ${usage}`, (value) => Array.isArray(value) && value.length >= least && value.every(fits)];
+}
+
 /** Throws a TypeError that names the option but never its value, which may be a token. */
 export function checkOptions(options: unknown, rules: Record<string, Rule>): void {
   const known = () => Object.keys(rules).join(", ");

@@ -4,9 +4,10 @@ import { BadRequestError, type DistrilockError, LockTimeoutError } from "./error
 import { jobDeadlock, type OuterRuns } from "./job.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, integer, milliseconds, type Rules, SIGNAL, TEXT } from "./options.js";
-import { shareOf, sorted, TAKE_MAX, WHERE } from "./share.js";
+import { encode, KINDS, SELECTOR, type Selector } from "./selector.js";
+import { shareOf } from "./share.js";
 import { warn } from "./slips.js";
-import type { Labels, Member, SlotRange } from "./views.js";
+import type { Member, SlotRange } from "./views.js";
 import { isObject, type Message, printable, refused, unsigned } from "./wire.js";
 
 const NAMES_MAX = 64;
@@ -14,17 +15,15 @@ const NAMES_MAX = 64;
 const WITHOUT_POOLS = /"mode" is "pool"|unknown field `where`|did not match any variant/;
 
 /** How a lock is held. By default it is exclusive. */
-export interface Sharing {
+export interface Sharing extends Selector {
   /** Shares the lock with other shared holders. */
   shared?: boolean | undefined;
   /** Makes the name a counting semaphore with this many slots. */
   slots?: number | undefined;
   /** Takes slots or members of a pool, whose size or members come from its settings. */
   pool?: boolean | undefined;
-  /** How many of the slots or members to take. Default: 1. */
-  take?: number | undefined;
-  /** The labels that the members of a pool must have. */
-  where?: Labels | undefined;
+  /** Takes members of several kinds from one pool. The grant lists them kind by kind. */
+  kinds?: readonly Selector[] | undefined;
 }
 
 /** One of several locks, with a mode of its own. */
@@ -71,8 +70,8 @@ const SHARING: Rules<Sharing> = {
   shared: FLAG,
   slots: integer(1, 1024),
   pool: FLAG,
-  take: integer(1, TAKE_MAX),
-  where: WHERE,
+  ...SELECTOR,
+  kinds: KINDS,
 };
 export const LOCK_RULES: Rules<LockOptions> = {
   waitMs: milliseconds(),
@@ -87,15 +86,18 @@ export const LOCK_RULES: Rules<LockOptions> = {
 function wantedOf(each: string | Wanted, options: Sharing): Wanted {
   const hasMode = typeof each === "object" && each !== null;
   if (hasMode) checkOptions(each, { name: TEXT, ...SHARING, resource: FLAG, noWait: FLAG });
-  const { shared, slots, pool, take, where } = hasMode ? each : options;
+  const mode = hasMode ? each : options;
+  const { shared, slots, pool, members, except, kinds } = mode;
+  const { take, where } = pool ? encode(mode, kinds) : mode;
   if (pool && (shared || slots))
     throw new TypeError("a pool is not shared, and its settings say how many slots it has");
   if (where && !pool) throw new TypeError("where picks members of a pool; add { pool: true }");
+  if (!pool && (members || except || kinds)) throw new TypeError("members, except and kinds need { pool: true }");
   if (shared && slots) throw new TypeError("a lock is either shared or has slots; leave one of the options out");
   if (!pool && take && take > (slots ?? 0))
     throw new TypeError("take needs at least as many slots, as in { slots: 4, take: 2 }");
   const { name, resource, noWait }: Wanted = hasMode ? each : { name: each };
-  return { name: lockName(name), shared, slots, pool, take, where: sorted(where), resource, noWait };
+  return { name: lockName(name), shared, slots, pool, take, where, resource, noWait };
 }
 
 /** Warns of a mode in the options of a call that applies to none of its names. */
@@ -126,8 +128,10 @@ export class AcquireParams {
     this.waits = waitMs > 0;
     const count = this.names.length;
     if (count < 1 || count > NAMES_MAX) throw new TypeError(`give 1 to ${NAMES_MAX} names, not ${count}`);
-    if (count > 1 && new Set(this.names).size < count)
-      throw new TypeError(`a lock is named twice: ${this.names.join(", ")}`);
+    if (count > 1 && new Set(this.names).size < count) {
+      const hint = this.wanted.some(({ pool }) => pool) ? "; kinds takes several kinds of one pool" : "";
+      throw new TypeError(`a lock is named twice: ${this.names.join(", ")}${hint}`);
+    }
     if (replace && !this.waits) throw new TypeError("replace needs a wait: leave waitMs out, or give more than 0");
     for (const mark of ["resource", "noWait"] as const) {
       if (this.wanted.every((each) => each[mark])) throw new TypeError(`${mark} is for some of the names, but not all`);

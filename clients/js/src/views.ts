@@ -110,6 +110,10 @@ export interface Pause {
   reason: string;
   sinceUnixMs: number;
   untilUnixMs?: number;
+  /** The identities that may pass it, if it is a reservation. */
+  allow?: string[];
+  /** The verified identity that has made the reservation. */
+  owner?: string;
 }
 
 /** A hold with the wait before it, or a wait without a grant. */
@@ -133,17 +137,47 @@ export interface HistoryEvent
   ended?: string;
   /** The exit status of the job, if it was recorded. */
   status?: number;
+  /** Whether a newer request has ended it. */
+  replaced?: boolean;
+}
+
+/** A pause, or a change of the settings. */
+export interface HistoryChange {
+  /** A lock or a pattern. */
+  lock: string;
+  /** `paused` or `changed`. Ignore other words. */
+  what: string;
+  atMs: number;
+  by: string;
+  /** The reason, or what has changed. */
+  text: string;
+  member?: string;
+  allow?: string[];
+  /** The planned end of a pause. */
+  untilMs?: number;
+  /** Absent while a pause lasts. */
+  endedAtMs?: number;
+  ended?: string;
+  endedBy?: string;
+  /** The size of a pool or the number of its members, if that has changed. */
+  slots?: number;
+  slotsBefore?: number;
 }
 
 /** How a name was used in a period. */
 export interface HistorySummary {
   lock: string;
+  /** With `byMember`. */
+  member?: string;
   slots?: number;
   /** From 0 to 1. Slots count by their share. */
   busy: number;
+  /** From 0 to 1: how much was paused and unused, which `busy` leaves out. */
+  paused?: number;
   heldMs: number;
   runs: number;
   failed: number;
+  replaced?: number;
   gaveUp: number;
   waitMedianMs?: number;
   waitMaxMs: number;
@@ -159,6 +193,8 @@ export interface History {
   events: HistoryEvent[];
   /** In place of the events, if you asked for them. */
   summaries: HistorySummary[];
+  /** In place of the events, if you asked for them; the latest first. */
+  changes?: HistoryChange[];
 }
 
 /** Who holds a lock. */

@@ -36,11 +36,15 @@ interface Command extends LockOptions {
   reason: string;
   age_ms: number;
   summary: boolean;
+  by_member?: boolean;
+  changes?: boolean;
+  names: string[];
+  status: number;
 }
 
 const CAN =
   "cancel close exit fence job limit many names priority queue replace roles run sequence several shared slots " +
-  "spawn tasks token verify watch history pool settings pipeline cycles detached";
+  "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select";
 
 let client: Client;
 let held: Lock;
@@ -51,7 +55,8 @@ let waiting = new AbortController();
 
 const say = (message: object) => console.log(JSON.stringify(message).replace(/"fence":"(\d+)"/, '"fence":$1'));
 
-const locksOf = ({ events, summaries }: History) => [...events, ...summaries].map(({ lock }) => lock);
+const locksOf = ({ events, summaries, changes = [] }: History) =>
+  [...events, ...summaries, ...changes].map(({ lock }) => lock);
 
 const commands = {
   async connect({ server, token, timeout_ms }: Command): Promise<void> {
@@ -75,8 +80,8 @@ const commands = {
     } = command;
     const withRole = (name: string) => ({ name, resource: resources?.includes(name), noWait: no_wait?.includes(name) });
     const all = lock ? [lock] : locks;
-    const [isPool, where] = [mode === "pool", command.where];
-    const withPool = (name: string) => (name === all.at(-1) ? { name, pool: true, take, where } : { name });
+    const [isPool, { where, kinds }] = [mode === "pool", command];
+    const withPool = (name: string) => (name === all.at(-1) ? { name, pool: true, take, where, kinds } : { name });
     const names = isPool ? all.map(withPool) : (lock ?? (resources || no_wait ? locks.map(withRole) : locks));
     waiting = new AbortController();
     const options = { shared: mode === "shared", waitMs: wait_ms ?? Infinity, slots, take, fence, priority, replace };
@@ -151,14 +156,30 @@ const commands = {
     say({ result: "text", text: shownName(text) });
   },
   async settings() {
-    say({ result: "listed", names: (await client.settings()).map(({ name }) => name) });
+    const all = await client.settings();
+    const members = all.flatMap((each) => [
+      ...each.members.map(({ name }) => name),
+      ...each.pauses.map(({ member }) => member),
+    ]);
+    say({ result: "listed", names: all.map(({ name }) => name), members });
+  },
+  async set_members({ locks, names }: Command): Promise<void> {
+    const members = names.map((name) => ({ name }));
+    await Promise.all(locks.map((name) => client.configure({ do: "set", name, members })));
+    say({ result: "configured" });
+  },
+  async report({ status }: Command): Promise<void> {
+    await held.report(status);
+    say({ result: "reported" });
   },
   async pause({ lock = "", member, reason }: Command): Promise<void> {
     const { unconfirmed } = await client.configure({ do: "pause", name: lock, member, reason });
     say({ result: "configured", unconfirmed: unconfirmed.map(({ node }) => node) });
   },
-  async history({ age_ms, summary }: Command): Promise<void> {
-    say({ result: "listed", names: locksOf(await client.history({ ageMs: age_ms, summary })) });
+  async history({ age_ms, summary, by_member, changes }: Command): Promise<void> {
+    const history = await client.history({ ageMs: age_ms, summary, byMember: by_member, changes });
+    const members = (history.changes ?? history.summaries).map(({ member }) => member);
+    say({ result: "listed", names: locksOf(history), members });
   },
   async spawn() {
     say({ result: "spawned", pid: spawn("sleep", ["60"], { stdio: "ignore" }).pid });

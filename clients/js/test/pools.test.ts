@@ -85,10 +85,68 @@ test("the history has a hold, and is incomplete for a period that begins before 
   await assert.rejects(a.history({ ageMs: 86_400_000, summary: true }), hasTheRest);
 });
 
+test("members are chosen by name and kind, and a call for a busy name holds up no other", async (t) => {
+  const { a, server } = await withPools(t);
+  const phone = { name: "lab/Pixel 7", labels: { "plc:S7": "true" } };
+  await a.configure({ do: "set", name: "rig", members: [phone] });
+  const kinds = [{ except: ["rig1"] }, { where: phone.labels }];
+  const held = await a.lock([
+    { name: "rig", pool: true, kinds },
+    { name: "licence", pool: true },
+  ]);
+  assert.deepEqual(held.members, [RIG2, phone]);
+  const rig = (...members: string[]) => lock("rig", { server, pool: true, members, waitMs: 60_000 });
+  const waiter = rig("rig2");
+  await queued(a, "rig", 1);
+  assert.deepEqual((await rig("rig2", "rig1")).members, [RIG1]);
+  await held.release();
+  assert.deepEqual((await waiter).members, [RIG2]);
+});
+
+test("a failed member is paused, and then reserved", async (t) => {
+  const { a } = await withPools(t);
+  await a.configure({ do: "policy", name: "rig", fixedOrder: true, pauseAfter: 1 });
+  await a.run("rig", { pool: true, where: RPI4 }, (_, held) => held.report(3));
+  const [rig] = await a.settings("rig");
+  assert.deepEqual([rig?.fixedOrder, rig?.pauseAfter, rig?.pauses[0]?.member], [true, 1, "rig1"]);
+  await a.configure(
+    { do: "resume", name: "rig", member: "rig1" },
+    { do: "reserve", name: "rig", member: "rig1", reason: "repair" },
+    { do: "reserve", name: "rig", member: "rig2", reason: "demo", allow: ["token:sales"] },
+  );
+  await a.run("rig", { pool: true, where: RPI4, waitMs: 0 }, () => {});
+  await assert.rejects(a.lock("rig", { pool: true, where: X86, waitMs: 0 }), { code: "busy" });
+  await eventually(async () => {
+    const [row] = (await a.history({ name: "rig", byMember: true })).summaries;
+    const { changes = [] } = await a.history({ changes: true });
+    return row?.member === "rig1" && row.failed === 1 && changes.some(({ allow }) => allow?.[0] === "token:sales");
+  });
+});
+
+test("a pool has ten thousand members", async (t) => {
+  const { a } = await withPools(t);
+  const members = Array.from({ length: 10_000 }, (_, n) => ({
+    name: `phone${10_000 + n}`,
+    labels: { serial: `${n}` },
+  }));
+  await a.configure({ do: "set", name: "phone", members });
+  assert.deepEqual(
+    (await a.settings()).map((each) => each.members),
+    [[], members, [RIG1, RIG2]],
+  );
+  await a.configure({ do: "remove", name: "phone", members: members.slice(1).map(({ name }) => name) });
+  assert.deepEqual((await a.settings("phone"))[0]?.members, members.slice(0, 1));
+});
+
 test("options that would ask for something else than was meant are not sent", async (t) => {
   const { a } = await withPools(t);
   const wrong = [
     { where: RPI4 },
+    { members: ["rig1"] },
+    { pool: true, members: [] },
+    { pool: true, except: ["rig1,rig2"] },
+    { pool: true, kinds: [{}], take: 2 },
+    { pool: true, kinds: [RPI4] },
     { pool: true, shared: true },
     { pool: true, where: new Map() },
     { pool: true, where: { ram: 8 } },

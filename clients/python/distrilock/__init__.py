@@ -43,6 +43,7 @@ from ._errors import (
 )
 from ._names import name_of_text, shown_name
 from ._pools import Member, Pool
+from ._selector import Selector
 from ._settings import Change, Configured
 from ._watch import Watch
 from ._changes import Changes
@@ -78,6 +79,7 @@ __all__ = [
     "RefusedError",
     "ReplacedError",
     "RevokedError",
+    "Selector",
     "StorageError",
     "TooSlowError",
     "UnknownOpError",

@@ -393,6 +393,17 @@ class BaseHeld:
             record["period_ms"] = int(period * 1000)
         return [self._client._request({**record, "lock": name}) for name in self._params.own_names]
 
+    def _reports(self, status: int) -> Iterator[Future[Reply]]:
+        usage = f"status={status!r}: give an exit status, 0 for success and 1 to 255 for a failure"
+        if isinstance(status, bool) or not isinstance(status, int):
+            raise TypeError(usage)
+        if not -128 < status <= 255:
+            raise ValueError(usage)
+        for name in self.names:
+            self.check()
+            # subprocess has -N for the signal N, where a shell has 128 + N.
+            yield self._client._ask("report", lock=name, status=128 - status if status < 0 else status)
+
     @staticmethod
     def _min_age(replies: List[Reply]) -> Optional[float]:
         ages = [reply["age_ms"] / 1000 for reply in replies if isinstance(reply.get("age_ms"), int)]

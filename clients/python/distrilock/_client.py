@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import sys
+import threading
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import datetime
 from types import TracebackType
 from typing import Any, Callable, Dict, List, Optional, Tuple, Type, cast
@@ -14,12 +16,12 @@ from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
 from ._call import Call
-from ._connect import Attempt, Servers
-from ._errors import LostError
+from ._connect import Attempt, Opened, Servers
+from ._errors import LimitError, LostError, UnknownOpError
 from ._futures import Outcome, wait_for
 from ._history import HistoryPages
 from ._session import Grant, Notify
-from ._settings import Change, Configured, SettingsPages, configure_request, configured
+from ._settings import Change, Configured, SettingsPages, configure_requests, configured
 from ._shortcut import Shortcut
 from ._timing import DAY
 from ._watch import Watch
@@ -100,6 +102,13 @@ class Held(ReleasedByBlock, BaseHeld):
         for future in self._records(status, age, period):
             self._connection.result(future)
 
+    def report(self, status: int) -> None:
+        """Reports the job's exit status, before the release. It appears in the history, and a
+        failure counts towards a pool's `pause_after`. Daemons up to 0.4 ignore it."""
+        with suppress(UnknownOpError):
+            for future in self._reports(status):
+                self._connection.result(future)
+
     def __enter__(self) -> Held:
         self._check_unreleased()
         self._block = _nesting.with_frame()
@@ -109,6 +118,11 @@ class Held(ReleasedByBlock, BaseHeld):
 class Client(BaseClient):
     """A connection to a daemon: one session, which may hold many locks. The end of its `with` block
     closes it."""
+
+    def _start(self, opened: Opened) -> None:
+        #: Keeps the parts of two changes apart.
+        self._configuring = threading.Lock()
+        super()._start(opened)
 
     def lock(
         self,
@@ -169,14 +183,19 @@ class Client(BaseClient):
         """The sizes, members, hosts and pauses of all names or of one, as in the protocol's reply
         to `settings`."""
         pages = SettingsPages(self.server, name)
-        while pages.add(self._connection.result(self._ask("settings", **pages.request()))):
-            pass
+        while not pages.is_complete():
+            try:
+                pages.add(self._connection.result(self._ask("settings", **pages.request())))
+            except LimitError as refusal:
+                pages.ask_for_pieces(refusal)
         return pages.names
 
     def configure(self, *changes: Change) -> Configured:
         """Changes the settings of the lock directory, by all of these changes or by none. Returns
         once every daemon honours them, except those in the result's `unconfirmed`."""
-        return configured(self._connection.result(self._request(configure_request(changes))))
+        with self._configuring:
+            replies = [self._connection.result(self._request(part)) for part in configure_requests(changes)]
+        return configured(replies[-1])
 
     def history(
         self,
@@ -186,12 +205,15 @@ class Client(BaseClient):
         since: Optional[datetime] = None,
         until: Optional[datetime] = None,
         summary: bool = False,
+        by_member: bool = False,
+        changes: bool = False,
     ) -> Dict[str, Any]:
         """The holds and waits at all daemons, as in the protocol's reply to `history`, with all
-        pages joined: `events`, or with `summary` the `summaries` of each name. The period is the
-        last `age` seconds, or begins at `since`. If a part may be missing, it raises
+        pages joined: `events`. With `summary` or `by_member`, it has the `summaries` of each name
+        or member instead, and with `changes`, the pauses and `changes` of the settings. The period
+        is the last `age` seconds, or begins at `since`. If a part may be missing, it raises
         IncompleteHistoryError, which has the rest."""
-        pages = HistoryPages(self.server, name, age, since, until, summary)
+        pages = HistoryPages(self.server, name, age, since, until, summary or by_member, by_member, changes)
         while pages.add(self._connection.result(self._ask("history", **pages.request))):
             pass
         return pages.complete()

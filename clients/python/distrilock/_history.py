@@ -25,9 +25,13 @@ class HistoryPages:
         since: Optional[datetime],
         until: Optional[datetime],
         summary: bool,
+        by_member: bool,
+        changes: bool,
     ) -> None:
         if age is not None and (since is not None or not age >= 0):
             raise ValueError("give either age=, a number of seconds, or since=")
+        if summary and changes:
+            raise ValueError("ask for either a summary or changes=")
         check_age(age)
         #: The members of the request for the next page.
         self.request: Dict[str, object] = {
@@ -36,8 +40,10 @@ class HistoryPages:
             "since_ms": unix_ms("since", since),
             "until_ms": unix_ms("until", until),
             "summary": True if summary else None,
+            "by_member": True if by_member else None,
+            "settings": True if changes else None,
         }
-        self._server, self._kind = server, "summaries" if summary else "events"
+        self._server, self._kind = server, "summaries" if summary else "changes" if changes else "events"
         self._history: Dict[str, Any] = {}
         self._missing: List[str] = []
         self._cursors: Set[str] = set()
@@ -49,7 +55,7 @@ class HistoryPages:
             self._history[self._kind] = []
             # All pages are about the same period, however long they take.
             self.request.update(age_ms=None, since_ms=reply["since_ms"], until_ms=reply["until_ms"])
-        self._history[self._kind].extend(reply[self._kind])
+        self._history[self._kind].extend(reply.get(self._kind, []))
         self._missing += [why for why in reply.get("incomplete", []) if why not in self._missing]
         cursor = self.request["after"] = reply.get("next")
         if cursor is None:

@@ -17,12 +17,12 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 
-from ._params import AcquireParams, Claim, Wanted, is_exclusive
+from ._params import AcquireParams, Claim, Wanted
 from . import _job
 from ._base import BaseClient, BaseHeld, held_locks, is_held_by_thread
 from ._errors import DeadlockError
 from ._job import OuterRun
-from ._pools import Pool
+from ._pools import Pool, needs_one_of
 from ._session import PendingAcquire
 from ._threads import LibraryThread
 
@@ -143,8 +143,9 @@ def _excludes(wanted: Claim, own: List[BaseHeld]) -> bool:
     """Whether these held locks conflict with a requested one."""
     held = [(params, lock) for each in own for params, lock in each.pairs() if lock.name == wanted.name]
     if isinstance(wanted, Pool):
-        # Only the daemon knows what else the pool has, and it may grow.
-        return any(is_exclusive(params) for params, _ in held)
+        # Only named members are certain: the pool may have others with the same labels, or grow.
+        members = {member.name for _, lock in held for member in lock.members}
+        return any(isinstance(params, Wanted) for params, _ in held) or bool(members) and needs_one_of(wanted, members)
     plain = [(params, lock) for params, lock in held if isinstance(params, Wanted)]
     if wanted.slots is None:
         has_pool = len(plain) < len(held) and not wanted.shared
@@ -205,7 +206,7 @@ def _check_outer_runs(client: BaseClient, ticket: PendingAcquire, runs: List[Out
 def _conflicts_with_runs(wanted: Claim, peeked: Mapping[str, Any], runs: List[OuterRun]) -> bool:
     holders = [each for each in peeked.get("holders") or [] if _is_outer_run(wanted.name, each, runs)]
     if isinstance(wanted, Pool):
-        return any(each.get("mode") == "exclusive" for each in holders)
+        return any(each.get("mode") != "pool" for each in holders)
     if wanted.slots is not None:
         taken = sum(len(each.get("taken") or []) for each in holders)
         return taken > 0 and taken + (wanted.take or 1) > wanted.slots

@@ -185,7 +185,9 @@ class AcquireParams:
         if not 1 <= len(self.names) <= NAMES_MAX:
             raise BadRequestError(f"an acquire has 1 to {NAMES_MAX} names, and this one has {len(self.names)}")
         if len(set(self.names)) < len(self.names):
-            raise BadRequestError(f"a lock is named twice: {', '.join(self.names)}")
+            pools = [each.name for each in wanted if isinstance(each, Pool)]
+            hint = "; Pool.of() takes several kinds of one pool" if len(set(pools)) < len(pools) else ""
+            raise BadRequestError(f"a lock is named twice: {', '.join(self.names)}{hint}")
 
     def _request(self) -> Dict[str, Any]:
         """Gives the names their roles, and returns the request for them."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Set, Tuple
+
+from ._selector import KINDS_MAX, Selector, decode, encode, matches
 
 TAKE_MAX = 1_000_000
 WHERE_BYTES_MAX = 2048
@@ -24,6 +26,24 @@ class Pool(NamedTuple):
     #: The labels that the members must have.
     where: Optional[Mapping[str, str]] = None
 
+    @classmethod
+    def of(cls, name: str, *kinds: Selector) -> Pool:
+        """Members by name, or of several kinds. The grant lists them kind by kind."""
+        if not all(isinstance(kind, Selector) for kind in kinds):
+            raise TypeError('Pool.of() takes selectors, as in Pool.of("rig", Selector(members=["rig1"]))')
+        if not 1 <= len(kinds) <= KINDS_MAX:
+            raise ValueError(f"Pool.of() takes 1 to {KINDS_MAX} selectors, not {len(kinds)}")
+        return cls(name, sum(checked(cls(name, kind.take, kind.where)).take for kind in kinds), encode(kinds))
+
+
+def needs_one_of(pool: Pool, held: Set[str]) -> bool:
+    """Whether it names its members, and too few of them are left without those that are held."""
+    for kind in decode(pool.take, pool.where or {}):
+        named = set(kind.members or ()).difference(kind.exclude)
+        if len(named - held) < kind.take <= len(named):
+            return True
+    return False
+
 
 def checked(pool: Pool) -> Pool:
     """A valid copy, whose labels are sorted and which later changes of the caller's do not reach."""
@@ -37,7 +57,7 @@ def checked(pool: Pool) -> Pool:
         raise TypeError('where= maps strings to strings, as in where={"board": "rpi4"}')
     labels = dict(sorted((where or {}).items()))
     if sum(len(f"{key}{value}".encode()) for key, value in labels.items()) > WHERE_BYTES_MAX:
-        raise ValueError(f"where= has more than {WHERE_BYTES_MAX} bytes")
+        raise ValueError(f"where= has more than {WHERE_BYTES_MAX} bytes of labels and names")
     return Pool(name, take, labels or None)
 
 
@@ -61,9 +81,12 @@ def share(pool: Pool, grant: Mapping[str, Any]) -> Optional[Tuple[Tuple[Member, 
     if not (isinstance(pairs, list) and all(map(_is_range, pairs))):
         return None
     members = tuple(Member(each["name"], each.get("labels", {})) for each in named)
-    matching = {each.name for each in members if (pool.where or {}).items() <= each.labels.items()}
+    kinds = decode(pool.take, pool.where or {})
     if members:
+        in_order = (kind for kind in kinds for _ in range(kind.take))
+        matching = {each.name for kind, each in zip(in_order, members) if matches(kind, *each)}
         fits = not pairs and len(members) == len(matching) == pool.take
     else:
-        fits = not pool.where and sum(count for _, count in pairs) == pool.take
+        selects = any(kind.where or kind.members or kind.exclude for kind in kinds)
+        fits = not selects and sum(count for _, count in pairs) == pool.take
     return (members, tuple(range(first, first + count) for first, count in pairs)) if fits else None

@@ -12,8 +12,8 @@ import asyncio
 import sys
 import weakref
 from concurrent.futures import Future
-from contextlib import closing
-from functools import partial
+from contextlib import closing, suppress
+from functools import cached_property, partial
 from datetime import datetime
 from types import TracebackType
 from typing import (
@@ -42,11 +42,11 @@ from ._call import Call
 from ._client import takes_precedence
 from ._connect import Attempt, Servers
 from ._connection import Connection
-from ._errors import LostError
+from ._errors import LimitError, LostError, UnknownOpError
 from ._futures import Outcome
 from ._history import HistoryPages
 from ._loan import REPLY_WITHIN, Loan
-from ._settings import Change, Configured, SettingsPages, configure_request, configured
+from ._settings import Change, Configured, SettingsPages, configure_requests, configured
 from ._shortcut import Shortcut
 from ._watch import BaseWatch
 from ._changes import Changes
@@ -163,6 +163,12 @@ class Held(BaseHeld):
         """Shows others how a run goes: see distrilock.Held.record."""
         for future in self._records(status, age, period):
             await _answer(self._connection, future)
+
+    async def report(self, status: int) -> None:
+        """Reports how the job has ended: see distrilock.Held.report."""
+        with suppress(UnknownOpError):
+            for future in self._reports(status):
+                await _answer(self._connection, future)
 
     async def __aenter__(self) -> Held:
         self._check_unreleased()
@@ -306,13 +312,23 @@ class Client(BaseClient):
     async def settings(self, name: Optional[str] = None) -> List[Dict[str, Any]]:
         """The settings of all names or of one: see distrilock.Client.settings."""
         pages = SettingsPages(self.server, name)
-        while pages.add(await _answer(self._connection, self._ask("settings", **pages.request()))):
-            pass
+        while not pages.is_complete():
+            try:
+                pages.add(await _answer(self._connection, self._ask("settings", **pages.request())))
+            except LimitError as refusal:
+                pages.ask_for_pieces(refusal)
         return pages.names
+
+    @cached_property
+    def _configuring(self) -> asyncio.Lock:
+        """Keeps the parts of two changes apart. In Python 3.9, the loop's thread has to make it."""
+        return asyncio.Lock()
 
     async def configure(self, *changes: Change) -> Configured:
         """Changes the settings: see distrilock.Client.configure."""
-        return configured(await _answer(self._connection, self._request(configure_request(changes))))
+        async with self._configuring:
+            replies = [await _answer(self._connection, self._request(part)) for part in configure_requests(changes)]
+        return configured(replies[-1])
 
     async def history(
         self,
@@ -322,9 +338,11 @@ class Client(BaseClient):
         since: Optional[datetime] = None,
         until: Optional[datetime] = None,
         summary: bool = False,
+        by_member: bool = False,
+        changes: bool = False,
     ) -> Dict[str, Any]:
         """The holds and waits at all daemons: see distrilock.Client.history."""
-        pages = HistoryPages(self.server, name, age, since, until, summary)
+        pages = HistoryPages(self.server, name, age, since, until, summary or by_member, by_member, changes)
         while pages.add(await _answer(self._connection, self._ask("history", **pages.request))):
             pass
         return pages.complete()

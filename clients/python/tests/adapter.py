@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -29,6 +29,7 @@ Message = Dict[str, Any]
 
 CAN = "cancel close exit fence limit many priority queue replace run several shared slots spawn".split()
 CAN += "cycles detached history job names pipeline pool roles sequence settings tasks token verify watch".split()
+CAN += "changes pieces report select".split()
 
 
 class Cancelled(Exception):
@@ -65,7 +66,10 @@ def wanted(command: Message) -> Message:
 def names(command: Message) -> List[Union[str, distrilock.Pool]]:
     """The names of an acquire. A pool is the last of them."""
     *others, last = command.get("locks") or [command["lock"]]
-    if command.get("mode") == "pool":
+    if kinds := command.get("kinds"):
+        fields = [(each["take"], each.get("where"), each.get("members"), each.get("except", ())) for each in kinds]
+        last = distrilock.Pool.of(last, *map(distrilock.Selector._make, fields))
+    elif command.get("mode") == "pool":
         last = distrilock.Pool(last, command.get("take", 1), command.get("where"))
     return [*others, last]
 
@@ -76,7 +80,13 @@ def manage(client: Union[distrilock.Client, aio.Client], command: Message) -> An
         return client.settings()
     if command["do"] == "pause":
         return client.configure(distrilock.Change.pause(command["lock"], command["reason"], member=command["member"]))
-    return client.history(age=command["age_ms"] / 1000, summary=command["summary"])
+    flags = {name: command[name] for name in ("summary", "by_member", "changes") if name in command}
+    return client.history(age=command["age_ms"] / 1000, **flags)
+
+
+def member_changes(command: Message) -> List[distrilock.Change]:
+    """One change for each pool of a set_members command."""
+    return [distrilock.Change.members(name, command["names"]) for name in command["locks"]]
 
 
 def managed_said(result: Any, word: str = "listed") -> None:
@@ -84,9 +94,12 @@ def managed_said(result: Any, word: str = "listed") -> None:
     if isinstance(result, distrilock.Configured):
         say(result="configured", unconfirmed=[each["node"] for each in result.unconfirmed])
     elif isinstance(result, list):
-        say(result=word, names=[each["name"] for each in result])
+        members = [member["name"] for each in result for member in each.get("members", [])]
+        members += [pause["member"] for each in result for pause in each.get("pauses", [])]
+        say(result=word, names=[each["name"] for each in result], members=members)
     else:
-        say(result=word, names=[each["lock"] for each in result.get("events") or result.get("summaries", [])])
+        rows = [row for kind in ("events", "summaries", "changes") for row in result.get(kind, [])]
+        say(result=word, names=[row["lock"] for row in rows], members=[row.get("member") for row in rows])
 
 
 def error_said(error: BaseException) -> None:
@@ -255,6 +268,13 @@ def blocking() -> None:
                 say(result="seen" if any(shows(each, command) for each in client.watch()) else "failed")
             elif command["do"] in ("settings", "pause", "history"):
                 managed_said(manage(client, command))
+            elif command["do"] == "set_members":
+                with ThreadPoolExecutor() as callers:
+                    list(callers.map(client.configure, member_changes(command)))
+                say(result="configured")
+            elif command["do"] == "report":
+                held.report(command["status"])
+                say(result="reported")
             elif command["do"] == "fork":
                 fork(held)
         except Cancelled:
@@ -326,6 +346,12 @@ async def with_await() -> None:
                 say(result="joined", order=order)
             elif command["do"] in ("settings", "pause", "history"):
                 managed_said(await manage(client, command))
+            elif command["do"] == "set_members":
+                await asyncio.gather(*map(client.configure, member_changes(command)))
+                say(result="configured")
+            elif command["do"] == "report":
+                await held.report(command["status"])
+                say(result="reported")
             elif command["do"] == "watch":
                 async for changes in await client.watch():
                     if shows(changes, command):

@@ -21,7 +21,7 @@ Names = Dict[str, Set[str]]
 #: The table's variables, and words of the languages.
 FREE = set(
     "age client ctx duration held labels name names query reason run show stop work nil None True true with".split()
-)
+) | {"board", "probe"}
 
 
 def found(pattern: str, text: str) -> Set[str]:
@@ -52,7 +52,7 @@ def rust(blocking: bool = False) -> Names:
     names.update({kind: members(protocol, *shape)[kind] for kind in ("Replace", "Change")})
     fields = members(protocol + read(f"{sources}/grant.rs"), "pub struct", r"^    pub (\w+):")
     exported = found(r"\w+", " ".join(found(r"^pub use [^;]+", read(f"{sources}/lib.rs"))))
-    names[""] = exported | names["Builder"] | fields["HeldLock"] | fields["HistoryPage"]
+    names[""] = exported | names["Builder"] | fields["HeldLock"] | fields["HistoryPage"] | fields["HistoryQuery"]
     if blocking:
         names.update(members(read(f"{sources}/blocking.rs"), *shape))
     names[""] |= names["Acquire"] | names["Wanted"]
@@ -61,7 +61,7 @@ def rust(blocking: bool = False) -> Names:
 
 def python(client: type, held: type) -> Names:
     names = {name: set(dir(getattr(distrilock, name))) for name in distrilock.__all__}
-    names[""] = {*distrilock.__all__, *distrilock.Pool._fields}
+    names[""] = {*distrilock.__all__, *distrilock.Pool._fields, *distrilock.Selector._fields}
     for variable, kind in ("client", client), ("held", held):
         names[variable] = {name for name in dir(kind) if not name.startswith("_")}
         for name, method in inspect.getmembers(kind, inspect.isfunction):
@@ -74,7 +74,7 @@ def go() -> Names:
     text = read("clients/go/*.go")
     names = members(text, "type", r"^\t([A-Z]\w*) ")
     names[""] = found(r"^(?:func|type) ([A-Z]\w*)", text) | found(r"^\t([A-Z]\w*) +(?:\w+ )?= ", text)
-    names[""] |= names["Pause"]
+    names[""] |= names["Pause"] | names["HistoryQuery"] | found(r"^func \(s Selector\) ([A-Z]\w*)", text)
     for variable, kind in ("client", "Client"), ("held", "Lock"):
         names[variable] = found(rf"^func \(\w+ \*{kind}\) ([A-Z]\w*)", text)
     return names
@@ -87,6 +87,7 @@ def typescript() -> Names:
         r"^export (?:class|const) (\w+)", read("clients/js/src/errors.ts") + read("clients/js/src/node/index.ts")
     )
     names[""] = exported.union(*(names[kind] for kind in ("LockOptions", "Sharing", "LookOptions", "Run", "Wanted")))
+    names[""] |= names["Selector"] | names["HistoryOptions"]
     names[""] |= found(r"^export function (\w+)", read("clients/js/src/names.ts"))
     names[""] |= found(
         r"(\w+)\??: ", read("clients/js/src/settings.ts").split("export type Change")[1].split("\n\n")[0]

@@ -12,7 +12,7 @@ from typing import Any
 from support import PATIENCE, Daemon, eventually
 
 import distrilock
-from distrilock import BusyError, Change, Client, Member, Pool, aio
+from distrilock import BusyError, Change, Client, Member, Pool, Selector, aio
 
 RIGS = {"rig1": {"board_type": "rpi4", "tty": "/dev/ttyUSB0"}, "rig2": {"board_type": "x86"}}
 RPI4, X86 = Pool("rig", where={"board_type": "rpi4"}), Pool("rig", where={"board_type": "x86"})
@@ -99,6 +99,59 @@ class PoolsTest(unittest.TestCase):
 
         asyncio.run(main())
 
+    def test_members_are_chosen_by_name_and_kind(self) -> None:
+        """Names are those of a lab. Only a nested call for the block's own member is a deadlock."""
+        self.client.configure(Change.members("rig", {"Pixel 7": {"plc:S7": "true"}, "/dev/nvidia0": {}}))
+        kinds = Selector(where={"plc:S7": "true"}), Selector(2, exclude=["rig1", "Pixel 7"])
+        with self.client.lock(Pool.of("rig", *kinds), Pool("licence")) as held:
+            first, *rest = (member.name for member in held.members)
+            self.assertEqual((first, sorted(rest)), ("Pixel 7", ["/dev/nvidia0", "rig2"]))
+            with self.assertRaises(distrilock.DeadlockError):
+                distrilock.lock(Pool.of("rig", Selector(members=["rig2"])), server=self.server)
+            with distrilock.lock(Pool.of("rig", Selector(members=["rig2", "rig1"])), server=self.server) as inner:
+                self.assertEqual(inner.members[0].name, "rig1")
+        with self.client.lock("rig", shared=True):
+            self.assertRaises(distrilock.DeadlockError, distrilock.lock, RPI4, server=self.server)
+
+    def test_a_waiter_outlasts_the_swap_of_its_member(self) -> None:
+        """The only member of its kind is removed, and then another one is added."""
+        with ThreadPoolExecutor(1) as threads, self.client.lock(RPI4):
+            waiter = threads.submit(distrilock.lock, RPI4, wait=PATIENCE, server=self.server)
+            eventually("it waits", lambda: self.client.peek("rig")["waiters"])
+            self.client.configure(Change.remove_member("rig", "rig1"))
+            self.client.configure(Change.members("rig", {"rig3": RIGS["rig1"]}))
+            with waiter.result() as held:
+                self.assertEqual(held.members[0].name, "rig3")
+
+    def test_a_failed_member_is_paused_and_then_reserved(self) -> None:
+        """Only the identity of the reservation passes it, and the history has all of that."""
+        self.client.configure(Change.policy("rig", fixed_order=True, pause_after=1))
+        with self.client.lock(RPI4) as held:
+            self.assertRaises(TypeError, held.report, True)
+            held.report(-9)
+        (rig,) = self.client.settings("rig")
+        self.assertEqual((rig["fixed_order"], rig["pause_after"], rig["pauses"][0]["member"]), (True, 1, "rig1"))
+        self.client.configure(
+            Change.resume("rig", member="rig1"),
+            Change.reserve("rig", "repair", member="rig1"),
+            Change.reserve("rig", "demo", member="rig2", allow=["token:sales"]),
+        )
+        self.client.lock(RPI4, wait=0).release()
+        self.assertRaises(BusyError, self.client.lock, X86, wait=0)
+        history = self.client.history
+        eventually("it failed", lambda: any(row.get("status") == 137 for row in history()["events"]))
+        eventually("it is reserved", lambda: any(row["text"] == "demo" for row in history(changes=True)["changes"]))
+        rows = history("rig", by_member=True)["summaries"]
+        self.assertEqual([(row["member"], row["failed"]) for row in rows], [("rig1", 1), ("rig2", 0)])
+
+    def test_a_pool_has_ten_thousand_members(self) -> None:
+        """It is set by one change, and read back between two other names."""
+        phones = {f"phone{n:05}": {"serial": str(n)} for n in range(10_000)}
+        self.client.configure(Change.members("phone", phones))
+        _, pool, _ = self.client.settings()
+        self.assertEqual({each["name"]: each["labels"] for each in pool["members"]}, phones)
+        self.assertEqual(self.client.settings("phone"), [pool])
+
     def test_wrong_arguments_are_not_sent(self) -> None:
         """Each would otherwise ask for something else than was meant."""
         wrong: Any = {"ram": 8}
@@ -108,6 +161,9 @@ class PoolsTest(unittest.TestCase):
         self.assertRaises(TypeError, self.client.lock, Pool("rig", where=wrong))
         self.assertRaises(TypeError, Change.hosts, "a", "db1")
         self.assertRaises(TypeError, Change.members, "a", "rig1")
+        for kinds in [], [Selector()] * 9, [Selector(0), Selector()], [Selector(members=[])], [Selector(exclude="a,b")]:
+            self.assertRaises(ValueError, Pool.of, "rig", *kinds)
+        self.assertRaises(distrilock.LimitError, self.client.configure, Change.members("a", ["x" * 70_000]))
         self.client.ping()
 
 

@@ -18,18 +18,37 @@ type command struct {
 	Do, Server, Token, Lock, Mode, Text string
 	Member, Reason                      string
 	Where                               distrilock.Labels
-	Summary                             bool
+	Kinds                               []kind
+	ByMember                            bool `json:"by_member"`
+	Summary, Changes                    bool
 	AgeMS                               int64 `json:"age_ms"`
-	Locks, Resources                    []string
+	Locks, Resources, Names             []string
 	NoWait                              []string `json:"no_wait"`
 	Sequence                            *uint64
 	Sequences                           []uint64
-	Slots, Take, Priority               int
+	Slots, Take, Priority, Status       int
 	Priorities                          []int
 	Fence                               bool
 	Replace                             distrilock.Replacing
 	WaitMS                              *int64 `json:"wait_ms"`
 	TimeoutMS                           int64  `json:"timeout_ms"`
+}
+
+type kind struct {
+	Take            int
+	Where           distrilock.Labels
+	Members, Except []string
+}
+
+func (c command) selectors() (all []distrilock.Selector) {
+	for _, each := range c.Kinds {
+		selector := distrilock.Selector{Take: each.Take, Where: each.Where}.Except(each.Except...)
+		if each.Members != nil {
+			selector = selector.Among(each.Members...)
+		}
+		all = append(all, selector)
+	}
+	return all
 }
 
 type answer map[string]any
@@ -82,7 +101,9 @@ func (c command) options() []distrilock.Option {
 	add(c.Mode == "shared", distrilock.Shared())
 	add(c.Slots != 0, distrilock.Slots(c.Slots))
 	add(c.Take != 0 && c.Mode != "pool", distrilock.Take(c.Take))
-	if c.Mode == "pool" {
+	if c.Kinds != nil {
+		options = append(options, distrilock.PoolOf(c.Locks[len(c.Locks)-1], c.selectors()...))
+	} else if c.Mode == "pool" {
 		if c.Take == 0 {
 			c.Take = 1
 		}
@@ -206,18 +227,33 @@ func (a *adapter) watch(ctx context.Context, name string) error {
 
 // manage carries out a command about the settings or the history.
 func (a *adapter) manage(ctx context.Context, c command) answer {
-	var names []string
+	var names, members []string
 	with := func(said answer, member string) answer {
-		said[member] = names
+		said[member], said["members"] = names, members
 		return said
 	}
 	switch c.Do {
 	case "settings":
 		all, err := a.client.Settings(ctx)
 		for _, each := range all {
+			for _, member := range each.Members {
+				members = append(members, member.Name)
+			}
+			for _, pause := range each.Pauses {
+				members = append(members, pause.Member)
+			}
 			names = append(names, each.Name)
 		}
 		return with(outcome("listed", err), "names")
+	case "set_members":
+		pool := make([]distrilock.Member, len(c.Names))
+		for i, name := range c.Names {
+			pool[i].Name = name
+		}
+		return outcome("configured", atOnce(len(c.Locks), func(i int) error {
+			_, err := a.client.Configure(ctx, distrilock.SetMembers(c.Locks[i], pool...))
+			return err
+		}))
 	case "pause":
 		done, err := a.client.Configure(ctx, distrilock.SetPause(c.Lock, distrilock.Pause{Member: c.Member, Reason: c.Reason}))
 		for _, each := range done.Unconfirmed {
@@ -225,12 +261,17 @@ func (a *adapter) manage(ctx context.Context, c command) answer {
 		}
 		return with(outcome("configured", err), "unconfirmed")
 	}
-	history, err := a.client.History(ctx, distrilock.HistoryQuery{Age: time.Duration(c.AgeMS) * time.Millisecond, Summary: c.Summary})
+	history, err := a.client.History(ctx, distrilock.HistoryQuery{
+		Age: time.Duration(c.AgeMS) * time.Millisecond, Summary: c.Summary, ByMember: c.ByMember, Changes: c.Changes,
+	})
 	for _, each := range history.Events {
 		names = append(names, each.Name)
 	}
 	for _, each := range history.Summaries {
-		names = append(names, each.Name)
+		names, members = append(names, each.Name), append(members, each.Member)
+	}
+	for _, each := range history.Changes {
+		names, members = append(names, each.Name), append(members, each.Member)
 	}
 	return with(outcome("listed", err), "names")
 }
@@ -286,7 +327,9 @@ func (a *adapter) carryOut(ctx context.Context, c command) {
 		say(answer{"result": "text", "text": distrilock.ShownName(c.Text)})
 	case "watch":
 		say(outcome("seen", a.watch(ctx, c.Lock)))
-	case "settings", "pause", "history":
+	case "report":
+		say(outcome("reported", a.lock.Report(ctx, c.Status)))
+	case "settings", "set_members", "pause", "history":
 		say(a.manage(ctx, c))
 	case "spawn":
 		child := exec.Command("sleep", "60")
@@ -304,7 +347,7 @@ func main() {
 	say(answer{"can": []string{
 		"cancel", "close", "exit", "fence", "job", "limit", "many", "names", "priority", "queue", "replace", "roles",
 		"run", "sequence", "several", "shared", "slots", "spawn", "tasks", "token", "verify", "watch",
-		"history", "pool", "settings", "cycles", "detached",
+		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select",
 	}})
 	var a adapter
 	var turn sync.Mutex
