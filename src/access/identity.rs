@@ -12,7 +12,9 @@ use nix::sys::socket::{UnixAddr, getsockname, getsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 
 use super::token::TokenHash;
+use crate::base::clock::now_ms;
 use crate::base::sync::locked;
+use crate::limits::USER_NAME_WAIT_MS;
 use distrilock_client::names::{self, User};
 
 /// Who a session verifiably is.
@@ -68,7 +70,15 @@ static LOOPBACK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::o
 static NETWORK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Network)));
 
 /// Names of users that have connected, as the system knows them.
-static USERS: Mutex<BTreeMap<u32, Arc<str>>> = Mutex::new(BTreeMap::new());
+static USERS: Mutex<BTreeMap<u32, UserName>> = Mutex::new(BTreeMap::new());
+
+enum UserName {
+    Pending {
+        since_ms: u64,
+    },
+    /// The name, or the number of a user who has none.
+    Known(String),
+}
 
 impl Default for Identity {
     fn default() -> Self {
@@ -175,7 +185,7 @@ impl Identity {
         match names::user_of(peer.uid) {
             Ok(user) => {
                 let name = user.map_or_else(|| peer.uid.to_string(), |user| user.name);
-                locked(&USERS).insert(peer.uid, name.into());
+                locked(&USERS).insert(peer.uid, UserName::Known(name));
             }
             // The next session of the user looks again.
             Err(_) => drop(locked(&USERS).remove(&peer.uid)),
@@ -190,9 +200,39 @@ impl Identity {
         let mut users = locked(&USERS);
         let is_first = !users.contains_key(&peer.uid);
         if is_first {
-            users.insert(peer.uid, peer.uid.to_string().into());
+            users.insert(peer.uid, UserName::Pending { since_ms: now_ms() });
         }
         is_first
+    }
+
+    /// Whether its user is being looked up, and that is still worth waiting for.
+    #[must_use]
+    pub(crate) fn awaits_name(&self) -> bool {
+        let Origin::Unix(peer) = &self.origin else { return false };
+        let is_recent = |since_ms: u64| now_ms().saturating_sub(since_ms) < USER_NAME_WAIT_MS;
+        matches!(locked(&USERS).get(&peer.uid), Some(UserName::Pending { since_ms }) if is_recent(*since_ms))
+    }
+
+    /// Its token, or else its certificate, or else its user once that is looked up. A user goes by
+    /// name, as in the access rules, since one number can be two people on two hosts.
+    pub(super) fn name(&self) -> Option<String> {
+        match &self.origin {
+            _ if self.token.is_some() || self.certificate.is_some() => Some(self.to_string()),
+            Origin::Unix(peer) => match locked(&USERS).get(&peer.uid)? {
+                UserName::Known(name) => Some(format!("unix:{name}")),
+                UserName::Pending { .. } => None,
+            },
+            Origin::Loopback | Origin::Proxy | Origin::Network => None,
+        }
+    }
+
+    /// Returns its [name](Self::name), and blocks for the lookup of its user if need be.
+    #[must_use]
+    pub(crate) fn look_up_name(&self) -> Option<String> {
+        self.name().or_else(|| {
+            self.look_up_user();
+            self.name()
+        })
     }
 }
 
@@ -226,8 +266,8 @@ impl fmt::Display for Identity {
             (Some(token), ..) => write!(f, "token:{token}"),
             (None, Some(name), _) => write!(f, "cert:{name}"),
             (None, None, Origin::Unix(peer)) => match locked(&USERS).get(&peer.uid) {
-                Some(name) => write!(f, "unix:{name}"),
-                None => write!(f, "unix:{}", peer.uid),
+                Some(UserName::Known(name)) => write!(f, "unix:{name}"),
+                _ => write!(f, "unix:{}", peer.uid),
             },
             (None, None, Origin::Loopback | Origin::Proxy | Origin::Network) => f.write_str("anyone"),
         }

@@ -171,6 +171,21 @@ impl Access {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
     }
 
+    /// An identity without a token that the rules no longer list.
+    #[must_use]
+    pub(crate) fn verified(&self, who: &Identity) -> Identity {
+        self.rules().map_or_else(
+            || Identity { token: None, token_hash: None, ..who.clone() },
+            |rules| rules.known(who).into_owned(),
+        )
+    }
+
+    /// The name by which a reservation allows somebody; see [`Identity::name`].
+    #[must_use]
+    pub(crate) fn verified_name(&self, who: &Identity) -> Option<String> {
+        self.verified(who).name()
+    }
+
     /// For how long somebody may hold a lock, if that is limited.
     #[must_use]
     pub(crate) fn hold_max(&self, who: &Identity) -> Option<Duration> {
@@ -203,7 +218,8 @@ impl Access {
             (Right::Kick, None) => "end the sessions of others".into(),
             (Right::Admin, _) => "change what the daemon does".into(),
             (Right::Configure, Some(lock)) => format!("pause the lock {lock} or change its settings"),
-            (Right::Configure, None) => "pause all locks or change their settings".into(),
+            (Right::Reserve, Some(lock)) => format!("reserve members of {lock}"),
+            (Right::Configure | Right::Reserve, None) => "pause all locks or change their settings".into(),
         };
         let contact = allowed.rules.contact().unwrap_or("the administrator of the daemon");
         if let Some(most) = allowed.lower_priority(demand) {
@@ -333,7 +349,7 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
         _ if is_trusted => return Ok(()),
         Right::Kick => "end the sessions of others",
         Right::Admin => "change what the daemon does",
-        Right::Configure => "pause locks or change their settings",
+        Right::Configure | Right::Reserve => "pause locks or change their settings",
     };
     let remedy = match (&who.origin, socket) {
         (Origin::Unix(_), _) => "use this Unix socket as root or as the daemon's user".to_owned(),
@@ -436,6 +452,23 @@ mod tests {
                 (place, _) => panic!("{peer}: {place:?}"),
             }
         }
+    }
+
+    /// A revoked token passes no reservation, nor does a user before the lookup of the name.
+    #[test]
+    fn only_proven_names_are_verified() {
+        let access = Access::without_rules();
+        let list = |secret| access.follow(Rules::parse(&format!("tokens.ci = ['{}']", TokenHash::of(secret))).unwrap());
+        list("old");
+        let ci = access.identify(&Identity::of_address(true), &Token::parse("old").unwrap()).unwrap();
+        assert_eq!(access.verified_name(&ci).as_deref(), Some("token:ci"));
+        list("new");
+        assert_eq!(access.verified_name(&ci), None);
+        let peer = identity::UnixPeer { uid: 987_654, gid: 0, through_private_socket: false };
+        let user = Identity { origin: Origin::Unix(peer), ..Identity::default() };
+        assert!(user.is_first_of_user() && access.verified_name(&user).is_none());
+        user.look_up_user();
+        assert_eq!(access.verified_name(&user).as_deref(), Some("unix:987654"));
     }
 
     /// A client that reconnects for each request, among many others, gets no higher rate.

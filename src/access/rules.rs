@@ -39,15 +39,18 @@ pub(crate) enum Right {
     Admin,
     /// Change the settings of names: pools, hosts and pauses.
     Configure,
+    /// Reserve a member of a pool for oneself, and end that reservation.
+    Reserve,
 }
 
 /// All rights, by their words.
-pub(crate) const RIGHTS: [(&str, Right); 5] = [
+pub(crate) const RIGHTS: [(&str, Right); 6] = [
     ("look", Right::Look),
     ("lock", Right::Lock),
     ("kick", Right::Kick),
     ("admin", Right::Admin),
     ("configure", Right::Configure),
+    ("reserve", Right::Reserve),
 ];
 
 impl fmt::Display for Right {
@@ -245,7 +248,9 @@ impl Picked {
 impl Rule {
     fn gives(&self, right: Right) -> bool {
         self.may.contains(&right)
-            || right == Right::Look && self.may.iter().any(|may| matches!(may, Right::Lock | Right::Configure))
+            || right == Right::Look
+                && self.may.iter().any(|may| matches!(may, Right::Lock | Right::Configure | Right::Reserve))
+            || right == Right::Reserve && self.may.contains(&Right::Configure)
     }
 
     fn fits(&self, want: Option<Want>) -> bool {

@@ -1,13 +1,19 @@
 //! The settings of names, which all daemons of a lock directory share (decision 40). The thread
 //! `settings` polls for changes (`reader`). Each `configure` has a thread of its own, which applies
-//! it (`edit`) and waits for the other daemons (`write`).
+//! it (`edit`) and waits for the other daemons (`write`). The outcomes of jobs are counted in
+//! batches (`failures`).
 
+mod author;
+mod draft;
 mod edit;
+mod failures;
+mod listing;
 mod reader;
+mod refused;
 mod stored;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,12 +23,19 @@ use std::time::Duration;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
-use crate::limits::{CONFIGURE_PARTS_MAX, CONFIGURES_MAX, SETTINGS_POLL_MS, STAGED_KEPT_MS, STAGED_MAX};
+use crate::limits::{
+    CONFIGURE_PARTS_MAX, CONFIGURES_MAX, JOB_OUTCOMES_MAX, SETTINGS_POLL_MS, STAGED_KEPT_MS, STAGED_MAX,
+};
 use crate::locks::Locks;
+pub(crate) use author::{Author, Permitted, reservable_member};
 use distrilock_engine::SessionId;
-use distrilock_protocol::v1::{Change, Configure, Configured, ErrorWord};
-pub(crate) use edit::Refused;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
+use edit::Names;
+use failures::JobOutcome;
+use listing::Listing;
 use reader::Reader;
+pub(crate) use refused::Refused;
 
 /// The result of a change.
 pub(crate) type Outcome = Result<Configured, Refused>;
@@ -32,6 +45,7 @@ pub(crate) type Outcome = Result<Configured, Refused>;
 pub(crate) struct SettingsStore {
     locks: Arc<Locks>,
     reader: Mutex<Reader>,
+    listing: Arc<Mutex<Listing>>,
     /// What the reader last found. Its mutex may be held for as long as a file server is silent.
     has_bad_copy: AtomicBool,
     has_lost_pools: AtomicBool,
@@ -40,27 +54,35 @@ pub(crate) struct SettingsStore {
     writing: Mutex<()>,
     staged: Mutex<BTreeMap<SessionId, Staged>>,
     worker: Arc<Worker<Outcome>>,
+    /// Counts the outcomes of jobs. An answer has a change if the job has paused a member.
+    counter: Arc<Worker<Outcome, JobOutcome>>,
+    /// Waits until the other daemons honour such a revision, while the counting goes on.
+    confirmer: Arc<Worker<Vec<Unconfirmed>, u64>>,
 }
 
 /// The changes of a session that has more to send.
 #[derive(Debug, Default)]
 struct Staged {
-    changes: Vec<Change>,
+    changes: Vec<Permitted>,
     parts: u64,
     last_ms: u64,
 }
 
 impl SettingsStore {
     pub(crate) fn new(locks: Arc<Locks>) -> Self {
+        let reader = Reader::default();
         Self {
             locks,
-            reader: Mutex::default(),
+            listing: Arc::clone(&reader.listing),
+            reader: Mutex::new(reader),
             has_bad_copy: AtomicBool::new(false),
             has_lost_pools: AtomicBool::new(false),
             thread: OnceLock::new(),
             writing: Mutex::default(),
             staged: Mutex::default(),
             worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
+            counter: Worker::new("failures", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            confirmer: Worker::new("confirm", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
         }
     }
 
@@ -104,17 +126,28 @@ impl SettingsStore {
         self.has_bad_copy.load(Ordering::Relaxed)
     }
 
+    /// The settings that are in force. This never waits for the storage.
+    pub(crate) fn listing(&self) -> Listing {
+        locked(&self.listing).clone()
+    }
+
     /// Takes one part of a session's changes. Returns all of them after the last one.
-    pub(crate) fn collect(&self, session: SessionId, configure: Configure) -> Result<Option<Vec<Change>>, Refused> {
+    pub(crate) fn collect(
+        &self,
+        session: SessionId,
+        changes: Vec<Permitted>,
+        part: u64,
+        more: bool,
+    ) -> Result<Option<Vec<Permitted>>, Refused> {
         let mut all = locked(&self.staged);
-        let mut staged = all.remove(&session).filter(|_| configure.part > 0).unwrap_or_default();
-        if staged.parts != configure.part {
+        let mut staged = all.remove(&session).filter(|_| part > 0).unwrap_or_default();
+        if staged.parts != part {
             let message = "the parts before this one are missing: one was refused, they took too long, or the daemon was \
                            restarted; send all of them again";
             return Err((ErrorWord::BadRequest, message.into()));
         }
-        staged.changes.extend(configure.changes);
-        if !configure.more {
+        staged.changes.extend(changes);
+        if !more {
             return Ok(Some(staged.changes));
         }
         if staged.parts + 1 >= CONFIGURE_PARTS_MAX || all.len() >= STAGED_MAX {
@@ -130,23 +163,81 @@ impl SettingsStore {
     /// Starts a change, and returns its outcome to come.
     pub(crate) fn configure(
         self: &Arc<Self>,
-        changes: Vec<Change>,
-        by: String,
+        changes: Vec<Permitted>,
+        author: Author,
     ) -> Result<impl Future<Output = Outcome> + use<>, Refused> {
         let store = Arc::clone(self);
-        let why = match self.worker.run(move || store.apply(changes, &by)) {
-            Ok(outcome) => return Ok(async { outcome.await.expect("a worker answers every job that is awaited") }),
-            Err(SubmitError::Full) => {
-                format!("{CONFIGURES_MAX} changes of the settings are under way, which is the limit")
-            }
-            Err(SubmitError::NoThread(error)) => format!("the daemon cannot start a thread for the change: {error}"),
-        };
-        Err((ErrorWord::Limit, format!("{why}; try again")))
+        let outcome = self.worker.run(move || store.apply(changes, &author)).map_err(overloaded(CONFIGURES_MAX))?;
+        Ok(async { outcome.await.expect("a worker answers every job that is awaited") })
     }
 
-    fn apply(&self, changes: Vec<Change>, by: &str) -> Outcome {
+    /// Counts the exit status of a job with these members, if their pool has `pause_after`. The
+    /// outcome comes when a resulting pause is in force.
+    pub(crate) fn report(
+        self: &Arc<Self>,
+        pool: &LockName,
+        members: Vec<String>,
+        status: u8,
+    ) -> Option<Result<impl Future<Output = Outcome> + use<>, Refused>> {
+        self.locks.name_settings.current().get(pool.as_str())?.pause_after.filter(|_| !members.is_empty())?;
+        let (store, counting) = (Arc::clone(self), Arc::clone(self));
+        let job = JobOutcome { pool: pool.as_str().to_owned(), members, status };
+        let counted =
+            self.counter.run_in_batch(job, move |jobs| counting.count(jobs)).map_err(overloaded(JOB_OUTCOMES_MAX));
+        Some(counted.map(|counted| async move {
+            store.confirmed(counted.await.expect("a worker answers every job that is awaited")?).await
+        }))
+    }
+
+    /// Writes all outcomes that wait in one change.
+    fn count(&self, jobs: &[JobOutcome]) -> Vec<Outcome> {
+        // A member's previous job may have failed at another daemon since the last poll.
+        self.read();
+        let (table, mut pausing) = (self.locks.name_settings.current(), BTreeSet::new());
+        let written = match jobs.iter().any(|job| job.changes(&table)) {
+            true => self.write(write::DAEMON, false, |names, _, now_ms| {
+                pausing = failures::count(names, jobs, now_ms);
+                Ok(())
+            }),
+            false => Ok((table.revision, 0)),
+        };
+        let outcome = |index| Ok(Configured::new(written.clone()?.0, pausing.contains(&index).into(), Vec::new()));
+        (0..jobs.len()).map(outcome).collect()
+    }
+
+    /// Waits for the other daemons if a job has paused a member.
+    async fn confirmed(&self, mut counted: Configured) -> Outcome {
+        if counted.changed == 0 {
+            return Ok(counted);
+        }
+        let locks = Arc::clone(&self.locks);
+        let queued = self.confirmer.run_in_batch(counted.revision, move |revisions| {
+            let newest = revisions.iter().copied().max().unwrap_or_default();
+            vec![write::await_daemons(&locks.storage.files, newest); revisions.len()]
+        });
+        let unconfirmed = queued.map_err(overloaded(JOB_OUTCOMES_MAX))?;
+        counted.unconfirmed = unconfirmed.await.expect("a worker answers every job that is awaited");
+        Ok(counted)
+    }
+
+    fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
+        let owner = author.resolve(&mut changes)?;
+        let clears = changes.first().is_some_and(|first| first.change == Change::clear());
+        let (revision, changed) = self.write(&author.by, clears, |names, revision, now_ms| {
+            edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)
+        })?;
+        Ok(Configured::new(revision, changed, write::await_daemons(&self.locks.storage.files, revision)))
+    }
+
+    /// Makes a [change](write::change), and puts it in force at this daemon.
+    fn write(
+        &self,
+        by: &str,
+        clears: bool,
+        edit: impl FnOnce(&mut Names, u64, u64) -> Result<(), Refused>,
+    ) -> Result<(u64, usize), Refused> {
         let turn = locked(&self.writing);
-        let written = write::change(&self.locks, changes, by);
+        let written = write::change(&self.locks, by, clears, edit);
         drop(turn);
         // After a refusal, too: its cause may be a change that this daemon has not read yet.
         let mut reader = locked(&self.reader);
@@ -155,7 +246,17 @@ impl SettingsStore {
         drop(reader);
         // A pause may end before the thread's next round.
         self.thread.get().inspect(|thread| thread.unpark());
-        let (revision, changed) = written?;
-        Ok(Configured::new(revision, changed, write::await_daemons(&self.locks.storage.files, revision)))
+        written
+    }
+}
+
+/// Explains why a worker with this limit takes no job, for `map_err`.
+fn overloaded(limit: usize) -> impl Fn(SubmitError) -> Refused {
+    move |error| {
+        let why = match error {
+            SubmitError::Full => format!("{limit} changes of the settings are under way, which is the limit"),
+            SubmitError::NoThread(error) => format!("the daemon cannot start a thread for the change: {error}"),
+        };
+        (ErrorWord::Limit, format!("{why}; try again"))
     }
 }

@@ -1,14 +1,18 @@
 //! [`Reader`]: keeps this daemon's settings those of the lock directory.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::stored::parse;
+use super::listing::{Listing, Pieces, pieces};
+use super::stored::{is_of_earlier_release, parse};
 use super::{edit, write};
 use crate::base::clock::now_ms;
+use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
-use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
+use crate::limits::{
+    SETTINGS_FAULT_AFTER_MS, SETTINGS_LOGGED_MAX, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS,
+};
 use crate::locks::Locks;
 use crate::locks::settings_table::SettingsTable;
 use crate::storage::settings_file::{Content, Copies, FileVersion};
@@ -26,6 +30,10 @@ pub(super) struct Reader {
     /// When the version was last known to be the one that was read.
     known_ms: Option<u64>,
     next_end_unix_ms: Option<u64>,
+    /// Of the settings that were read last.
+    pieces: Arc<Pieces>,
+    /// What is in force, for sessions, which cannot wait for the reader.
+    pub(super) listing: Arc<Mutex<Listing>>,
     /// Exactly one of the two copies is whole.
     pub(super) has_bad_copy: bool,
     /// Pools or lists of hosts have vanished with the files, and none has been set since.
@@ -107,6 +115,10 @@ impl Reader {
                             "the settings were replaced by older ones; check the pauses: distrilock pool ls"
                         );
                     }
+                    if is_of_earlier_release(content) {
+                        warn_of_dropped_fields(&known);
+                    }
+                    self.pieces = pieces(names.iter());
                     self.publish(locks, SettingsTable::new(revision, names, unix_ms()));
                 }
                 None => self.fail(locks, files.damage()),
@@ -141,13 +153,14 @@ impl Reader {
             );
         }
         if *known != kept {
+            self.pieces = pieces(kept.iter());
             self.publish(locks, kept);
         }
         if has_pauses {
             self.is_settled = false;
             // Without the folder, the directory may be unmounted or about to be removed.
             if files.has_folder()
-                && let Err((_, why)) = write::change(locks, Vec::new(), "distrilockd")
+                && let Err((_, why)) = write::change(locks, write::DAEMON, false, |_, _, _| Ok(()))
             {
                 tracing::debug!("the pauses are not written yet: {why}");
             }
@@ -158,6 +171,9 @@ impl Reader {
         self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
         locks.set_name_settings(table);
+        let listing = Listing { table: locks.name_settings.current(), pieces: Arc::clone(&self.pieces) };
+        // A large one takes too long to drop under the lock.
+        let _old = std::mem::replace(&mut *locked(&self.listing), listing);
     }
 
     fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
@@ -166,5 +182,16 @@ impl Reader {
             tracing::error!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "nothing new is granted: {fault}");
             self.publish(locks, SettingsTable::clone(&known).with_fault(Some(fault)));
         }
+    }
+}
+
+fn warn_of_dropped_fields(before: &SettingsTable) {
+    let affected = before.iter().filter(|it| it.has_policy() || it.pauses.iter().any(|pause| !pause.allow.is_empty()));
+    for name in affected.map(|it| it.name.as_str()).take(SETTINGS_LOGGED_MAX) {
+        tracing::warn!(
+            LOCK = name,
+            "a daemon of 0.4 has rewritten the settings, so {name} has lost any --order, --pause-after and --allow; set \
+             them again, and make changes only through upgraded daemons"
+        );
     }
 }

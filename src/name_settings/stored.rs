@@ -3,6 +3,9 @@
 //! Those match a pattern with names and texts, but not with paths. For them, a pattern of paths is
 //! stored a second time, encoded as lock names are. The pauses of that twin name the original in
 //! `pattern`, and this release skips them.
+//!
+//! They also drop the fields that they do not know. A line break after the JSON, which they do not
+//! write, shows that this has not happened.
 
 use std::cmp::Reverse;
 
@@ -34,7 +37,23 @@ pub(super) fn sort(pauses: &mut [Pause]) {
 pub(super) fn text(names: &[&NameSettings]) -> Vec<u8> {
     let twins: Vec<NameSettings> = names.iter().copied().filter_map(twin).collect();
     let all: Vec<&NameSettings> = twins.iter().chain(names.iter().copied()).collect();
-    serde_json::to_vec(&all).expect("text and numbers are valid JSON")
+    let mut text = json(&all);
+    text.push(b'\n');
+    text
+}
+
+/// Whether a daemon wrote this that knows neither policies nor reservations.
+pub(super) fn is_of_earlier_release(content: &Content) -> bool {
+    !content.text.ends_with(b"\n")
+}
+
+/// The size of a part of the settings, in the files and in a message.
+pub(super) fn bytes(value: &impl serde::Serialize) -> usize {
+    json(value).len()
+}
+
+fn json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("text and numbers are valid JSON")
 }
 
 fn twin(settings: &NameSettings) -> Option<NameSettings> {

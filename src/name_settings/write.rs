@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::edit::{self, Names, Refused};
+use super::edit::{self, Names};
+use super::refused::Refused;
 use super::stored::{self, parse};
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
@@ -14,16 +15,25 @@ use crate::storage::Files;
 use crate::storage::live_daemons::LiveDaemon;
 use crate::systemd::ids;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
-use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Unconfirmed};
+use distrilock_protocol::v1::{ErrorWord, NameSettings, Unconfirmed};
 
-/// Changes the files. Returns their revision, and how many names have changed.
-pub(super) fn change(locks: &Locks, changes: Vec<Change>, by: &str) -> Result<(u64, usize), Refused> {
+/// The author of the changes that a daemon makes by itself.
+pub(super) const DAEMON: &str = "distrilockd";
+
+/// Changes the files by `edit`, which gets their revision and the time. Only a change that `clears`
+/// them can replace lost ones. Returns the new revision, and how many names have changed.
+pub(super) fn change(
+    locks: &Locks,
+    by: &str,
+    clears: bool,
+    edit: impl FnOnce(&mut Names, u64, u64) -> Result<(), Refused>,
+) -> Result<(u64, usize), Refused> {
     let files = locks.storage.files.settings();
     let failed = |error: io::Error| {
         let path = files.path(0);
         (ErrorWord::Storage, format!("cannot change the settings in {}: {error}", path.display()))
     };
-    if changes.first() != Some(&Change::clear()) && locks.name_settings.current().fault() == Some(&files.loss()) {
+    if !clears && locks.name_settings.current().fault() == Some(&files.loss()) {
         return Err((ErrorWord::Storage, files.loss()));
     }
     let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
@@ -38,12 +48,12 @@ pub(super) fn change(locks: &Locks, changes: Vec<Change>, by: &str) -> Result<(u
         }
         Some(stored) => stored,
         // This replaces everything but the pauses, of which this daemon may still know.
-        None if changes.first() == Some(&Change::clear()) => (known.revision, known.iter().cloned().collect()),
+        None if clears => (known.revision, known.iter().cloned().collect()),
         None => return Err((ErrorWord::Storage, files.damage())),
     };
     let old = SettingsTable::new(revision, names, now_ms);
     let mut new: Names = old.iter().map(|settings| (settings.name.clone(), settings.clone())).collect();
-    edit::apply(&mut new, revision, changes, by, now_ms)?;
+    edit(&mut new, revision, now_ms)?;
     let all = new.keys().chain(old.iter().map(|settings| &settings.name));
     let changed: BTreeSet<&String> = all.filter(|name| old.get(name) != new.get(*name)).collect();
     if changed.is_empty() && is_whole {
@@ -67,6 +77,10 @@ fn log(changed: &BTreeSet<&String>, old: &SettingsTable, new: &Names, by: &str) 
     let none = NameSettings::default();
     for name in changed.iter().take(SETTINGS_LOGGED_MAX) {
         let what = edit::describe(old.get(name).unwrap_or(&none), new.get(*name).unwrap_or(&none));
+        // Only the counts of failures differ.
+        if what.is_empty() {
+            continue;
+        }
         let (name, by) = (name.as_str(), by.escape_debug().to_string());
         tracing::info!(MESSAGE_ID = ids::SETTINGS_CHANGED, LOCK = name, BY = by, "{by} changed {name}: {what}");
     }

@@ -5,9 +5,12 @@ use super::question::Question;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::limits::LIST_BYTES_ENOUGH;
-use crate::name_settings::Outcome;
+use crate::name_settings::{Author, Outcome, Permitted, reservable_member};
+use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Configure, Done, ErrorWord, Id, NameSettings, Reply, SettingsPage, SettingsQuery};
+use distrilock_protocol::v1::{
+    Change, Configure, Done, ErrorWord, Id, NameSettings, Reply, SettingsPage, SettingsQuery,
+};
 
 impl Session {
     /// Answers with a page of the settings. Returns the rest of the question if this turn has
@@ -18,7 +21,8 @@ impl Session {
         mut query: SettingsQuery,
         out: &mut Vec<u8>,
     ) -> Option<Question> {
-        let (table, allowed) = (self.shared.locks.name_settings.current(), self.sight());
+        let (listing, allowed) = (self.shared.settings_store.listing(), self.sight());
+        let table = &listing.table;
         if let Some(fault) = table.fault() {
             self.refuse(id.as_ref(), ErrorWord::Storage, fault, out);
             return None;
@@ -40,6 +44,17 @@ impl Session {
         let mut last = None;
         while let Some(settings) = found.next() {
             if sees(settings) {
+                if let Some(parts) = listing.parts(&settings.name) {
+                    page.more = !page.names.is_empty() || found.peek().is_some();
+                    if page.names.is_empty() {
+                        let Some(part) = query.part else {
+                            self.refuse(id.as_ref(), ErrorWord::Limit, &too_large(&settings.name), out);
+                            return None;
+                        };
+                        (page.parts, page.names) = (Some(parts), Vec::from_iter(listing.piece(settings, part)));
+                    }
+                    break;
+                }
                 bytes += serde_json::to_vec(settings).map_or(0, |text| text.len());
                 // One name alone fits into a message, but not always after others.
                 if bytes > LIST_BYTES_ENOUGH && !page.names.is_empty() {
@@ -54,7 +69,8 @@ impl Session {
             }
         }
         drop(found);
-        if page.more && page.names.is_empty() {
+        page.names.iter_mut().for_each(|settings| settings.failures.clear());
+        if last.is_some() && page.names.is_empty() {
             query.after = last;
             return Some(Question::Settings { id, query });
         }
@@ -63,27 +79,47 @@ impl Session {
     }
 
     pub(super) fn configure(&mut self, id: Option<Id>, configure: Configure, out: &mut Vec<u8>) {
-        // A pattern and `clear` take the right for all names.
-        let denial = |name: Option<&str>| {
-            let lock = name.and_then(|name| LockName::parse(name.as_bytes()).ok());
-            self.denial(Demand { right: Right::Configure, lock: lock.as_ref(), want: None })
+        let changes = match self.permitted(configure.changes) {
+            Ok(changes) => changes,
+            Err(denial) => return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out),
         };
-        let denied = denial(None).and_then(|of_all| match configure.changes.is_empty() {
-            true => Some(of_all),
-            false => configure.changes.iter().find_map(|change| denial(change.name())),
-        });
-        if let Some(denial) = denied {
-            return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
-        }
         let store = &self.shared.settings_store;
+        let author = || Author {
+            by: self.describe_as_author(),
+            identity: self.shared.access.verified(&self.mailbox.identity()),
+        };
         let begun = store
-            .collect(self.id, configure)
-            .and_then(|changes| changes.map(|changes| store.configure(changes, self.describe_as_author())).transpose());
+            .collect(self.id, changes, configure.part, configure.more)
+            .and_then(|changes| changes.map(|changes| store.configure(changes, author())).transpose());
         match begun {
             Ok(None) => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
             Ok(Some(outcome)) => self.answer_with(outcome, |outcome| Question::Configured { id, outcome }),
             Err((word, message)) => self.refuse(id.as_ref(), word, &message, out),
         }
+    }
+
+    /// Finds the right for each change, or returns why the session lacks one.
+    fn permitted(&self, changes: Vec<Change>) -> Result<Vec<Permitted>, String> {
+        // A pattern and `clear` take the right for all names.
+        let denial = |right, name: Option<&str>| {
+            let lock = name.and_then(|name| LockName::parse(name.as_bytes()).ok());
+            self.denial(Demand { right, lock: lock.as_ref(), want: None })
+        };
+        let is_limited = match denial(Right::Configure, None) {
+            Some(of_all) if changes.is_empty() => return Err(of_all),
+            of_all => of_all.is_some(),
+        };
+        let permit = |change: Change| {
+            let Some(denied) = is_limited.then(|| denial(Right::Configure, change.name())).flatten() else {
+                return Ok(Permitted { change, only_own: false });
+            };
+            match reservable_member(&change).map(|_| denial(Right::Reserve, change.name())) {
+                Some(None) => Ok(Permitted { change, only_own: true }),
+                Some(Some(of_reserve)) if matches!(change, Change::Reserve { .. }) => Err(of_reserve),
+                _ => Err(denied),
+            }
+        };
+        changes.into_iter().map(permit).collect()
     }
 
     /// Only a hand-over makes a session answer before the outcome is there.
@@ -109,4 +145,11 @@ impl Session {
             None => format!("{identity} at {host}"),
         }
     }
+}
+
+fn too_large(name: &str) -> String {
+    format!(
+        "the settings of {name} exceed a message of {FRAME_BYTES_MAX} bytes, which is the limit; upgrade the client, or ask \
+         for pieces with \"part\""
+    )
 }

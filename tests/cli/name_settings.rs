@@ -152,3 +152,42 @@ fn many_names() {
     site.expect(&format!("pool apply --json {}", site.file(&text)), 0, "\"changed\":3000");
     assert!(site.says("pool export").1.ends_with(&format!("{text}\n# end of export\n")));
 }
+
+/// A pool of 10,000 members with labels of their own is applied, paused member by member, listed,
+/// exported and removed.
+#[test]
+fn a_large_pool() {
+    let site = Site::new();
+    let members: Vec<_> = (0..10_000).map(|number| format!("rig{number}")).collect();
+    let lines: String = members.iter().map(|name| format!("members.{name} = {{ tty = \"/dev/{name}\" }}\n")).collect();
+    let text = format!("[a]\nsize = 1\n\n[rig]\n{lines}\n[z]\nsize = 1\n");
+    site.expect(&format!("pool apply {}", site.file(&text)), 0, "add rig: 10000 members");
+    site.expect(&format!("pause rig {} --reason rack", members.join(",")), 0, "rig9999 of rig is paused");
+    assert_eq!(site.says("pool ls rig").1.matches(": rack (").count(), 10_000);
+    site.expect("pool export", 0, &text);
+    site.expect(&format!("pool rm rig {}", members[1..].join(",")), 0, "rig: 1 member\n");
+}
+
+/// Names and labels as labs have them, and a policy, come back from an export as they were meant.
+#[test]
+fn a_file_of_a_lab() {
+    let site = Site::new();
+    let written = "[lab]\norder = 'fixed'\npause_after = 3\nmembers.'Pixel 10' = ['plc:S7', 'ram=8']\n\
+                   members.'Pixel 7' = 'Property-A x'\nmembers.'host:5555' = { labels = 'a b', b = 2 }\n\
+                   members.'/dev/nvidia0'.labels = ['a']";
+    let exported = r#"order = "fixed"
+pause_after = 3
+members."/dev/nvidia0" = { a = "true" }
+members."Pixel 7" = { Property-A = "true", x = "true" }
+members."Pixel 10" = { "plc:S7" = "true", ram = "8" }
+members."host:5555" = { a = "true", b = "2", labels = "a b" }
+"#;
+    site.expect(&format!("pool apply {}", site.file(written)), 0, "4 members, fixed order, pause after 3 failures");
+    let file = site.file(&site.expect("pool export", 0, exported));
+    site.expect(&format!("pool apply {file}"), 0, "nothing to change");
+    site.expect("pause lab host:5555 --allow me --reason night", 0, "host:5555 of lab is reserved for you until");
+    Schema::of_the_manual().describes("pool ls", &site.says("pool ls --json").1);
+    site.expect("run -n --pool lab --where b=2 printenv DISTRILOCK_MEMBER", 0, "host:5555");
+    assert_eq!(ended(command(&site.daemon.tcp(), &["run", "-n", "--pool", "lab", "--where", "b=2", "true"])).code(), 1);
+    site.expect("pool set lab --order rotate --pause-after 0", 0, "lab: 4 members\n");
+}

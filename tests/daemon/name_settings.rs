@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::SystemTime;
 
+use distrilock::internals::TokenHash;
 use distrilock_testing::queue::{enqueue, granted};
 use distrilock_testing::{Daemon, Gob, Manager, V1, command, ended, eventually};
 use nix::sys::signal::Signal;
@@ -367,7 +368,8 @@ fn a_bad_change_changes_nothing() {
     assert_eq!(admin.request(json!({"op": "settings"}))["names"], json!([]));
 }
 
-/// The largest settings that a name can have fit into one message, also after those of another.
+/// The largest settings that 0.4 allows a name fit into one message, also after those of another.
+/// Larger ones come in pieces that do.
 #[test]
 fn replies_fit_into_a_message() {
     let site = Site::new(ALL);
@@ -377,16 +379,182 @@ fn replies_fit_into_a_message() {
         json!({"do": "set", "name": name, "members": (0..count).map(member).collect::<Vec<_>>()})
     };
     let pause = |member: Value| json!({"do": "pause", "name": "b", "member": member, "reason": "\u{1}".repeat(256)});
+    let ask = |mut query: Value| {
+        query["op"] = json!("settings");
+        let page = session(&daemon).request(query);
+        assert!(page.to_string().len() < 65_536);
+        page
+    };
     change(&daemon, pool("a", 28));
-    assert_refused(&try_change(&daemon, &[pool("b", 48)]), "limit", "members, labels and hosts");
     change(&daemon, pool("b", 47));
-    let mut replies = (0..47).map(|number| try_change(&daemon, &[pause(json!(format!("m{number}")))]));
-    assert_refused(&replies.find(|reply| reply["ok"] == false).expect("there is a limit"), "limit", "pauses");
+    (0..7).for_each(|number| change(&daemon, pause(json!(format!("m{number}")))));
     change(&daemon, pause(Value::Null));
     for (after, name, more) in [("", "a", true), ("a", "b", false)] {
-        let page = session(&daemon).request(json!({"op": "settings", "after": after}));
-        assert!(page.to_string().len() < 65_536 && page["names"][0]["name"] == name && page["more"] == more);
+        let page = ask(json!({"after": after}));
+        assert!(page["names"][0]["name"] == name && page["more"] == more);
     }
+    change(&daemon, pool("b", 60));
+    assert_eq!(ask(json!({}))["more"], true);
+    assert_refused(&ask(json!({"after": "a"})), "limit", "65536 bytes");
+    let parts = ask(json!({"after": "a", "part": 0}))["parts"].as_u64().expect("it has pieces");
+    let pieces: Vec<_> = (0..=parts).map(|part| ask(json!({"lock": "b", "part": part}))).collect();
+    let count = |list: &str| pieces.iter().filter_map(|it| it["names"][0][list].as_array()).flatten().count();
+    assert_eq!((count("members"), count("pauses")), (60, 8));
+}
+
+/// The labels and the pauses of one member have limits, and so has the number of members.
+#[test]
+fn limits_of_a_pool_are_named() {
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    let labels: Value = (0..49).map(|number| (format!("l{number}"), "x".repeat(1000))).collect();
+    let large = json!({"do": "set", "name": "rig", "members": [{"name": "m0", "labels": labels}]});
+    assert_refused(&try_change(&daemon, &[large]), "limit", "49152 bytes of labels");
+    change(&daemon, rigs(0..1));
+    let pause = |number| json!({"do": "pause", "name": "rig", "member": "m0", "reason": format!("{number:256}")});
+    assert_refused(&try_change(&daemon, &Vec::from_iter((0..50).map(pause))), "limit", "12288 bytes of pauses");
+    let mut admin = session(&daemon);
+    for part in 0..8 {
+        let changes = [rigs(part * 2048..(part + 1) * 2048)];
+        assert_eq!(
+            admin.request(json!({"op": "configure", "changes": changes, "part": part, "more": true}))["ok"],
+            true
+        );
+    }
+    let last = json!({"op": "configure", "changes": [rigs(16_384..16_385)], "part": 8});
+    assert_refused(&admin.request(last), "limit", "16384 members");
+}
+
+fn rigs(numbers: std::ops::Range<usize>) -> Value {
+    json!({"do": "set", "name": "rig", "members": numbers.map(|it| json!({"name": format!("m{it}")})).collect::<Value>()})
+}
+
+fn take_rig(session: &mut V1, member: &str) -> Value {
+    session.request(json!({"op": "acquire", "lock": "rig", "mode": "pool", "where": {"@member": member}}))
+}
+
+fn rig_settings(daemon: &Daemon) -> Value {
+    session(daemon).request(json!({"op": "settings", "lock": "rig"}))["names"][0].take()
+}
+
+/// Failures count across daemons and outlast an apply, and a success at either starts the count
+/// again.
+#[test]
+fn failures_in_a_row_pause_a_member() {
+    let site = Site::new(ALL);
+    let one = site.daemon();
+    let file = [json!({"do": "clear"}), rigs(0..2), json!({"do": "policy", "name": "rig", "pause_after": 2})];
+    assert_eq!(try_change(&one, &file)["changed"], 1);
+    let two = site.daemon();
+    let job = |daemon: &Daemon, status: u8| {
+        let mut job = session(daemon);
+        assert_eq!(take_rig(&mut job, "m0")["ok"], true);
+        assert_eq!(job.request(json!({"op": "report", "lock": "rig", "status": status}))["ok"], true);
+        job.release("rig");
+    };
+    job(&one, 1);
+    job(&two, 0);
+    job(&one, 1);
+    assert_eq!(rig_settings(&one), json!({"name": "rig", "members": file[1]["members"], "pause_after": 2}));
+    assert_eq!(try_change(&two, &file)["changed"], 0);
+    job(&two, 7);
+    assert_eq!(take_rig(&mut session(&one), "m0")["error"], "busy");
+    assert_eq!(rig_settings(&one)["pauses"][0]["reason"], "2 jobs in a row failed, the last with status 7");
+    assert!(!one.said().contains("distrilockd changed"));
+}
+
+/// More jobs fail at once than changes can be under way: each counts, and one member stays.
+#[test]
+fn failures_never_pause_the_last_member() {
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    try_change(&daemon, &[rigs(0..100), json!({"do": "policy", "name": "rig", "pause_after": 1})]);
+    let mut jobs: Vec<_> = (0..100).map(|_| session(&daemon)).collect();
+    (0..).zip(&mut jobs).for_each(|(number, job)| assert_eq!(take_rig(job, &format!("m{number}"))["ok"], true));
+    jobs.iter_mut().for_each(|job| job.send(&json!({"op": "report", "lock": "rig", "status": 1})));
+    jobs.iter_mut().for_each(|job| assert_eq!(job.receive()["ok"], true));
+    assert_eq!(rig_settings(&daemon)["pauses"].as_array().map(Vec::len), Some(99));
+}
+
+/// Everybody may reserve, and `ops` may configure. Each token is its own secret.
+fn lab() -> Site {
+    let tokens = ["alice", "bob", "ops"].map(|name| format!("tokens.{name} = ['{}']\n", TokenHash::of(name))).concat();
+    let rules = "rule = [{who = ['anyone'], may = ['lock', 'reserve']}, {who = ['token:ops'], may = ['configure']}]";
+    Site::new(&(tokens + rules))
+}
+
+fn session_of(daemon: &Daemon, token: &str) -> V1 {
+    let mut session = session(daemon);
+    assert_eq!(session.request(json!({"op": "hello", "token": token}))["ok"], true);
+    session
+}
+
+fn reserve(member: Option<&str>, reason: &str, who: &str) -> Value {
+    json!({"do": "reserve", "name": "rig", "member": member, "reason": reason, "allow": [who]})
+}
+
+/// At another daemon, only the allowed identity gets a reserved member or a frozen lock, even
+/// behind a waiter, and only if it passes every pause.
+#[test]
+fn a_reservation_admits_only_those_it_allows() {
+    let site = lab();
+    let (one, two) = (site.daemon(), site.daemon());
+    let freeze = json!({"do": "reserve", "name": "deploy.*", "reason": "freeze", "allow": ["token:alice"]});
+    let changes = [rigs(0..2), reserve(Some("m0"), "night", "token:alice"), freeze, pause("deploy.db")];
+    assert_eq!(session_of(&one, "ops").request(json!({"op": "configure", "changes": changes}))["ok"], true);
+    for mut other in [session(&two), session_of(&two, "bob")] {
+        assert_eq!(take_rig(&mut other, "m0")["error"], "busy");
+        assert_refused(
+            &other.request(json!({"op": "acquire", "lock": "deploy.web"})),
+            "busy",
+            "reserved for token:alice",
+        );
+    }
+    let _waiters = [&one, &two].map(|daemon| enqueue(session_of(daemon, "bob"), "deploy.web", json!({})));
+    let mut alice = enqueue(session_of(&two, "alice"), "deploy.web", json!({}));
+    granted(&mut alice);
+    assert_eq!(take_rig(&mut alice, "m0")["ok"], true);
+    assert!(!alice.gets("deploy.db"));
+    alice.release("deploy.web");
+    assert_eq!(peek(&two, "deploy.web")["holders"], json!([]));
+}
+
+/// The right `reserve` begins, renews and ends one's own reservation of a member, and no more.
+#[test]
+fn the_right_to_reserve_touches_nothing_of_others() {
+    let site = lab();
+    let daemon = site.daemon();
+    let step =
+        |verb: &str, member: &str, reason: &str| json!({"do": verb, "name": "rig", "member": member, "reason": reason});
+    let resume = |member: &str| json!({"do": "resume", "name": "rig", "member": member});
+    for (who, change, word) in [
+        ("ops", rigs(0..3), ""),
+        ("alice", reserve(Some("m0"), "night", "me"), ""),
+        ("alice", reserve(Some("m0"), "night", "token:alice"), ""),
+        ("alice", reserve(Some("m0"), "again", "me"), "busy"),
+        ("bob", reserve(Some("m0"), "night", "me"), "busy"),
+        ("bob", reserve(Some("m0"), "mine", "me"), "busy"),
+        ("bob", resume("m0"), "denied"),
+        ("bob", step("lift", "m0", "night"), "denied"),
+        ("bob", step("pause", "m1", "mine"), "denied"),
+        ("bob", reserve(Some("m1"), "hers", "token:alice"), "denied"),
+        ("bob", reserve(None, "all", "me"), "denied"),
+        ("ops", reserve(Some("m1"), "repair", "bob"), "bad_request"),
+        ("ops", reserve(Some("m1"), "repair", "token:bob"), ""),
+        ("bob", resume("m1"), "denied"),
+        ("ops", step("pause", "m0", "broken"), ""),
+        ("alice", resume("m0"), "denied"),
+        ("alice", step("lift", "m0", "night"), ""),
+        ("alice", reserve(Some("m0"), "broken", "me"), "denied"),
+        ("bob", reserve(Some("m2"), "mine", "me"), ""),
+        ("bob", resume("m2"), ""),
+        ("ops", reserve(None, "release", "me"), ""),
+        ("bob", reserve(Some("m2"), "mine", "me"), "busy"),
+    ] {
+        let reply = session_of(&daemon, who).request(json!({"op": "configure", "changes": [change]}));
+        assert_eq!(reply["error"].as_str().unwrap_or_default(), word, "{who}: {change}: {reply}");
+    }
+    assert_refused(&try_change(&daemon, &[reserve(Some("m2"), "mine", "me")]), "denied", "cannot verify");
 }
 
 /// The right is for names; `admin` does not include it, and others' settings are not shown.

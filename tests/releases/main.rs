@@ -12,6 +12,7 @@ mod flags;
 mod guests;
 mod hand_over;
 mod pages;
+mod pools_beside;
 mod programs;
 mod queue;
 mod ranges;

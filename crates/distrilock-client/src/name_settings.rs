@@ -1,5 +1,6 @@
 //! The settings of names: pools, hosts and pauses.
 
+use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use crate::client::Client;
@@ -76,7 +77,7 @@ impl Client {
         let (mut names, mut revision) = (Vec::<NameSettings>::new(), None);
         for _ in 0..PAGES_MAX {
             query.after = names.last().map(|last| last.name.clone());
-            let page: SettingsPage = self.ask(&RequestObject::from(&Op::Settings(query.clone().into()))).await?;
+            let Some(page) = self.whole_page(&query).await? else { continue };
             if revision.replace(page.revision).is_some_and(|before| before != page.revision) && !names.is_empty() {
                 names.clear();
                 continue;
@@ -92,9 +93,38 @@ impl Client {
         Err(RequestError::EndlessList { locks: names.len() })
     }
 
+    /// Reads a page, in pieces if its name is too large for one message. Returns `None` if the
+    /// settings change between two of them.
+    async fn whole_page(&self, query: &SettingsQuery) -> Result<Option<SettingsPage>, RequestError> {
+        let refusal = match self.settings_page(query.clone()).await {
+            Err(refusal @ RequestError::Refused { word: ErrorWord::Limit, .. }) => refusal,
+            page => return page.map(Some),
+        };
+        let mut page = match self.settings_page(SettingsQuery { part: Some(0), ..query.clone() }).await {
+            // A daemon of 0.4 knows no pieces, so it meant another limit.
+            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(refusal),
+            page => page?,
+        };
+        let (Some(parts), Some(whole)) = (page.parts, page.names.first_mut()) else { return Ok(Some(page)) };
+        if parts > PAGES_MAX as u64 {
+            return Err(RequestError::EndlessList { locks: 1 });
+        }
+        for part in 1..parts {
+            let query = SettingsQuery { name: Some(whole.name.clone()), part: Some(part), ..SettingsQuery::default() };
+            let mut next = self.settings_page(query).await?;
+            let Some(piece) = next.names.pop().filter(|_| next.revision == page.revision) else { return Ok(None) };
+            whole.members.extend(piece.members);
+            whole.pauses.extend(piece.pauses);
+        }
+        Ok(Some(page))
+    }
+
+    async fn settings_page(&self, query: SettingsQuery) -> Result<SettingsPage, RequestError> {
+        self.ask(&RequestObject::from(&Op::Settings(query.into()))).await
+    }
+
     /// Changes the settings of the lock directory: by all of these changes, or by none. Returns
-    /// once every daemon honours them, except those in [`Configured::unconfirmed`]. Send large
-    /// changes of one client one after the other, since they take several requests.
+    /// once every daemon honours them, except those in [`Configured::unconfirmed`].
     ///
     /// # Errors
     /// [`RequestError::Refused`] with the word `denied` without the right `configure`, with
@@ -120,8 +150,16 @@ impl Client {
     pub async fn configure(&self, changes: impl IntoIterator<Item = Change>) -> Result<Configured, RequestError> {
         let send = async |configure: Configure| self.ask(&RequestObject::from(&Op::Configure(configure.into()))).await;
         let (mut next, mut bytes) = (Configure::default(), 0);
-        for change in changes {
-            let more_bytes = serde_json::to_vec(&change).map_or(0, |text| text.len()) + 1;
+        let mut small = Vec::new();
+        changes.into_iter().for_each(|change| split(change, &mut small));
+        let (_alone, _beside_others);
+        if small.iter().map(item_bytes).sum::<usize>() > PART_BYTES_MAX {
+            _alone = self.handle.configuring.write().await;
+        } else {
+            _beside_others = self.handle.configuring.read().await;
+        }
+        for change in small {
+            let more_bytes = item_bytes(&change);
             if bytes + more_bytes > PART_BYTES_MAX && bytes > 0 {
                 let following = Configure { part: next.part + 1, ..Configure::default() };
                 send(Configure { more: true, ..std::mem::replace(&mut next, following) }).await?;
@@ -132,4 +170,41 @@ impl Client {
         }
         send(next).await
     }
+}
+
+/// The size of an item in a list of JSON.
+fn item_bytes(item: &impl Serialize) -> usize {
+    serde_json::to_vec(item).map_or(0, |text| text.len()) + 1
+}
+
+/// Appends a change, as several if its members do not fit into one request.
+fn split(change: Change, changes: &mut Vec<Change>) {
+    let is_large = item_bytes(&change) > PART_BYTES_MAX;
+    match change {
+        Change::Set { name, size, members, hosts } if is_large => {
+            changes.extend(chunks(members).into_iter().map(|members| Change::members(&name, members)));
+            changes.push(Change::Set { name, size, members: Vec::new(), hosts });
+        }
+        Change::Remove { name, members } if is_large && !members.is_empty() => {
+            changes.extend(chunks(members).into_iter().map(|members| Change::Remove { name: name.clone(), members }));
+        }
+        change => changes.push(change),
+    }
+}
+
+/// Divides items into lists of which two fit into a request. None is empty.
+fn chunks<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
+    let (mut chunks, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        let more_bytes = item_bytes(&item);
+        bytes += more_bytes;
+        match chunks.last_mut() {
+            Some(last) if bytes <= PART_BYTES_MAX / 3 => last.push(item),
+            _ => {
+                chunks.push(vec![item]);
+                bytes = more_bytes;
+            }
+        }
+    }
+    chunks
 }

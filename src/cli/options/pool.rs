@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -37,6 +37,16 @@ pub(crate) enum PoolVerb {
         #[arg(long, value_name = "HOSTS")]
         hosts: Vec<String>,
 
+        /// Which free member a job gets: with rotate, the one that has rested longest, as in a new
+        /// pool; with fixed, the first by name
+        #[arg(long, value_name = "ORDER", conflicts_with = "size")]
+        order: Option<MemberOrder>,
+
+        /// Pause a member after N failed jobs in a row, but never the last in service. 0 turns
+        /// that off
+        #[arg(long, value_name = "N", conflicts_with = "size", value_parser = |text: &str| human_values::number(text, &(0..=u32::MAX)))]
+        pause_after: Option<u32>,
+
         #[command(flatten)]
         reply: ReplyOptions,
 
@@ -46,7 +56,7 @@ pub(crate) enum PoolVerb {
 
         /// Members to add, each followed by its labels, as in: rig1 board=rpi4 rig2 board=rpi5.
         /// KEY= removes a label
-        #[arg(value_name = "MEMBER|KEY=VALUE", required_unless_present_any = ["size", "hosts"])]
+        #[arg(value_name = "MEMBER|KEY=VALUE", required_unless_present_any = ["size", "hosts", "order", "pause_after"])]
         members: Vec<String>,
     },
     /// List the pools, the hosts and the pauses
@@ -95,6 +105,13 @@ pub(crate) enum PoolVerb {
     },
 }
 
+/// In which order a pool grants its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum MemberOrder {
+    Rotate,
+    Fixed,
+}
+
 /// How the outcome of a change is printed.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct ReplyOptions {
@@ -113,8 +130,13 @@ pub(crate) struct PauseOptions {
 
     /// When the pause ends by itself: after a time such as 2h, at the next 08:00 or "08:00 UTC",
     /// "tomorrow 08:00", or at a date such as "2026-12-28 08:00". Default: at distrilock resume
-    #[arg(long, alias = "for", value_name = "TIME", value_parser = |text: &str| until(text, Timestamp::now(), &TimeZone::system()))]
+    #[arg(long, visible_alias = "for", value_name = "TIME", value_parser = |text: &str| until(text, Timestamp::now(), &TimeZone::system()))]
     pub(crate) until: Option<u64>,
+
+    /// Reserve it for those who may pass this pause: me, unix:USER, token:NAME or cert:NAME,
+    /// separated by commas
+    #[arg(long, value_name = "WHO", value_delimiter = ',')]
+    pub(crate) allow: Vec<String>,
 
     #[command(flatten)]
     pub(crate) what: PausedOptions,
@@ -141,7 +163,7 @@ pub(crate) struct PausedOptions {
     #[arg(value_name = "NAME|PATTERN", value_parser = name_or_pattern)]
     pub(crate) configured: NameOrPattern,
 
-    /// Only this member of the pool
+    /// Only this member of the pool, or several, separated by commas
     #[arg(value_name = "MEMBER")]
     pub(crate) member: Option<String>,
 }

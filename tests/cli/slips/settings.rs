@@ -150,3 +150,36 @@ fn files() {
         typed("for n in a b c d e f; do echo $n.size=1 | distrilock pool apply - & done | grep -c ^remove").prints("5"),
     ]);
 }
+
+/// Members with any name act as plain ones do, and advice quotes them.
+#[test]
+fn members_as_labs_name_them() {
+    check(["'Pixel 7'", "/dev/nvidia0"].map(|member| {
+        typed(&format!("distrilock pause {member} --reason broken"))
+            .given(&format!("distrilock pool set rig {member}"))
+            .prints(" of rig is paused")
+            .then(typed("distrilock resume rig").says("stays paused"))
+            .then(advice("distrilock resume"))
+            .then(typed("distrilock pool ls").never("paused"))
+            .then(typed(&format!("distrilock pool rm {member}")).says("stays in it"))
+            .then(advice("distrilock pool rm").prints("no size"))
+    }));
+    check([typed("distrilock pool set rig 'rig1 rig2'")
+        .says("the name of one member")
+        .then(typed("distrilock pool set rig rig3 plc:S7").says("plc:S7=true"))
+        .then(typed("distrilock pool set rgi --order fixed").says("did you mean rig?"))]);
+}
+
+/// A reservation that would not let somebody pass says so.
+#[test]
+fn reservations() {
+    check([typed("distrilock pause rig2 --reason a --allow alice")
+        .given(RIG)
+        .status(64)
+        .says("unix:USER")
+        .then(typed("distrilock pause rig2 --reason a --allow unix:no-such-user").says("has no user"))
+        .then(typed("distrilock pause rig2 --reason b --allow unix:$(id -u)").says("cannot use rig2 of rig"))
+        .then(is_paused("--pool rig"))
+        .then(typed("distrilock resume rig2 --reason a").status(1).says("reserved for unix:"))
+        .then(runs("--pool rig"))]);
+}

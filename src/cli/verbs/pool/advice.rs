@@ -22,6 +22,12 @@ pub(super) fn argument(name: &str) -> String {
     shell::word(&typed).into_owned()
 }
 
+/// The member that somebody may have meant by a lock's name, which encodes a path or a text.
+pub(super) fn member_named(name: &str) -> String {
+    let shown = shown(name);
+    shown.strip_prefix(TEXT_PREFIX).unwrap_or(&shown).to_owned()
+}
+
 /// Whether a pool lists a member.
 pub(super) fn has_member(pool: &NameSettings, member: &str) -> bool {
     pool.members.binary_search_by(|it| it.name.as_str().cmp(member)).is_ok()

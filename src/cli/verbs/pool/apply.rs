@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::advice::warn;
-use super::change::{failure, is_unknown_change, report};
+use super::change::{failure, failure_of_pools, is_unknown_change, report};
 use super::file::{self, FileError};
 use super::members::Additions;
 use super::table;
@@ -18,6 +18,7 @@ use crate::cli::text::output::{escaped, print};
 use crate::limits::SETTINGS_BYTES_MAX;
 use distrilock_client::text::decoded;
 use distrilock_client::{Change, Client, ErrorWord, NameSettings, PoolMember, RequestError};
+use distrilock_protocol::pool::natural_order;
 
 /// How often the settings are compared again because somebody else has changed them.
 const RETRIES_MAX: usize = 50;
@@ -44,7 +45,7 @@ pub(super) async fn apply(
 ) -> Result<u8, CommandError> {
     let send = async |revision: Option<u64>| {
         let first = [Change::clear()].into_iter().chain(revision.map(Change::if_revision));
-        client.configure(first.chain(wanted.iter().map(file::change))).await
+        client.configure(first.chain(wanted.iter().flat_map(file::changes))).await
     };
     let mut retries = 0..RETRIES_MAX;
     loop {
@@ -71,7 +72,7 @@ pub(super) async fn apply(
             Err(error) if is_unknown_change(&error) => send(None).await,
             done => done,
         };
-        let status = report(&done.map_err(failure(client))?, reply, said)?;
+        let status = report(&done.map_err(failure_of_pools(client))?, reply, said)?;
         additions.warn(client).await;
         return Ok(status);
     }
@@ -96,13 +97,15 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings]) -> String {
             [None, Some(new)] => format!("add {name}: {new}"),
             [Some(old), None] => format!("remove {name}: {old}"),
             [Some(old), Some(new)] if old != new => format!("change {name}: {new} (was {old})"),
-            [_, Some(new)] if sides[0].map(file::change) != sides[1].map(file::change) => {
+            [_, Some(new)] if sides[0].map(|it| &it.members) != sides[1].map(|it| &it.members) => {
                 format!("change {name}: {new}")
             }
             _ => continue,
         });
         let members = sides.map(|side| side.into_iter().flat_map(|it| &it.members).map(|it| (&it.name, it)));
-        lines.extend(paired(members).into_values().filter_map(member_line));
+        let mut members = Vec::from_iter(paired(members));
+        members.sort_by(|one, other| natural_order(one.0, other.0));
+        lines.extend(members.into_iter().filter_map(|(_, sides)| member_line(sides)));
     }
     if lines.is_empty() {
         lines.push("nothing to change".to_owned());

@@ -61,6 +61,21 @@ pub(super) fn is_unknown_change(error: &RequestError) -> bool {
     matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
 }
 
+/// Wraps the failure of valid changes of pools, which a daemon of 0.4 may not know, for `map_err`.
+pub(super) fn failure_of_pools(client: &Client) -> impl Fn(RequestError) -> CommandError {
+    |error| {
+        let says = |part: &str| is_unknown_change(&error) && error.to_string().contains(part);
+        let lacks = if says("'s name") {
+            "knows only plain names of members and labels"
+        } else if says("policy") {
+            "knows no order of members, nor pauses after failures"
+        } else {
+            return failure(client)(error);
+        };
+        SettingsError::Unsupported(client.server().clone(), lacks).into()
+    }
+}
+
 /// Prints the outcome of a change, for people as the escaped text `said`. Returns the exit status.
 pub(super) fn report(done: &Configured, reply: ReplyOptions, said: String) -> Result<u8, CommandError> {
     let text = match reply.json {

@@ -2,13 +2,16 @@
 //! and go between two commits, and a file from git must not lift or revive one.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
 
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use clap::ValueEnum;
+use toml::de::DeTable;
 
 use super::advice::warn;
-use crate::cli::options::pool::one_name;
+use super::file_members::members;
+use super::file_values::{Mistake, QUOTE_DOTS, Value, each, mistake, scalar, words};
+use super::table::in_order;
+use crate::cli::options::pool::{MemberOrder, one_name};
 use distrilock_client::{Change, NameSettings, PoolMember};
 use distrilock_protocol::limits::NAME_SETTINGS_BYTES_MAX;
 
@@ -21,8 +24,6 @@ const END: &str = "# end of export\n";
 /// What follows the first line. Exports of 0.4 begin with it.
 const HEADER: &str = "# The pools and hosts of a distrilock directory, for: distrilock pool apply FILE\n\
                       # Pauses are not kept here, and applying this file leaves them as they are.\n";
-
-const QUOTE_DOTS: &str = "a name with a dot needs quotes, as in \"backup.db\"";
 
 /// Why a file cannot be applied.
 #[derive(Debug, thiserror::Error)]
@@ -37,20 +38,13 @@ pub(super) enum FileError {
     Read(#[from] std::io::Error),
 }
 
-/// A mistake, at a byte of the file.
-struct Mistake(usize, String);
-
-type Value<'a> = Spanned<DeValue<'a>>;
-
-fn mistake<T>(at: &Spanned<T>, what: impl Display) -> Mistake {
-    Mistake(at.span().start, what.to_string())
-}
-
 /// The file for these settings.
 pub(super) fn write(names: &[NameSettings]) -> String {
     let mut text = format!("{BEGIN}{HEADER}");
     // Writing to memory cannot fail.
-    for NameSettings { name, size, members, hosts, .. } in names.iter().filter(|it| it.is_defined()) {
+    for NameSettings { name, size, members, hosts, fixed_order, pause_after, .. } in
+        names.iter().filter(|it| it.is_defined())
+    {
         let _ = writeln!(text, "\n[{}]", key(name));
         if let Some(size) = size {
             let _ = writeln!(text, "size = {size}");
@@ -59,7 +53,13 @@ pub(super) fn write(names: &[NameSettings]) -> String {
             let _ =
                 writeln!(text, "hosts = [{}]", hosts.iter().map(|host| quoted(host)).collect::<Vec<_>>().join(", "));
         }
-        for PoolMember { name, labels, .. } in members {
+        if *fixed_order {
+            text.push_str("order = \"fixed\"\n");
+        }
+        if let Some(count) = pause_after {
+            let _ = writeln!(text, "pause_after = {count}");
+        }
+        for PoolMember { name, labels, .. } in in_order(members) {
             let labels: Vec<_> =
                 labels.iter().map(|(name, value)| format!(" {} = {}", key(name), quoted(value))).collect();
             let space = if labels.is_empty() { "" } else { " " };
@@ -126,10 +126,12 @@ fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
         let table =
             table.ok_or_else(|| mistake(written, "each name is a table, as in [licence], with its settings below"))?;
         let settings = settings(&name, table)?;
-        change(&settings).check().map_err(|error| mistake(written, error))?;
-        if serde_json::to_vec(&(&settings.members, &settings.hosts)).is_ok_and(|it| it.len() > NAME_SETTINGS_BYTES_MAX)
-        {
-            return Err(mistake(written, format!("a name has at most {NAME_SETTINGS_BYTES_MAX} bytes of settings")));
+        changes(&settings).iter().try_for_each(Change::check).map_err(|error| mistake(written, error))?;
+        if settings.size.is_some() && settings.has_policy() {
+            return Err(mistake(written, "order and pause_after are for a pool with members, not with a size"));
+        }
+        if serde_json::to_vec(&settings.hosts).is_ok_and(|it| it.len() > NAME_SETTINGS_BYTES_MAX) {
+            return Err(mistake(written, format!("a name has at most {NAME_SETTINGS_BYTES_MAX} bytes of hosts")));
         }
         if names.insert(name, (written, settings)).is_some() {
             return Err(mistake(written, "this name is in the file twice"));
@@ -148,9 +150,12 @@ fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
 }
 
 /// What gives a name without settings these ones.
-pub(super) fn change(settings: &NameSettings) -> Change {
-    let NameSettings { name, size, members, hosts, .. } = settings.clone();
-    Change::Set { name, size, members, hosts: (!hosts.is_empty()).then_some(hosts) }
+pub(super) fn changes(settings: &NameSettings) -> Vec<Change> {
+    let NameSettings { name, size, members, hosts, fixed_order, pause_after, .. } = settings.clone();
+    let policy =
+        [fixed_order.then(|| Change::fixed_order(&name, true)), pause_after.map(|it| Change::pause_after(&name, it))];
+    let set = Change::Set { name, size, members, hosts: (!hosts.is_empty()).then_some(hosts) };
+    [set].into_iter().chain(policy.into_iter().flatten()).collect()
 }
 
 fn settings(name: &str, table: &DeTable<'_>) -> Result<NameSettings, Mistake> {
@@ -165,35 +170,27 @@ fn settings(name: &str, table: &DeTable<'_>) -> Result<NameSettings, Mistake> {
             }
             "hosts" => settings.hosts = hosts(name, value)?,
             "members" => settings.members = members(name, value)?,
+            "order" => {
+                let order = scalar(value).and_then(|order| MemberOrder::from_str(order.trim(), true).ok());
+                let order = order.ok_or_else(|| mistake(value, "the order is \"rotate\" or \"fixed\""))?;
+                settings.fixed_order = order == MemberOrder::Fixed;
+            }
+            "pause_after" | "pause-after" => {
+                let count = scalar(value).and_then(|count| count.trim().parse::<u32>().ok());
+                let count =
+                    count.ok_or_else(|| mistake(value, "this is a number of failed jobs, as in pause_after = 3"))?;
+                settings.pause_after = (count > 0).then_some(count);
+            }
             other => {
                 let hint = if value.get_ref().is_table() { format!("; {QUOTE_DOTS}") } else { String::new() };
-                return Err(mistake(key, format!("{other:?} is none of size, members, hosts{hint}")));
+                return Err(mistake(
+                    key,
+                    format!("{other:?} is none of size, members, hosts, order, pause_after{hint}"),
+                ));
             }
         }
     }
     Ok(settings)
-}
-
-/// A number stays as it is written, so that a version 3.10 does not become 3.1.
-fn scalar(value: &Value<'_>) -> Option<String> {
-    match value.get_ref() {
-        DeValue::String(text) => Some(text.to_string()),
-        DeValue::Integer(number) => Some(number.to_string()),
-        DeValue::Float(number) => Some(number.as_str().to_owned()),
-        DeValue::Boolean(truth) => Some(truth.to_string()),
-        DeValue::Datetime(moment) => Some(moment.to_string()),
-        DeValue::Array(_) | DeValue::Table(_) => None,
-    }
-}
-
-/// The values of an array, or the one value.
-fn each<'a, 'i>(value: &'a Value<'i>) -> &'a [Value<'i>] {
-    value.get_ref().as_array().map_or(std::slice::from_ref(value), |array| &array[..])
-}
-
-/// The words of a list, as it is also written for `--only-on`.
-pub(super) fn words(list: &str) -> impl Iterator<Item = &str> {
-    list.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';')).filter(|word| !word.is_empty())
 }
 
 fn hosts(name: &str, value: &Value<'_>) -> Result<Vec<String>, Mistake> {
@@ -218,71 +215,6 @@ fn hosts(name: &str, value: &Value<'_>) -> Result<Vec<String>, Mistake> {
     Ok(hosts)
 }
 
-/// Members are a table of their labels, an array of their names, or an array of tables that have a
-/// `name`.
-fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, Mistake> {
-    const FORM: &str = "a member is written as in: members.rig1 = { board = \"rpi4\" }";
-    let mut found = Vec::new();
-    match value.get_ref() {
-        DeValue::Table(table) => {
-            for (member, labels) in table {
-                let table = labels.get_ref().as_table().ok_or_else(|| mistake(labels, FORM))?;
-                found.push((labels, labelled(member.get_ref(), table)?));
-            }
-        }
-        _ => {
-            for entry in each(value) {
-                let Some(table) = entry.get_ref().as_table() else {
-                    let list = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
-                    let names = if value.get_ref().is_array() { vec![list.trim()] } else { member_names(&list) };
-                    found.extend(
-                        names
-                            .into_iter()
-                            .filter(|name| !name.is_empty())
-                            .map(|member| (entry, PoolMember::new(member))),
-                    );
-                    continue;
-                };
-                let member =
-                    table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
-                let mut member = labelled(&member, table)?;
-                member.labels.remove("name");
-                found.push((entry, member));
-            }
-        }
-    }
-    let mut members = BTreeMap::new();
-    for (at, member) in found {
-        Change::members(name, [member.clone()]).check().map_err(|error| mistake(at, error))?;
-        if let Some(twice) = members.insert(member.name.clone(), member) {
-            return Err(mistake(at, format!("the member {} is listed twice", twice.name)));
-        }
-    }
-    Ok(members.into_values().collect())
-}
-
-/// The members in one text. Spaces separate them only if nothing else does, and if the words are
-/// alike: "Pixel 7" is one name.
-fn member_names(list: &str) -> Vec<&str> {
-    let numbers = words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
-    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers) {
-        return list.split([',', ';', '\n']).map(str::trim).collect();
-    }
-    words(list).collect()
-}
-
-fn labelled(name: &str, labels: &DeTable<'_>) -> Result<PoolMember, Mistake> {
-    let mut member = PoolMember::new(name);
-    for (key, value) in labels {
-        let wrong = || mistake(key, format!("the value of a label is one text or number; {QUOTE_DOTS}"));
-        let value = scalar(value).ok_or_else(wrong)?;
-        if !value.is_empty() {
-            member = member.label(&**key.get_ref(), value);
-        }
-    }
-    Ok(member)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -302,6 +234,15 @@ mod tests {
             assert_eq!(write(&read(text).unwrap()), format!("{BEGIN}{HEADER}{exported}\n{END}"), "{text}");
         }
         assert_eq!(read(&write(&[])).unwrap(), []);
+    }
+
+    /// A space does not split a member's name where it belongs to it.
+    #[test]
+    fn names_with_spaces() {
+        for (list, first) in [("['Pixel 7']", "Pixel 7"), ("'Pixel 7'", "Pixel 7"), ("'iPad Air, iPhone'", "iPad Air")]
+        {
+            assert_eq!(read(&format!("a.members = {list}")).unwrap()[0].members[0].name, first);
+        }
     }
 
     /// Wherever an export is cut, it is refused. Additions, exports of 0.4 and files that were
@@ -333,7 +274,7 @@ mod tests {
             ("[a]\nsize = 8\n[b", "line 3: "),
             (
                 "\n[backup.db]\nsize = 1",
-                "line 2: \"db\" is none of size, members, hosts; a name with a dot needs quotes",
+                "line 2: \"db\" is none of size, members, hosts, order, pause_after; a name with a dot needs quotes",
             ),
             ("[a]\nsize = 0", "line 2: a size is 1 to"),
             ("[a]\nsize = 1.5", "line 2: a size is a whole number"),
@@ -341,11 +282,15 @@ mod tests {
             ("size = 8", "line 1: each name is a table"),
             ("[a]\nsize = 1\nmembers = ['x']", "line 1: a pool has a size or members"),
             ("[a]\nmembers = ['x',\n'x']", "line 3: the member x is listed twice"),
-            ("[a.members]\nx = {}\ny = { 'a-b' = 1 }", "line 3: \"a-b\" is not a label's name"),
-            ("[a]\nmembers = ['Pixel 7']", "line 2: \"Pixel 7\" is not a member's name"),
+            ("[a.members]\nx = {}\ny = { 'a b' = 1 }", "line 3: \"a b\" is not a label's name"),
             ("[a]\nmembers = ['x,y']", "line 2: \"x,y\" is not a member's name"),
-            ("[a]\nmembers = 'Pixel 7'", "line 2: \"Pixel 7\" is not a member's name"),
-            ("[a]\nmembers = 'iPad Air, iPhone'", "line 2: \"iPad Air\" is not a member's name"),
+            ("[a]\nmembers.'x ' = {}", "line 2: \"x \" is not a member's name"),
+            ("[a]\nmembers.x = ['5G']", "line 2: \"5G\" is not a label's name"),
+            ("[a]\nmembers.x = 'os=1 os=2'", "line 2: the label \"os\" has two values"),
+            ("[a.members]\nx = {}\norder = 'fixed'", "line 3: a member is written as in"),
+            ("[a]\norder = 'random'", "line 2: the order is"),
+            ("[a]\npause_after = -1", "line 2: this is a number"),
+            ("[a]\nsize = 2\npause_after = 1", "line 1: order and pause_after are for"),
             ("[a]\nhosts = []", "line 2: the list of hosts is empty"),
             ("[a]\nhosts = ['web[12]']", "line 2: \"web[12]\" is not a host"),
             ("[a]\nhosts = ['@b']", "line 1: the hosts include @b"),

@@ -10,7 +10,7 @@ use crate::cli::lock::lists;
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
-use distrilock_client::{Client, NameSettings};
+use distrilock_client::{Client, NameSettings, shell};
 
 /// How devices are called that each host numbers for itself, before the number and in lower case.
 const LOCAL_DEVICES: [&str; 9] = ["", "gpu", "cuda", "nvidia", "card", "cpu", "slot", "ttyusb", "ttyacm"];
@@ -50,7 +50,11 @@ impl<'a> Additions<'a> {
         let found = self.moves_in_use(client).await.0.into_iter().find(|it| !is_local(&it.member));
         let Some(Move { member, from, to }) = found else { return Ok(()) };
         let advice = match is_listed(&self.before, &from, &member) {
-            true => format!("; to keep further jobs off it: {DISTRILOCK} pool rm {} {member}", argument(&from)),
+            true => format!(
+                "; to keep further jobs off it: {DISTRILOCK} pool rm {} {}",
+                argument(&from),
+                shell::word(&member)
+            ),
             false => String::new(),
         };
         Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })
@@ -83,6 +87,9 @@ impl<'a> Additions<'a> {
                 shown(&other.name),
                 shown(&to.name)
             ));
+        }
+        if let Some(member) = self.added.keys().find(|member| looks_like_several(member)) {
+            warn(&format!("{member:?} is taken as the name of one member; to add several, name each by itself"));
         }
         let is_changed =
             |pool: &&NameSettings| self.before.get(&*pool.name).is_none_or(|it| it.members != pool.members);
@@ -139,10 +146,17 @@ pub(super) fn stem(name: &str) -> &str {
     name.split(|c: char| c.is_ascii_digit()).next().unwrap_or(name)
 }
 
+/// Whether a name looks like a list, or like a pattern that no shell has expanded.
+fn looks_like_several(member: &str) -> bool {
+    let is_series = member.contains(' ') && member.split_whitespace().all(|word| stem(word) == stem(member));
+    is_series || member.contains(['*', '?', '{', ';', '$']) || member.ends_with(']')
+}
+
 /// Whether each host may have its own device of this name, such as `0` or `gpu1`.
 fn is_local(member: &str) -> bool {
-    let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_']);
-    LOCAL_DEVICES.iter().any(|known| known.eq_ignore_ascii_case(kind))
+    let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', ':']);
+    let is_of_host = ["/dev/", "localhost:", "127.0.0.1:"].iter().any(|start| member.starts_with(start));
+    (is_of_host && !member.contains("/by-id/")) || LOCAL_DEVICES.iter().any(|known| known.eq_ignore_ascii_case(kind))
 }
 
 /// Whether a member's name probably means the same device in two pools.
@@ -153,11 +167,11 @@ fn is_one_device(member: &str, one: &NameSettings, other: &NameSettings) -> bool
     one.hosts.iter().any(|host| other.hosts.iter().any(|it| it.eq_ignore_ascii_case(host)))
 }
 
-/// A job's environment has the keys of labels in capitals, while `--where` minds their case.
+/// A job's environment has the keys of labels in capitals and with `_` for punctuation.
 fn warn_of_labels(pool: &NameSettings) {
     let mut variables = BTreeMap::new();
     for key in pool.members.iter().flat_map(|member| member.labels.keys()).collect::<BTreeSet<_>>() {
-        let upper = key.to_ascii_uppercase();
+        let upper = key.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         if let Some(other) = variables.insert(upper.clone(), key) {
             warn(&format!(
                 "the labels {other} and {key} of {} differ for --where, but both become DISTRILOCK_MEMBER_{upper}; rename one",

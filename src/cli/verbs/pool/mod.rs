@@ -4,6 +4,8 @@ mod advice;
 mod apply;
 mod change;
 mod file;
+mod file_members;
+mod file_values;
 mod members;
 pub(super) mod pause;
 pub(super) mod resume;
@@ -19,10 +21,10 @@ use crate::cli::lock::connect::ask;
 use crate::cli::options::ServerOptions;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{NamePattern, exact_names, is_chosen, shown};
-use crate::cli::options::pool::{PoolOptions, PoolVerb};
+use crate::cli::options::pool::{MemberOrder, PoolOptions, PoolVerb};
 use crate::cli::status;
 use crate::cli::text::output::{json_line, print};
-use advice::{argument, pools_of, suggestion, warn};
+use advice::{argument, member_named, pools_of, suggestion, warn};
 use apply::{apply, read};
 use change::{SettingsError, failure};
 use distrilock_client::{Change, Client, NameSettings};
@@ -30,22 +32,27 @@ use set::{change_one, members_of};
 
 /// Does what the verb after `pool` says.
 pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    let change = |change: Change, reply| {
+    let change = |change: Change, policy: Vec<Change>, reply| {
         change.check().map_err(SettingsError::from)?;
-        ask(servers, async |client| change_one(client, change, reply).await)
+        ask(servers, async |client| change_one(client, change, policy, reply).await)
     };
     match &options.verb {
-        PoolVerb::Set { size, hosts: lists, reply, configured, members } => {
-            let hosts: Vec<String> = lists.iter().flat_map(|list| file::words(list)).map(str::to_owned).collect();
+        PoolVerb::Set { size, hosts: lists, order, pause_after, reply, configured, members } => {
+            let hosts: Vec<String> =
+                lists.iter().flat_map(|list| file_values::words(list)).map(str::to_owned).collect();
             if hosts.is_empty() && !lists.is_empty() {
                 return Err(SettingsError::NoHosts.into());
             }
             let (name, hosts) = (configured.clone(), (!hosts.is_empty()).then_some(hosts));
-            change(Change::Set { name, size: *size, members: members_of(members)?, hosts }, *reply)
+            let order = order.map(|order| Change::fixed_order(&name, order == MemberOrder::Fixed));
+            let policy = order.into_iter().chain(pause_after.map(|count| Change::pause_after(&name, count))).collect();
+            change(Change::Set { name, size: *size, members: members_of(members)?, hosts }, policy, *reply)
         }
-        PoolVerb::Rm { hosts: true, reply, configured, .. } => change(Change::hosts(configured, [""; 0]), *reply),
+        PoolVerb::Rm { hosts: true, reply, configured, .. } => {
+            change(Change::hosts(configured, [""; 0]), Vec::new(), *reply)
+        }
         PoolVerb::Rm { reply, configured, members, .. } => {
-            change(Change::Remove { name: configured.clone(), members: members.clone() }, *reply)
+            change(Change::Remove { name: configured.clone(), members: members.clone() }, Vec::new(), *reply)
         }
         PoolVerb::Ls { json, configured } => ask(servers, async |client| {
             let names = chosen(client, configured).await?;
@@ -86,7 +93,7 @@ fn warn_of_missing(name: &str, all: &[NameSettings]) {
     let see = |what: &str, other: &str| {
         warn(&format!("{} is {what} {}; see: {DISTRILOCK} pool ls {}", shown(name), shown(other), argument(other)));
     };
-    pools_of(all, name).iter().for_each(|pool| see("a member of the pool", &pool.name));
+    pools_of(all, &member_named(name)).iter().for_each(|pool| see("a member of the pool", &pool.name));
     for pattern in all.iter().filter(|it| it.name != name && name_pattern::matches(&it.name, name)) {
         see("paused by the pattern", &pattern.name);
     }

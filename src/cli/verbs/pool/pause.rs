@@ -3,47 +3,106 @@
 use std::path::Path;
 
 use super::advice::{pools_of, suggestion, warn};
-use super::change::{SettingsError, failure, is_unknown_change, report};
+use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
 use super::target::{Target, bare_name};
+use crate::base::name_pattern;
 use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
 use crate::cli::options::paths::split_pattern;
 use crate::cli::options::pool::PauseOptions;
 use crate::cli::text::output::escaped;
 use crate::cli::text::pause;
-use distrilock_client::{Change, Client, NameSettings, Pause, TEXT_PREFIX};
+use distrilock_client::{Change, Client, Configured, NameSettings, Pause, TEXT_PREFIX, names, shell};
 use distrilock_protocol::v1::is_pattern;
 
 /// Pauses a name, a pattern or a member.
 pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions) -> Result<u8, CommandError> {
     let all = client.settings().await.map_err(failure(client))?;
     let (targets, reason) = (targets(options, &all)?, &options.reason);
-    let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, reason, options.until));
-    // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
-    let probe = Change::lift(targets[0].name, targets[0].member, reason);
-    let (done, stacks) = match client.configure([probe].into_iter().chain(pauses())).await {
-        Err(error) if is_unknown_change(&error) => {
-            if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, &all)) {
-                return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
-            }
-            (client.configure(pauses()).await, false)
-        }
-        done => (done, true),
+    let (done, stacks) = match options.allow.is_empty() {
+        true => send_pauses(client, &targets, options, &all).await?,
+        false => (send_reservations(client, &targets, options).await?, true),
     };
+    let allowed: Vec<_> = options.allow.iter().map(|who| if who == Change::ME { "you" } else { who }).collect();
+    let state =
+        if allowed.is_empty() { "paused".to_owned() } else { format!("reserved for {}", allowed.join(" and ")) };
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
     let mut lines = Vec::new();
     for target in &targets {
-        lines.push(format!("{target} is paused until {until}"));
+        lines.push(format!("{target} is {state} until {until}"));
         lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
             true => format!("it also stays {}", pause::describe(old)),
             false => format!("before, it was {}", pause::describe(old)),
         }));
     }
     let said = lines.iter().map(|line| escaped(line) + "\n").collect();
-    let status = report(&done.map_err(failure(client))?, options.what.reply, said)?;
+    let status = report(&done, options.what.reply, said)?;
     warn_of_name(&options.what.configured.typed, &all);
     warn_of_members(targets[0], reason, &all);
+    if !options.allow.is_empty() {
+        options.allow.iter().for_each(|who| warn_of_identity(who));
+        warn_of_other_pauses(&targets, reason, &client.pauses().await.unwrap_or_default());
+    }
     Ok(status)
+}
+
+/// Returns the outcome, and whether the daemon's pauses stack.
+async fn send_pauses(
+    client: &Client,
+    targets: &[Target<'_>],
+    options: &PauseOptions,
+    all: &[NameSettings],
+) -> Result<(Configured, bool), CommandError> {
+    let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, &options.reason, options.until));
+    // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
+    let probe = Change::lift(targets[0].name, targets[0].member, &options.reason);
+    match client.configure([probe].into_iter().chain(pauses())).await {
+        Err(error) if is_unknown_change(&error) => {}
+        done => return Ok((done.map_err(failure(client))?, true)),
+    }
+    if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, all)) {
+        return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
+    }
+    Ok((client.configure(pauses()).await.map_err(failure_of_pools(client))?, false))
+}
+
+async fn send_reservations(
+    client: &Client,
+    targets: &[Target<'_>],
+    options: &PauseOptions,
+) -> Result<Configured, CommandError> {
+    let reserve = |it: &Target<'_>| Change::reserve(it.name, it.member, &options.reason, options.until, &options.allow);
+    reserve(&targets[0]).check().map_err(SettingsError::from)?;
+    match client.configure(targets.iter().map(reserve)).await {
+        Err(error) if is_unknown_change(&error) => {
+            Err(SettingsError::Unsupported(client.server().clone(), "knows no reservations").into())
+        }
+        done => done.map_err(failure(client)),
+    }
+}
+
+/// Warns of an identity that probably nobody has.
+fn warn_of_identity(who: &str) {
+    let user = who.strip_prefix("unix:").filter(|user| user.parse::<u32>().is_err());
+    if is_pattern(who) {
+        warn(&format!("--allow has no wildcards, so {who} matches only itself"));
+    } else if let Some(user) = user.filter(|user| matches!(names::user(user), Ok(None))) {
+        warn(&format!("this host has no user {user}; only a user of that name on another host can pass"));
+    }
+}
+
+/// Warns if another pause keeps out somebody whom the new reservation allows.
+fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSettings]) {
+    let covering = paused.iter().filter(|it| name_pattern::matches(&it.name, targets[0].name));
+    let of_name: Vec<_> = covering.flat_map(|it| it.pauses_of(None)).collect();
+    for target in targets {
+        let pauses = target.pauses(paused);
+        for who in pauses.iter().filter(|it| it.reason == reason).flat_map(|it| &it.allow) {
+            if let Some(other) = pauses.iter().chain(of_name.iter().copied()).find(|it| !it.allow.contains(who)) {
+                return warn(&format!("{who} cannot use {target} while it is also {other}"));
+            }
+        }
+    }
 }
 
 /// What to pause. The name of a member means the member, and the lock of that name as well.
@@ -51,16 +110,22 @@ fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec
     let mut targets = Target::named(&options.what, all)?;
     // Locks are known by the path without links, and one entry is easier to resume than two.
     if options.what.configured.typed.starts_with('/') {
-        targets.truncate(1);
+        let real = targets[0].name;
+        targets.retain(|it| it.name == real);
     }
     if let Some(member) = bare_name(&options.what, all) {
         let members: Vec<_> = pools_of(all, member).iter().map(|pool| Target::new(&pool.name, Some(member))).collect();
         if members.len() > 1 {
             let until = options.until.map(|at_ms| format!(" --until '{}'", pause::moment(at_ms))).unwrap_or_default();
-            let command = |it: &Target<'_>| it.command(&format!("pause{until}"), Some(&options.reason));
+            let allow: String = options.allow.iter().flat_map(|who| [" --allow ".into(), shell::word(who)]).collect();
+            let command = |it: &Target<'_>| it.command(&format!("pause{until}{allow}"), Some(&options.reason));
             let commands: String = members.iter().map(|it| escaped(&command(it)) + "\n").collect();
             let commands = format!("{commands}or write {TEXT_PREFIX}{member} for the lock of that name");
             return Err(SettingsError::Ambiguous { member: member.to_owned(), commands });
+        }
+        // The right `reserve` does not cover the lock.
+        if !members.is_empty() && !options.allow.is_empty() {
+            return Ok(members);
         }
         targets.splice(..0, members);
     }

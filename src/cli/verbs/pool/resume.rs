@@ -1,11 +1,13 @@
 //! `distrilock resume`.
 
+use std::collections::BTreeSet;
+
 use super::advice::{has_member, is_typo, warn};
 use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
 use crate::base::name_pattern::matches;
 use crate::cli::error::CommandError;
-use crate::cli::options::pool::{PausedOptions, ResumeOptions};
+use crate::cli::options::pool::{PausedOptions, ResumeOptions, one_name};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::pause::describe;
@@ -20,7 +22,9 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     let reason = options.reason.as_deref();
     let all = client.settings().await.map_err(failure(client))?;
     let named = Target::named(&options.what, &all)?;
-    let targets: Vec<_> = named.iter().copied().chain(implied(&options.what, named[0], &all)).collect();
+    let implied = named.iter().filter_map(|it| implied(&options.what, *it, &all));
+    let mut seen = BTreeSet::new();
+    let targets: Vec<_> = named.iter().copied().chain(implied).filter(|it| seen.insert(*it)).collect();
     let done = send(client, &targets, reason, &all).await?;
     let status = report(&done, options.what.reply, outcome(&targets, reason, &all))?;
     let left = client.pauses().await.map_err(failure(client))?;
@@ -28,16 +32,17 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     // From another directory, a relative pattern misses the paths that it has paused.
     let elsewhere = format!("/{}", options.what.configured.typed);
     let is_meant = |other: Target<'_>| {
-        (done.changed == 0 && !is_paused && named.iter().any(|it| is_related(*it, other)))
+        (done.changed == 0 && !is_paused && named.iter().take(RELATED_MAX).any(|it| is_related(*it, other)))
             || (elsewhere[1..].contains('/') && other.name.ends_with(&elsewhere))
     };
     for (other, pause) in each_pause(&left).filter(|(other, _)| is_meant(*other)).take(RELATED_MAX) {
         warn(&format!("{other} stays {pause}; to end that: {}", command(other, pause, &left)));
     }
-    if let (0, Some(member)) = (done.changed, named[0].member)
-        && !named[0].settings(&all).is_some_and(|pool| has_member(pool, member))
-    {
-        warn(&format!("{} has no member {member}", Target::new(named[0].name, None)));
+    for target in named.iter().filter(|it| done.changed == 0 || it.pauses(&all).is_empty()) {
+        if let Some(member) = target.member.filter(|it| !target.settings(&all).is_some_and(|pool| has_member(pool, it)))
+        {
+            warn(&format!("{} has no member {member}", Target::new(target.name, None)));
+        }
     }
     // Whoever resumes a pattern does not ask whether one lock is free of pauses.
     let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
@@ -48,11 +53,11 @@ fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)
     all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
 }
 
-/// What is resumed with the first name on the command line. `pause rig2` pauses a member and the
+/// What is resumed with a name on the command line. `pause rig2` pauses a member and the
 /// lock of its name, and either way to resume the member ends both.
 fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
     if let Some(member) = named.member {
-        let lock = Target::new(member, None);
+        let lock = Target::new(&Target::new(&one_name(member).ok()?, None).settings(all)?.name, None);
         let is_joint = |pause: &Pause| named.pauses(all).iter().any(|it| it.since_unix_ms == pause.since_unix_ms);
         return (!lock.pauses(all).is_empty() && lock.pauses(all).iter().all(is_joint)).then_some(lock);
     }
@@ -71,6 +76,10 @@ async fn send(
     reason: Option<&str>,
     all: &[NameSettings],
 ) -> Result<Configured, CommandError> {
+    // The right `reserve` does not cover the lock that is called like a member.
+    let has_members = targets.iter().any(|it| it.member.is_some());
+    let targets: Vec<_> =
+        targets.iter().filter(|it| !has_members || it.member.is_some() || !it.pauses(all).is_empty()).collect();
     if let Some(reason) = reason {
         match client.configure(targets.iter().map(|it| Change::lift(it.name, it.member, reason))).await {
             Err(error) if is_unknown_change(&error) => {}
@@ -101,9 +110,14 @@ fn outcome(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -
 /// Names each pause that still applies to one of the targets. Returns whether there is any.
 async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameSettings]) -> bool {
     let mut is_paused = false;
+    let (all, mut names) = (BTreeSet::from_iter(targets.iter().copied()), targets.to_vec());
+    names.dedup_by_key(|it| it.name);
     for (owner, pause) in each_pause(left) {
-        let applies = |it: &&Target<'_>| owner == **it || (owner.member.is_none() && matches(owner.name, it.name));
-        let Some(target) = targets.iter().find(applies) else { continue };
+        let target = match owner.member {
+            Some(_) => all.get(&owner),
+            None => names.iter().find(|it| owner.name == it.name || matches(owner.name, it.name)),
+        };
+        let Some(target) = target else { continue };
         let mut pause = pause.clone();
         pause.pattern = (owner.name != target.name).then(|| owner.name.to_owned());
         let (who, command) = (Target::new(target.name, owner.member), command(owner, &pause, left));

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::advice::{argument, has_member, pools_of, suggestion, warn};
-use super::change::{SettingsError, failure, report};
+use super::advice::{argument, has_member, member_named, pools_of, suggestion, warn};
+use super::change::{SettingsError, failure, failure_of_pools, report};
 use super::members::{Additions, stem};
 use super::table;
 use crate::cli::error::CommandError;
@@ -22,6 +22,9 @@ pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsEr
             if is_number(word) && members.last().is_some_and(|last| !last.labels.is_empty() && !is_number(&last.name)) {
                 warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
             }
+            if word.contains(':') && members.last().is_some_and(|last| !last.name.contains(':')) {
+                warn(&format!("{word} is taken as a member; a label without a value is written {word}=true"));
+            }
             first = members.len();
             members.extend(word.split(',').map(PoolMember::new));
             continue;
@@ -36,7 +39,12 @@ pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsEr
 }
 
 /// Makes a valid change of one name, and prints what the name has then.
-pub(super) async fn change_one(client: &Client, change: Change, reply: ReplyOptions) -> Result<u8, CommandError> {
+pub(super) async fn change_one(
+    client: &Client,
+    change: Change,
+    policy: Vec<Change>,
+    reply: ReplyOptions,
+) -> Result<u8, CommandError> {
     let name = change.name().unwrap_or_default().to_owned();
     let before = client.settings().await.map_err(failure(client))?;
     let old = before.iter().find(|it| it.name == name).cloned().unwrap_or_else(|| NameSettings::new(&name));
@@ -48,14 +56,18 @@ pub(super) async fn change_one(client: &Client, change: Change, reply: ReplyOpti
     }
     let additions = Additions::new(&before, &after);
     additions.refuse_moves_in_use(client).await?;
-    let done = client.configure([change.clone()]).await.map_err(failure(client))?;
+    let lacks_members = !policy.is_empty() && after.last().is_some_and(|pool| pool.members.is_empty());
+    let done = client.configure([change.clone()].into_iter().chain(policy)).await.map_err(failure_of_pools(client))?;
     let status = report(&done, reply, String::new())?;
     if !reply.json {
         let now = client.settings_of(&name).await.map_err(failure(client))?.filter(NameSettings::is_defined);
         let now = now.map_or_else(|| "no size, members or hosts".to_owned(), |now| table::summary(&now));
         print(&format!("{}\n", escaped(&format!("{}: {now}", shown(&name)))))?;
     }
-    if !old.is_defined() {
+    if lacks_members {
+        let advice = suggestion(&before, &name).unwrap_or_default();
+        warn(&format!("{} has no members, so --order and --pause-after have no effect yet{advice}", shown(&name)));
+    } else if !old.is_defined() {
         warn_of_name(&name, &change, done.changed > 0, &before);
     }
     additions.warn(client).await;
@@ -79,14 +91,16 @@ fn merged(mut settings: NameSettings, members: &[PoolMember], hosts: Option<&[St
 
 /// Warns if a name that had no settings is a member's, or if nothing was there to remove.
 fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSettings]) {
-    let pools = pools_of(all, name);
+    let member = member_named(name);
+    let pools = pools_of(all, &member);
     for pool in &pools {
-        let start = format!("{name} is a member of the pool {}", shown(&pool.name));
+        let start = format!("{member} is a member of the pool {}", shown(&pool.name));
         match change {
             Change::Remove { .. } => {
                 warn(&format!(
-                    "{start}, and stays in it; to remove it: {DISTRILOCK} pool rm {} {name}",
-                    argument(&pool.name)
+                    "{start}, and stays in it; to remove it: {DISTRILOCK} pool rm {} {}",
+                    argument(&pool.name),
+                    shell::word(&member)
                 ));
             }
             _ => warn(&format!("{start}, but this applies only to a separate lock of that name")),
@@ -106,7 +120,11 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
     let pool = argument(&old.name);
     // A pool with a size refuses members, so there is nothing to undo.
     let undo = |member: &str| {
-        if old.size.is_some() { String::new() } else { format!("{DISTRILOCK} pool rm {pool} {member} && ") }
+        if old.size.is_some() {
+            String::new()
+        } else {
+            format!("{DISTRILOCK} pool rm {pool} {} && ", shell::word(member))
+        }
     };
     for PoolMember { name, labels, .. } in members {
         let is_first = old.members.is_empty() && labels.is_empty();

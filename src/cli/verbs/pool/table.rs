@@ -1,10 +1,12 @@
 //! The table of `pool ls`: a row for each name, each member and each further pause.
 
+use super::advice::has_member;
 use crate::cli::options::names::shown;
 use crate::cli::text::output::escaped;
 use crate::cli::text::pause;
 use crate::cli::text::table::columns;
 use distrilock_client::{NameSettings, Pause, PoolMember};
+use distrilock_protocol::pool::natural_order;
 
 const HEADINGS: [&str; 4] = ["NAME", "MEMBER", "SETTINGS", "PAUSE"];
 
@@ -20,12 +22,11 @@ pub(super) fn table(names: &[NameSettings]) -> String {
         if settings.is_defined() || settings.pause().is_some() {
             add("", summary(settings), settings.pauses_of(None));
         }
-        for member in &settings.members {
+        for member in in_order(&settings.members) {
             add(&member.name, labels(member), settings.pauses_of(Some(&member.name)));
         }
         for pause in &settings.pauses {
-            if let Some(gone) = pause.member.as_ref().filter(|name| settings.members.iter().all(|it| it.name != **name))
-            {
+            if let Some(gone) = pause.member.as_ref().filter(|name| !has_member(settings, name)) {
                 add(gone, "removed".to_owned(), std::slice::from_ref(pause));
             }
         }
@@ -33,7 +34,14 @@ pub(super) fn table(names: &[NameSettings]) -> String {
     columns(&rows, None)
 }
 
-/// The size, the number of members and the hosts. Not escaped.
+/// Members as people count them: 2 before 10.
+pub(super) fn in_order(members: &[PoolMember]) -> Vec<&PoolMember> {
+    let mut members = Vec::from_iter(members);
+    members.sort_by(|one, other| natural_order(&one.name, &other.name));
+    members
+}
+
+/// The size, the number of members, the policy and the hosts. Not escaped.
 pub(super) fn summary(settings: &NameSettings) -> String {
     let members = match settings.members.len() {
         0 => None,
@@ -41,7 +49,10 @@ pub(super) fn summary(settings: &NameSettings) -> String {
         count => Some(format!("{count} members")),
     };
     let hosts = (!settings.hosts.is_empty()).then(|| format!("hosts {}", settings.hosts.join(",")));
-    let parts = [settings.size.map(|size| format!("size {size}")), members, hosts];
+    let order = settings.fixed_order.then(|| "fixed order".to_owned());
+    let pause_after =
+        settings.pause_after.map(|it| format!("pause after {it} failure{}", if it == 1 { "" } else { "s" }));
+    let parts = [settings.size.map(|size| format!("size {size}")), members, order, pause_after, hosts];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 

@@ -11,7 +11,7 @@ use crate::cli::options::pool::PausedOptions;
 use distrilock_client::{Change, NameSettings, Pause, shell};
 
 /// A name, a pattern, or one member of a pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Target<'a> {
     pub(super) name: &'a str,
     pub(super) member: Option<&'a str>,
@@ -25,7 +25,10 @@ impl<'a> Target<'a> {
     /// What a command line names literally; at least one.
     pub(super) fn named(what: &'a PausedOptions, all: &[NameSettings]) -> Result<Vec<Self>, SettingsError> {
         let (typed, member) = (&what.configured.typed, what.member.as_deref());
-        let targets: Vec<_> = what.configured.keys.iter().map(|name| Self::new(name, member)).collect();
+        let members: Vec<_> = member.map_or_else(|| vec![None], |list| list.split(',').map(Some).collect());
+        let keys = what.configured.keys.iter();
+        let targets: Vec<_> =
+            keys.flat_map(|name| members.iter().map(move |member| Self::new(name, *member))).collect();
         // A lock is often called like its script or folder, but seldom with the extension.
         let is_doubtful = member.map_or(typed.contains('.') && !typed.contains('/'), |it| Path::new(it).exists());
         if is_doubtful && Path::new(typed).exists() && targets[0].settings(all).is_none() {
@@ -33,13 +36,13 @@ impl<'a> Target<'a> {
                 "{typed} is also a file here; if the shell has expanded a pattern, put the pattern in quotes"
             ));
         }
-        targets.iter().try_for_each(|it| Change::resume(it.name, member).check())?;
+        targets.iter().try_for_each(|it| Change::resume(it.name, it.member).check())?;
         Ok(targets)
     }
 
     /// The settings of its name.
     pub(super) fn settings(self, all: &[NameSettings]) -> Option<&NameSettings> {
-        all.iter().find(|settings| settings.name == self.name)
+        all.binary_search_by(|settings| settings.name.as_str().cmp(self.name)).ok().map(|place| &all[place])
     }
 
     /// Its own pauses, the one that ends last first.
@@ -51,8 +54,10 @@ impl<'a> Target<'a> {
     pub(super) fn command(self, verb: &str, reason: Option<&str>) -> String {
         let reason = reason.map(|reason| format!(" --reason={}", shell::word(reason))).unwrap_or_default();
         let name = argument(self.name);
-        match self.member {
-            Some(member) if member.starts_with('-') => format!("{DISTRILOCK} {verb}{reason} -- {name} {member}"),
+        match self.member.map(shell::word) {
+            Some(member) if self.member.is_some_and(|it| it.starts_with('-')) => {
+                format!("{DISTRILOCK} {verb}{reason} -- {name} {member}")
+            }
             Some(member) => format!("{DISTRILOCK} {verb} {name} {member}{reason}"),
             None => format!("{DISTRILOCK} {verb} {name}{reason}"),
         }
@@ -71,6 +76,7 @@ impl fmt::Display for Target<'_> {
 /// is a name with a size, members or hosts of its own.
 pub(super) fn bare_name<'a>(what: &'a PausedOptions, all: &[NameSettings]) -> Option<&'a str> {
     let typed = what.configured.typed.as_str();
-    let is_defined = Target::new(typed, None).settings(all).is_some_and(NameSettings::is_defined);
+    let is_defined =
+        Target::new(what.configured.keys.first()?, None).settings(all).is_some_and(NameSettings::is_defined);
     (what.member.is_none() && !is_defined).then_some(typed)
 }

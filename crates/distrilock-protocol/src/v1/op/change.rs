@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::pool_member::PoolMember;
 use super::shortened;
 use crate::limits::{
-    HOST_BYTES_MAX, HOSTS_MAX, LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, MEMBER_BYTES_MAX, MEMBERS_MAX,
-    PAUSE_REASON_BYTES_MAX, POOL_SIZE_MAX,
+    ALLOW_BYTES_MAX, HOST_BYTES_MAX, HOSTS_MAX, LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, MEMBER_BYTES_MAX,
+    MEMBERS_MAX, PAUSE_REASON_BYTES_MAX, POOL_SIZE_MAX,
 };
 use crate::name::{LockName, NAME_BYTES_MAX, NameError};
+
+/// What the name of a label can have besides letters and digits. The rest is left to conditions.
+const LABEL_PUNCTUATION: &str = "_:.-/+#@()";
 
 /// One change of the settings. Build it with the functions below.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +31,7 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         hosts: Option<Vec<String>>,
     },
-    /// Removes these members or, without any, the size, the members and the hosts.
+    /// Removes these members or, without any, all settings but the pauses.
     Remove {
         name: String,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -62,6 +65,26 @@ pub enum Change {
     /// Refuses all changes as `busy` unless the settings still have this revision.
     #[non_exhaustive]
     IfRevision { revision: u64 },
+    /// Sets how a pool chooses and pauses its members, and leaves what is not given.
+    #[non_exhaustive]
+    Policy {
+        name: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fixed_order: Option<bool>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pause_after: Option<u32>,
+    },
+    /// Begins a pause that some may pass, or replaces the one that has the same reason.
+    #[non_exhaustive]
+    Reserve {
+        name: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        member: Option<String>,
+        reason: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        until_unix_ms: Option<u64>,
+        allow: Vec<String>,
+    },
 }
 
 /// Why a change is not valid.
@@ -79,14 +102,18 @@ pub enum ChangeError {
     Size,
     #[error("a pool has a size or members, not both")]
     SizeAndMembers,
-    #[error("{0:?} is not a member's name, which has 1 to {MEMBER_BYTES_MAX} bytes of A-Z a-z 0-9 . _ -")]
+    #[error(
+        "{0:?} is not a member's name, which has 1 to {MEMBER_BYTES_MAX} bytes, without commas, control characters, \
+         or spaces at its ends"
+    )]
     Member(String),
     #[error("the member {0} is listed twice")]
     MemberTwice(String),
     #[error("a pool has at most {MEMBERS_MAX} members")]
     Members,
     #[error(
-        "{0:?} is not a label's name, which has 1 to {LABEL_KEY_BYTES_MAX} bytes of A-Z a-z 0-9 _ and no digit first"
+        "{0:?} is not a label's name, which has 1 to {LABEL_KEY_BYTES_MAX} bytes of letters, digits and \
+         {LABEL_PUNCTUATION} and no digit, @ or - first; make other text a value, as in kind=5G"
     )]
     LabelKey(String),
     #[error("the value of the label {0} must have at most {LABEL_VALUE_BYTES_MAX} bytes, and no control characters")]
@@ -97,9 +124,16 @@ pub enum ChangeError {
     Hosts,
     #[error("a pause needs a reason of at most {PAUSE_REASON_BYTES_MAX} bytes")]
     Reason,
+    #[error("{0:?} is not an identity: write me, unix:USER, token:NAME or cert:NAME")]
+    Identity(String),
+    #[error("a reservation allows at least one identity, and at most {ALLOW_BYTES_MAX} bytes of them")]
+    Allow,
 }
 
 impl Change {
+    /// In a [reservation](Self::reserve), the identity of the session that makes it.
+    pub const ME: &str = "me";
+
     /// Gives a pool this many slots.
     #[must_use]
     pub fn size(name: &str, size: u32) -> Self {
@@ -164,6 +198,34 @@ impl Change {
         Self::IfRevision { revision }
     }
 
+    /// Makes a pool grant its first free member, with 2 before 10, or else its members in turn.
+    /// Daemons up to 0.4 refuse it as `bad_request`.
+    #[must_use]
+    pub fn fixed_order(name: &str, is_fixed: bool) -> Self {
+        Self::Policy { name: name.into(), fixed_order: Some(is_fixed), pause_after: None }
+    }
+
+    /// Makes a pool pause a member after this many failed jobs in a row; 0 means never. Daemons up
+    /// to 0.4 refuse it as `bad_request`.
+    #[must_use]
+    pub fn pause_after(name: &str, failures: u32) -> Self {
+        Self::Policy { name: name.into(), fixed_order: None, pause_after: Some(failures) }
+    }
+
+    /// Begins a [pause](Self::pause) that these identities may pass: `me`, `unix:USER`,
+    /// `token:NAME` or `cert:NAME`. Daemons up to 0.4 refuse it as `bad_request`.
+    #[must_use]
+    pub fn reserve(
+        name: &str,
+        member: Option<&str>,
+        reason: &str,
+        until_unix_ms: Option<u64>,
+        allow: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        let allow = allow.into_iter().map(Into::into).collect();
+        Self::Reserve { name: name.into(), member: member.map(Into::into), reason: reason.into(), until_unix_ms, allow }
+    }
+
     /// The name or the pattern that it is about; `None`: all names.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
@@ -172,6 +234,8 @@ impl Change {
             | Self::Remove { name, .. }
             | Self::Pause { name, .. }
             | Self::Resume { name, .. }
+            | Self::Policy { name, .. }
+            | Self::Reserve { name, .. }
             | Self::Lift { name, .. } => Some(name),
             Self::Clear {} | Self::IfRevision { .. } => None,
         }
@@ -198,8 +262,16 @@ impl Change {
             Self::Clear {} | Self::IfRevision { .. } => Ok(()),
             Self::Pause { name, member, reason, .. } | Self::Lift { name, member, reason } => {
                 check_paused(name, member.as_deref())?;
-                require(!reason.trim().is_empty() && reason.len() <= PAUSE_REASON_BYTES_MAX, || ChangeError::Reason)
+                check_reason(reason)
             }
+            Self::Reserve { name, member, reason, allow, .. } => {
+                check_paused(name, member.as_deref())?;
+                check_reason(reason)?;
+                allow.iter().try_for_each(|who| check_identity(who))?;
+                let bytes: usize = allow.iter().map(String::len).sum();
+                require((1..=ALLOW_BYTES_MAX).contains(&bytes), || ChangeError::Allow)
+            }
+            Self::Policy { name, .. } => check_name(name),
             Self::Resume { name, member } => check_paused(name, member.as_deref()),
         }
     }
@@ -232,8 +304,23 @@ fn check_paused(name: &str, member: Option<&str>) -> Result<(), ChangeError> {
     member.map_or_else(|| check_key(name), |member| check_name(name).and_then(|()| check_member(member)))
 }
 
+fn check_reason(reason: &str) -> Result<(), ChangeError> {
+    require(!reason.trim().is_empty() && reason.len() <= PAUSE_REASON_BYTES_MAX, || ChangeError::Reason)
+}
+
+/// Whether a text is not empty, and people can see where it begins and ends.
+fn is_visible(text: &str) -> bool {
+    !text.is_empty() && text.trim() == text && !text.contains(char::is_control)
+}
+
+fn check_identity(who: &str) -> Result<(), ChangeError> {
+    let is_named = matches!(who.split_once(':'), Some(("unix" | "token" | "cert", name)) if is_visible(name));
+    require(is_named || who == Change::ME, || ChangeError::Identity(shortened(who)))
+}
+
 fn check_member(member: &str) -> Result<(), ChangeError> {
-    let is_valid = member.len() <= MEMBER_BYTES_MAX && LockName::parse(member.as_bytes()).is_ok();
+    // Commas separate members in a `where` and in the environment of a job.
+    let is_valid = member.len() <= MEMBER_BYTES_MAX && is_visible(member) && !member.contains(',');
     require(is_valid, || ChangeError::Member(shortened(member)))
 }
 
@@ -244,10 +331,10 @@ fn check_members(members: &[PoolMember]) -> Result<(), ChangeError> {
         check_member(name)?;
         require(seen.insert(name), || ChangeError::MemberTwice(name.clone()))?;
         for (key, value) in labels {
-            // Labels become variables in the environment of a job.
+            // In a `where`, a digit begins the number of a kind, and @ another condition.
             let is_key = (1..=LABEL_KEY_BYTES_MAX).contains(&key.len())
-                && !key.starts_with(|c: char| c.is_ascii_digit())
-                && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+                && !key.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '@' | '-'))
+                && key.chars().all(|c| c.is_alphanumeric() || LABEL_PUNCTUATION.contains(c));
             require(is_key, || ChangeError::LabelKey(shortened(key)))?;
             let is_value = value.len() <= LABEL_VALUE_BYTES_MAX && !value.contains(char::is_control);
             require(is_value, || ChangeError::LabelValue(key.clone()))?;

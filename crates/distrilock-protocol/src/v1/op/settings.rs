@@ -1,5 +1,6 @@
 //! `settings` and `configure`: what the lock directory keeps for a name, and how that is changed.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,10 @@ pub struct NameSettings {
     /// After how many failed jobs in a row a member is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_after: Option<u32>,
+    /// How many jobs in a row have failed on each member. Daemons store it, and do not send it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures: BTreeMap<String, u32>,
     /// Its own pauses first, and then those of members, in their order. Of several pauses of the
     /// name or of one member, the one that ends last comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -66,10 +71,16 @@ impl NameSettings {
         &rest[..rest.partition_point(|pause| pause.member.as_deref() == member)]
     }
 
-    /// Whether it has a size, members or hosts.
+    /// Whether it has a size, members, hosts or a policy.
     #[must_use]
     pub fn is_defined(&self) -> bool {
-        self.size.is_some() || !self.members.is_empty() || !self.hosts.is_empty()
+        self.size.is_some() || !self.members.is_empty() || !self.hosts.is_empty() || self.has_policy()
+    }
+
+    /// Whether it has a fixed order, or pauses members whose jobs fail.
+    #[must_use]
+    pub fn has_policy(&self) -> bool {
+        self.fixed_order || self.pause_after.is_some()
     }
 }
 
@@ -95,6 +106,9 @@ pub struct Pause {
     /// The identities that may pass the pause, which makes it a reservation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
+    /// The verified identity that made the reservation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 impl Pause {
@@ -107,7 +121,11 @@ impl Pause {
 
 impl fmt::Display for Pause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PAUSED}{}: {}", self.by, self.reason)
+        write!(f, "{PAUSED}{}", self.by)?;
+        if !self.allow.is_empty() {
+            write!(f, ", reserved for {}", self.allow.join(" and "))?;
+        }
+        write!(f, ": {}", self.reason)
     }
 }
 
@@ -126,6 +144,8 @@ pub struct SettingsQuery {
     pub after: Option<String>,
     /// Only names with pauses.
     pub paused: bool,
+    /// Which piece of a name that is too large for one message, from 0.
+    pub part: Option<u64>,
 }
 
 /// The body of the reply to `settings`.
@@ -138,6 +158,9 @@ pub struct SettingsPage {
     /// Whether there are more after these.
     #[serde(default)]
     pub more: bool,
+    /// How many pieces the name has, if this is one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parts: Option<u64>,
 }
 
 /// What `configure` asks for: changes that take effect together or not at all.
@@ -206,12 +229,12 @@ impl<'a> RequestObject<'a> {
         let owned = |Text(text): Text<'_>| text.into_owned();
         let (name, after) = (self.lock.take().map(owned), self.after.take().map(owned));
         name.as_deref().map(check_key).transpose().map_err(|error| (ErrorWord::BadName, error.to_string()))?;
-        Ok(SettingsQuery { name, after, paused: self.paused.take().unwrap_or_default() })
+        Ok(SettingsQuery { name, after, paused: self.paused.take().unwrap_or_default(), part: self.part.take() })
     }
 
     pub(super) fn of_settings_query(query: &'a SettingsQuery) -> Self {
         let (lock, after) = (query.name.as_deref().map(Text::from), query.after.as_deref().map(Text::from));
-        Self { lock, after, paused: query.paused.then_some(true), ..Self::new("settings") }
+        Self { lock, after, paused: query.paused.then_some(true), part: query.part, ..Self::new("settings") }
     }
 
     pub(super) fn configure(&mut self) -> Result<Configure, Wrong> {

@@ -1,0 +1,130 @@
+//! The members of a pool in a file of settings, in the forms in which people write them.
+
+use std::collections::BTreeMap;
+
+use toml::de::{DeTable, DeValue};
+
+use super::advice::warn;
+use super::file_values::{Mistake, QUOTE_DOTS, Value, each, mistake, scalar, words};
+use distrilock_client::{Change, PoolMember};
+use distrilock_protocol::limits::NAME_SETTINGS_BYTES_MAX;
+
+/// The key under which Jenkins lists labels without values.
+const LABELS: &str = "labels";
+
+/// Keys that a misplaced line or a missing bracket would turn into members.
+const KEYWORDS: [&str; 8] = ["name", LABELS, "members", "size", "hosts", "order", "pause_after", "pause-after"];
+
+/// Members are a table of their labels, an array of their names, or an array of tables that have a
+/// `name`.
+pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, Mistake> {
+    const FORM: &str = "a member is written as in: members.rig1 = { board = \"rpi4\" }";
+    let mut found = Vec::new();
+    match value.get_ref() {
+        DeValue::Table(table) => {
+            for (member, labels) in table {
+                let member: &str = member.get_ref();
+                let member = match labels.get_ref() {
+                    DeValue::Table(table) => labelled(member, table)?,
+                    DeValue::String(_) | DeValue::Array(_) if !KEYWORDS.contains(&member) => {
+                        with_list(PoolMember::new(member), labels)?
+                    }
+                    _ => return Err(mistake(labels, FORM)),
+                };
+                found.push((labels, member));
+            }
+        }
+        _ => {
+            for entry in each(value) {
+                let Some(table) = entry.get_ref().as_table() else {
+                    let list = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
+                    let names = if value.get_ref().is_array() { vec![list.trim()] } else { member_names(&list) };
+                    found.extend(
+                        names
+                            .into_iter()
+                            .filter(|name| !name.is_empty())
+                            .map(|member| (entry, PoolMember::new(member))),
+                    );
+                    continue;
+                };
+                let member =
+                    table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
+                let mut member = labelled(&member, table)?;
+                member.labels.remove("name");
+                found.push((entry, member));
+            }
+        }
+    }
+    let mut members = BTreeMap::new();
+    for (at, member) in found {
+        Change::members(name, [member.clone()]).check().map_err(|error| mistake(at, error))?;
+        if serde_json::to_vec(&member).is_ok_and(|text| text.len() > NAME_SETTINGS_BYTES_MAX) {
+            return Err(mistake(at, format!("a member has at most {NAME_SETTINGS_BYTES_MAX} bytes of labels")));
+        }
+        if let Some(twice) = members.insert(member.name.clone(), member) {
+            return Err(mistake(at, format!("the member {} is listed twice", twice.name)));
+        }
+    }
+    Ok(members.into_values().collect())
+}
+
+/// The members in one text. Spaces separate them only if nothing else does, and if the words are
+/// alike: "Pixel 7" is one name.
+fn member_names(list: &str) -> Vec<&str> {
+    let numbers = words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
+    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers) {
+        return list.split([',', ';', '\n']).map(str::trim).collect();
+    }
+    words(list).collect()
+}
+
+fn labelled(name: &str, labels: &DeTable<'_>) -> Result<PoolMember, Mistake> {
+    let mut member = PoolMember::new(name);
+    for (key, value) in labels {
+        match value.get_ref() {
+            _ if key.get_ref() != LABELS => {}
+            DeValue::Array(_) => {
+                member = with_list(member, value)?;
+                continue;
+            }
+            // The text is a label as well: jobs may read it, and select by it.
+            DeValue::String(list) => add_valid(&mut member, list),
+            _ => {}
+        }
+        let wrong = || mistake(key, format!("the value of a label is one text or number; {QUOTE_DOTS}"));
+        let value = scalar(value).ok_or_else(wrong)?;
+        if !value.is_empty() {
+            member = member.label(&**key.get_ref(), value);
+        }
+    }
+    Ok(member)
+}
+
+/// A word in a list of labels, as its key and its value.
+fn label_of(word: &str) -> (&str, &str) {
+    word.split_once('=').unwrap_or((word, "true"))
+}
+
+/// Adds the labels that are the items of an array, or the words of a text.
+fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mistake> {
+    for entry in each(list) {
+        let text = scalar(entry).ok_or_else(|| mistake(entry, "labels are texts, as in [\"linux\", \"ram=8\"]"))?;
+        let items = if list.get_ref().is_array() { vec![text.trim()] } else { words(&text).collect() };
+        for (key, value) in items.into_iter().map(label_of).filter(|(_, value)| !value.is_empty()) {
+            if member.labels.insert(key.into(), value.into()).is_some_and(|other| other != value) {
+                return Err(mistake(entry, format!("the label {key:?} has two values")));
+            }
+        }
+    }
+    Ok(member)
+}
+
+/// Adds those words of a text that can be labels, and warns of the others.
+fn add_valid(member: &mut PoolMember, list: &str) {
+    for (key, value) in words(list).map(label_of).filter(|(_, value)| !value.is_empty()) {
+        match Change::members("pool", [PoolMember::new("member").label(key, value)]).check() {
+            Ok(()) => _ = member.labels.entry(key.into()).or_insert_with(|| value.into()),
+            Err(error) => warn(&format!("{} does not get one of its labels: {error}", member.name)),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The values in a file of settings, and mistakes in them.
+
+use std::fmt::Display;
+
+use toml::Spanned;
+use toml::de::DeValue;
+
+pub(super) const QUOTE_DOTS: &str = "a name with a dot needs quotes, as in \"backup.db\"";
+
+/// A mistake, at a byte of the file.
+pub(super) struct Mistake(pub(super) usize, pub(super) String);
+
+pub(super) type Value<'a> = Spanned<DeValue<'a>>;
+
+pub(super) fn mistake<T>(at: &Spanned<T>, what: impl Display) -> Mistake {
+    Mistake(at.span().start, what.to_string())
+}
+
+/// A number stays as it is written, so that a version 3.10 does not become 3.1.
+pub(super) fn scalar(value: &Value<'_>) -> Option<String> {
+    match value.get_ref() {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Float(number) => Some(number.as_str().to_owned()),
+        DeValue::Boolean(truth) => Some(truth.to_string()),
+        DeValue::Datetime(moment) => Some(moment.to_string()),
+        DeValue::Array(_) | DeValue::Table(_) => None,
+    }
+}
+
+/// The values of an array, or the one value.
+pub(super) fn each<'a, 'i>(value: &'a Value<'i>) -> &'a [Value<'i>] {
+    value.get_ref().as_array().map_or(std::slice::from_ref(value), |array| &array[..])
+}
+
+/// The words of a list, as it is also written for `--only-on`.
+pub(super) fn words(list: &str) -> impl Iterator<Item = &str> {
+    list.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';')).filter(|word| !word.is_empty())
+}

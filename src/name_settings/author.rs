@@ -1,0 +1,98 @@
+//! [`Author`]: who changes the settings, and what the right `reserve` alone allows (decision 50).
+
+use super::refused::Refused;
+use crate::access::Identity;
+use distrilock_protocol::v1::{Change, ErrorWord, Pause};
+
+/// Who changes the settings.
+#[derive(Debug)]
+pub(crate) struct Author {
+    /// For people; it includes what the session says of itself.
+    pub(crate) by: String,
+    /// What is proven.
+    pub(crate) identity: Identity,
+}
+
+/// A change, with the right by which it is made.
+#[derive(Debug)]
+pub(crate) struct Permitted {
+    pub(crate) change: Change,
+    /// The author has the right `reserve` for the name, but not `configure`.
+    pub(crate) only_own: bool,
+}
+
+impl Author {
+    /// Replaces `me` and the numbers of users in reservations by names. Returns the author's name
+    /// if a change needs it. It may block, so call it before the files are locked.
+    pub(super) fn resolve(&self, changes: &mut [Permitted]) -> Result<Option<String>, Refused> {
+        let is_needed = changes.iter().any(|it| it.only_own || matches!(it.change, Change::Reserve { .. }));
+        let name = is_needed.then(|| self.identity.look_up_name()).flatten();
+        for Permitted { change, .. } in changes {
+            let Change::Reserve { allow, .. } = change else { continue };
+            for who in allow.iter_mut() {
+                if who == Change::ME {
+                    *who = name.clone().ok_or_else(unverified)?;
+                } else if let Some(user) = user_by_number(who) {
+                    *who = user;
+                }
+            }
+            allow.sort();
+            allow.dedup();
+        }
+        Ok(name)
+    }
+}
+
+fn user_by_number(who: &str) -> Option<String> {
+    who.strip_prefix("unix:")?.parse::<u32>().ok()?;
+    Identity::parse(who).ok()?.look_up_name()
+}
+
+fn unverified() -> Refused {
+    let message = "the daemon cannot verify who you are, which a reservation of your own needs; connect through its \
+                   Unix socket, or with a token or a client certificate";
+    (ErrorWord::Denied, message.into())
+}
+
+/// The member of a change for which the right `reserve` can be enough.
+pub(crate) fn reservable_member(change: &Change) -> Option<&str> {
+    match change {
+        Change::Reserve { member, .. } | Change::Resume { member, .. } | Change::Lift { member, .. } => {
+            member.as_deref()
+        }
+        _ => None,
+    }
+}
+
+/// Refuses a change that does more than to begin, renew or end the author's own reservation, given
+/// the pauses of its member and of the whole pool.
+pub(super) fn check_own(
+    change: &Change,
+    author: Option<&str>,
+    of_member: &[Pause],
+    of_pool: &[Pause],
+) -> Result<(), Refused> {
+    let (author, member) = (author.ok_or_else(unverified)?, reservable_member(change).unwrap_or_default());
+    let is_own = |pause: &Pause| pause.member.is_some() && pause.owner.as_deref() == Some(author);
+    let ends = |pause: &Pause| match change {
+        Change::Reserve { reason, .. } | Change::Lift { reason, .. } => pause.reason == *reason,
+        _ => true,
+    };
+    if let Change::Reserve { allow, .. } = change {
+        if *allow != [author] {
+            return Err((ErrorWord::Denied, format!("{author} needs the right \"configure\" to reserve for others")));
+        }
+        // Nobody would pass both reservations.
+        let mut reservations = of_member.iter().chain(of_pool).filter(|pause| !pause.allow.is_empty());
+        if let Some(other) = reservations.find(|pause| !(is_own(pause) && ends(pause))) {
+            let advice = if is_own(other) { "; to renew that, give the same reason" } else { "" };
+            return Err((ErrorWord::Busy, format!("{member} is already {other}{advice}")));
+        }
+    }
+    let Some(other) = of_member.iter().find(|pause| ends(pause) && !is_own(pause)) else { return Ok(()) };
+    let advice = if of_member.iter().any(is_own) { "; to end only your reservation, give its reason" } else { "" };
+    Err((
+        ErrorWord::Denied,
+        format!("{member} is {other}; {author} needs the right \"configure\" to change that{advice}"),
+    ))
+}

@@ -1,0 +1,145 @@
+//! [`Draft`]: the settings of one name while they are changed.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use super::refused::{Refused, mismatch, over_limit};
+use super::stored;
+use crate::limits::STACKED_PAUSES_BYTES_MAX;
+use distrilock_protocol::v1::{Change, NameSettings, Pause, PoolMember};
+
+/// The settings of a name with its lists as maps, so that a step costs the same in any pool.
+pub(super) struct Draft {
+    /// Without members and pauses.
+    rest: NameSettings,
+    members: BTreeMap<String, PoolMember>,
+    /// By their member.
+    pauses: BTreeMap<Option<String>, Vec<Pause>>,
+}
+
+impl Draft {
+    pub(super) fn new(mut rest: NameSettings) -> Self {
+        let members = take(&mut rest.members).into_iter().map(|member| (member.name.clone(), member)).collect();
+        let mut pauses = BTreeMap::<_, Vec<_>>::new();
+        take(&mut rest.pauses)
+            .into_iter()
+            .for_each(|pause| pauses.entry(pause.member.clone()).or_default().push(pause));
+        Self { rest, members, pauses }
+    }
+
+    /// Returns the settings, if any are left. A member that is out of service loses its failures.
+    pub(super) fn finish(mut self) -> Option<NameSettings> {
+        let mut settings = take(&mut self.rest);
+        let counts = settings.pause_after.is_some();
+        settings
+            .failures
+            .retain(|it, _| counts && self.members.contains_key(it) && self.pauses_of(Some(it)).is_empty());
+        settings.members = self.members.into_values().collect();
+        settings.pauses = self.pauses.into_values().flatten().collect();
+        (settings.is_defined() || !settings.pauses.is_empty()).then_some(settings)
+    }
+
+    /// The pauses of a member, or of the whole name.
+    pub(super) fn pauses_of(&self, member: Option<&str>) -> &[Pause] {
+        self.pauses.get(&member.map(str::to_owned)).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Pauses stay, even those of members: a broken one is still paused when a file brings it back.
+    pub(super) fn undefine(&mut self) {
+        let rest = &mut self.rest;
+        (rest.size, rest.hosts, rest.fixed_order, rest.pause_after) = (None, Vec::new(), false, None);
+        self.members.clear();
+    }
+
+    /// Applies a change of this name. `owner` is the verified name of `by`.
+    pub(super) fn apply(
+        &mut self,
+        change: Change,
+        by: &str,
+        owner: Option<&str>,
+        now_unix_ms: u64,
+    ) -> Result<(), Refused> {
+        let new_pause = |member, reason, until_unix_ms| {
+            let mut pause = Pause::new(by.to_owned(), reason, now_unix_ms);
+            (pause.member, pause.until_unix_ms) = (member, until_unix_ms);
+            pause
+        };
+        match change {
+            Change::Set { size, members, hosts, .. } => {
+                self.rest.size = size.or(self.rest.size);
+                members.into_iter().for_each(|member| self.set_member(member));
+                if let Some(hosts) = hosts {
+                    self.rest.hosts = hosts.into_iter().map(normalized).collect();
+                }
+            }
+            Change::Policy { fixed_order, pause_after, .. } => {
+                self.rest.fixed_order = fixed_order.unwrap_or(self.rest.fixed_order);
+                self.rest.pause_after = pause_after.or(self.rest.pause_after).filter(|count| *count > 0);
+            }
+            Change::Remove { members, .. } if members.is_empty() => self.undefine(),
+            Change::Remove { members, .. } => {
+                for member in members {
+                    self.members.remove(&member).ok_or_else(|| self.no_member(&member))?;
+                }
+            }
+            Change::Pause { member, reason, until_unix_ms, .. } => {
+                self.pause(new_pause(member, reason, until_unix_ms))?
+            }
+            Change::Reserve { member, reason, until_unix_ms, allow, .. } => {
+                let mut pause = new_pause(member, reason, until_unix_ms);
+                (pause.allow, pause.owner) = (allow, owner.map(str::to_owned));
+                self.pause(pause)?;
+            }
+            Change::Lift { member, reason, .. } => {
+                self.pauses.entry(member).or_default().retain(|it| it.reason != reason)
+            }
+            Change::Resume { member, .. } => drop(self.pauses.remove(&member)),
+            _ => unreachable!("a change with a name is one of these"),
+        }
+        let other = match self.rest.size {
+            Some(_) if !self.members.is_empty() => "members",
+            Some(_) if self.rest.has_policy() => "an order of members or a pause after failures",
+            _ => return Ok(()),
+        };
+        Err(mismatch(format!("{} cannot have both a size and {other}; remove the pool first", self.rest.name)))
+    }
+
+    fn set_member(&mut self, new: PoolMember) {
+        let labels = &mut self.members.entry(new.name).or_insert_with_key(|name| PoolMember::new(name.as_str())).labels;
+        for (key, value) in new.labels {
+            if value.is_empty() {
+                labels.remove(&key);
+            } else {
+                labels.insert(key, value);
+            }
+        }
+    }
+
+    fn pause(&mut self, pause: Pause) -> Result<(), Refused> {
+        if let Some(unknown) = pause.member.as_ref().filter(|member| !self.members.contains_key(*member)) {
+            return Err(self.no_member(unknown));
+        }
+        if pause.until_unix_ms.is_some_and(|until_ms| until_ms <= pause.since_unix_ms) {
+            return Err(mismatch("the end of the pause is in the past, by the daemon's clock".into()));
+        }
+        let stack = self.pauses.entry(pause.member.clone()).or_default();
+        stack.retain(|other| other.reason != pause.reason);
+        stack.push(pause);
+        stored::sort(stack);
+        if stored::bytes(&&stack[1..]) <= STACKED_PAUSES_BYTES_MAX {
+            return Ok(());
+        }
+        let paused = stack[0].member.as_ref().unwrap_or(&self.rest.name);
+        let (word, message) = over_limit(paused, STACKED_PAUSES_BYTES_MAX, "bytes of pauses");
+        Err((word, message + "; resume some"))
+    }
+
+    fn no_member(&self, member: &str) -> Refused {
+        mismatch(format!("{} has no member {member}", self.rest.name))
+    }
+}
+
+/// Host names have no case, and a dot at the end is how DNS writes a whole one.
+fn normalized(host: String) -> String {
+    if host.starts_with('@') { host } else { host.trim_end_matches('.').to_lowercase() }
+}

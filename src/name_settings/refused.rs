@@ -1,0 +1,16 @@
+//! [`Refused`]: why the settings were not changed.
+
+use distrilock_protocol::v1::ErrorWord;
+
+/// Why nothing was changed: the word, and the sentence.
+pub(crate) type Refused = (ErrorWord, String);
+
+/// The change does not fit the present settings.
+pub(super) fn mismatch(message: String) -> Refused {
+    (ErrorWord::Mismatch, message)
+}
+
+/// Something would have more of a unit than its limit allows.
+pub(super) fn over_limit(what: &str, limit: usize, unit: &str) -> Refused {
+    (ErrorWord::Limit, format!("{what} would have more than {limit} {unit}, which is the limit"))
+}
