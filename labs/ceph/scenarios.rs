@@ -39,6 +39,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "order", ways: ALL, run: crate::order::of_all_hosts },
     Scenario { name: "work", ways: ALL, run: crate::delay::jobs_take_turns },
     Scenario { name: "crash", ways: ALL, run: crate::delay::killed_with_keeper },
+    Scenario { name: "pools", ways: &[FUSE], run: crate::common::pools::follow },
     Scenario { name: "race", ways: ITSELF, run: crate::delay::killed_under_a_rival },
     Scenario { name: "deletion", ways: ALL, run: deletion },
     Scenario { name: "earlier", ways: ITSELF, run: earlier_release },

@@ -23,7 +23,6 @@ mod machine;
 mod mounts;
 mod name_settings;
 mod nocto;
-mod pools;
 mod readme;
 mod reclaim;
 mod relock;
@@ -90,7 +89,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "order", together: false, machines: &[NEW_V41], run: order::of_all_hosts },
     Scenario { name: "work", together: false, machines: &[V40, NEW_V41], run: work },
     Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
-    Scenario { name: "pools", together: false, machines: &[V42], run: pools::follow },
+    Scenario { name: "pools", together: false, machines: &[V42], run: pools },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
     Scenario { name: "command", together: false, machines: BOTH_WITH_SESSIONS, run: command::short_lease },
@@ -124,6 +123,11 @@ const SCENARIOS: &[Scenario] = &[
 /// The lab's usual lease leaves a job no three seconds to stop.
 fn work(server: &Server, report: &Report) {
     server.with_lease(60, || delay::jobs_take_turns(server, report));
+}
+
+/// The lab's usual lease is too short for ten jobs on an emulated processor.
+fn pools(server: &Server, report: &Report) {
+    server.with_lease(60, || common::pools::follow(server, report));
 }
 
 fn crash(server: &Server, report: &Report) {

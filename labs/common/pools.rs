@@ -8,55 +8,70 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use distrilock_testing::write_program;
+use serde_json::{Value, json};
 
 use crate::PROGRAMS;
-use crate::host::SCRATCH;
+use crate::host::{SCRATCH, answered};
 use crate::hosts::{Host, Node, Server};
 use crate::report::Report;
 
-/// The page, as the package installs it.
-const PAGE: &str = "package/usr/share/doc/distrilock/docs/guides/pools.md";
+const PAGE: &str = include_str!("../../docs/guides/pools.md");
 
 /// The reader's own programs, and what stands in for them.
 const STAND_INS: [(&str, &str); 5] = [
     ("deploy.sh", "deploys"),
     ("simulate", "simulates with $DISTRILOCK_TAKE"),
     ("render", "renders with $DISTRILOCK_TAKE"),
-    ("train.sh", "trains on $CUDA_VISIBLE_DEVICES"),
+    ("train.sh", "trains on $CUDA_VISIBLE_DEVICES by $CUDA_DEVICE_ORDER with $DISTRILOCK_POOL_LICENCE_TAKE"),
     ("backup.sh", "backs up"),
 ];
 
 /// What the page promises, a part of a line that shows it, and how many lines have that part.
-const PROMISES: [(&str, &str, usize); 11] = [
-    ("the other host gets the fifth rig", "host2 takes rig1,rig5", 1),
+const PROMISES: [(&str, &str, usize); 12] = [
     ("the other host is told of the freeze", "was not run", 1),
     ("nothing is deployed during the freeze", "host2 deploys", 0),
     ("deploys work after the freeze", "host1 deploys", 1),
     ("a job gets two licences", "host2 simulates with 2", 1),
     ("a job gets its megabytes", "host1 renders with 12000", 1),
-    ("a job finds its GPUs", "host2 trains on ", 1),
+    ("a job finds its GPUs and its licence", "host2 trains on 0,1 by PCI_BUS_ID with 1", 1),
     ("a host of the group runs the job", "host2 backs up", 1),
     ("another host does not", "host1 backs up", 0),
-    ("the exported file has the settings", "nothing to change", 2),
+    ("a job gets two kinds of member", "flashing PLC 1 through /dev/ttyACM0", 1),
+    ("members take turns", "flashing PLC 2 through /dev/ttyACM0", 1),
+    ("the other host sees that a failing member is paused", "paused by distrilockd", 1),
     ("no lock is lost", "was lost", 0),
 ];
 
-/// Ten jobs, two beside the paused rig, and one on two rigs.
-const JOBS: usize = 13;
+/// The rigs of the jobs while rig2 is paused: two by label, one on two rigs, and two by name.
+const DURING_PAUSE: [&str; 5] = ["rig1", "rig1", "rig1,rig5", "rig3", "rig4"];
 
-/// The lab's usual lease is too short for ten jobs on an emulated processor.
+const JOBS: usize = 10 + DURING_PAUSE.len();
+
 pub(crate) fn follow(server: &Server, report: &Report) {
-    server.with_lease(60, || {
-        let hosts = server.hosts("pools", ["host1", "host2"]);
-        let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
-        let said = run_blocks(&hosts, &nodes, report);
-        judge(&said, report);
-    });
+    let hosts = server.hosts("pools", ["host1", "host2"]);
+    let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
+    judge(&run_blocks(&hosts, &nodes, report), report);
+
+    let settings = answered(&mut nodes[1].session(), &json!({"op": "settings"}));
+    let describe = |name: &Value| {
+        let count = ["members", "hosts"].iter().find_map(|list| name[*list].as_array()).map(Vec::len);
+        json!([name["name"], count.map_or_else(|| name["size"].clone(), Value::from)])
+    };
+    let found: Value = settings["names"].as_array().into_iter().flatten().map(describe).collect();
+    let expected = [
+        ("backup", 1),
+        ("gpu.host2", 4),
+        ("lab", 50),
+        ("licence", 8),
+        ("memory.host1", 60_000),
+        ("rig", 5),
+        ("storage", 2),
+    ];
+    report.check("the file adds the lab, and keeps all that was exported", found == json!(expected), found);
 }
 
 /// Runs the page's blocks, one after the other, and returns all that they print.
 fn run_blocks(hosts: &[Host; 2], nodes: &[Node; 2], report: &Report) -> String {
-    let page = fs::read_to_string(Path::new(PROGRAMS).join(PAGE)).expect("the package has the page");
     let log = Path::new(SCRATCH).join("pools.log");
     report.show_if_failed(log.clone());
     for (host, node) in hosts.iter().zip(nodes) {
@@ -68,7 +83,7 @@ fn run_blocks(hosts: &[Host; 2], nodes: &[Node; 2], report: &Report) -> String {
         }
     }
     let read = || fs::read_to_string(&log).unwrap_or_default();
-    for block in page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+    for block in PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()) {
         let (place, commands) = block.split_once('\n').expect("a block has lines");
         let before = read().len();
         let named = hosts.iter().zip(nodes).filter(|(host, _)| place.contains(&host.name));
@@ -101,7 +116,7 @@ struct Witness<'a> {
     /// The lines of jobs that took a rig that was in use.
     overlaps: Vec<&'a str>,
     /// The rigs that jobs took while rig2 was paused.
-    during_pause: BTreeSet<&'a str>,
+    during_pause: Vec<String>,
 }
 
 impl<'a> Witness<'a> {
@@ -116,9 +131,9 @@ impl<'a> Witness<'a> {
                         if !in_use.insert(rig) {
                             witness.overlaps.push(line);
                         }
-                        if is_paused {
-                            witness.during_pause.insert(rig);
-                        }
+                    }
+                    if is_paused {
+                        witness.during_pause.push(Vec::from_iter(BTreeSet::from_iter(rigs.split(','))).join(","));
                     }
                     witness.in_use_max = witness.in_use_max.max(in_use.len());
                 }
@@ -139,12 +154,17 @@ fn judge(said: &str, report: &Report) {
     let seen = format!("{witness:?}");
     report.check("all jobs finish, several at a time", witness.finished == JOBS && witness.in_use_max > 1, &seen);
     report.check("no rig ever has two jobs", witness.overlaps.is_empty(), &seen);
-    report.check("the paused rig gets none", witness.during_pause == BTreeSet::from(["rig1", "rig5"]), &seen);
+    report.check(
+        "the paused rig gets none, and jobs get what they select",
+        witness.during_pause == DURING_PAUSE,
+        &seen,
+    );
 
     let mut summary = said.lines().skip_while(|line| !line.contains("MEDIAN WAIT"));
+    let header = summary.next().unwrap_or_default();
     let row = summary.find(|line| line.starts_with("rig ")).unwrap_or_default();
     let runs =
-        row.split("  ").filter(|cell| !cell.is_empty()).nth(2).and_then(|cell| cell.trim().parse::<usize>().ok());
+        header.find("RUNS").and_then(|column| row.get(column..)?.split_whitespace().next()?.parse::<usize>().ok());
     report.check("the summary counts the jobs of both hosts", runs == Some(JOBS), row);
 
     for (promise, part, times) in PROMISES {
