@@ -1,5 +1,6 @@
 //! What became of a job: the op `report`, and requests that a newer one replaces.
 
+use super::question::Question;
 use super::{RequestKind, Session};
 use crate::locks::mailbox::{Notice, Verdict};
 use distrilock_engine::Answer;
@@ -16,7 +17,12 @@ impl Session {
             return self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
         }
         self.shared.telemetry.history.reported(lock, self.id, status);
-        self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
+        let members = self.shared.locks.shards.members_of(lock, self.id);
+        match self.shared.settings_store.report(lock, members, status) {
+            None => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
+            Some(Ok(outcome)) => self.answer_with(outcome, |outcome| Question::Configured { id, outcome }),
+            Some(Err((word, message))) => self.refuse(id.as_ref(), word, &message, out),
+        }
     }
 
     /// Marks the wait that a notice is about to replace. The engine sees only a cancellation.

@@ -110,3 +110,49 @@ fn a_summary() {
         assert_eq!(run(&daemon, "true", &[&["--summary"], &wrong[..]].concat()).code(), 64);
     }
 }
+
+/// Ten hours of two pools. One shrinks below what is held. In the other, a member is paused while
+/// it is held and then removed, one is added, and a pattern pauses all.
+#[test]
+fn usage_follows_sizes_and_pauses() {
+    let (daemon, at) = (Daemon::start(), |hours: u64| 1_767_225_600_000 + hours * 3_600_000);
+    let hold = |lock: &str, take: u32, members: &[&str], until, status: u8| {
+        json!({"lock": lock, "session": "s-1", "node": "db1", "user": "ci", "mode": "pool", "slots": 2, "take": take,
+            "members": members, "asked_at_ms": at(0), "granted_at_ms": at(0), "ended_at_ms": at(until),
+            "ended": "released", "status": status})
+    };
+    let resize = |lock: &str, hour, before: u32, size: u32| {
+        json!({"lock": lock, "what": "changed", "at_ms": at(hour), "by": "joe", "text": "size", "slots": size,
+            "slots_before": before})
+    };
+    let members = |hour, is_added: bool, names: &[&str]| json!({"lock": "rig", "at_ms": at(hour), "is_added": is_added, "members": names});
+    let pause = |lock: &str, member: Option<&str>, from| {
+        json!({"lock": lock, "member": member, "what": "paused", "at_ms": at(from), "by": "joe", "text": "a\u{1b}[2J",
+            "ended_at_ms": at(10), "ended": "resumed", "ended_by": "ann"})
+    };
+    let events = [
+        hold("seat", 4, &[], 6, 0),
+        resize("seat", 5, 40, 2),
+        resize("seat", 9, 2, 30),
+        members(0, true, &["a", "b"]),
+        hold("rig", 1, &["a"], 2, 3),
+        hold("rig", 1, &["b"], 8, 0),
+        pause("rig", Some("a"), 1),
+        members(5, false, &["a"]),
+        members(5, true, &["c"]),
+        pause("r*", None, 9),
+    ];
+    write_history(daemon.directory(), at(0), events);
+    let out = |flags: &[&str]| run(&daemon, "true", &[flags, &["--until", "2026-01-01T10:00:00Z"]].concat()).out;
+    let rows =
+        |flag| Vec::from_iter(out(&[flag]).lines().skip(2).map(|it| Vec::from_iter(it.split_whitespace()).join(" ")));
+    assert_eq!(rows("--summary"), ["rig 67% of 2 25% 2 1 0 s 0 s ci", "seat 10% of 30 0% 1 0 0 s 0 s ci"]);
+    assert_eq!(
+        rows("--by-member"),
+        ["rig (a) 100% 60% 1 1 0 s 0 s ci", "rig (b) 89% 10% 1 0 0 s 0 s ci", "rig (c) 0% 20% 0 0 - 0 s"]
+    );
+    assert_eq!(out(&["rig"]).matches("paused: a\\u{1b}[2J (resumed by ann)").count(), 2);
+    assert_eq!(super::json::described("history", &out(&["--json"])).len(), 3);
+    assert_eq!(super::json::described("history --changes", &out(&["--json", "--changes"])).len(), 4);
+    assert_eq!(super::json::described("history --summary", &out(&["--json", "--by-member"])).len(), 3);
+}

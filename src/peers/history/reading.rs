@@ -98,7 +98,7 @@ impl Reading {
             let why = if self.pruned_ms > 0 {
                 "older parts were deleted to make room (--history-bytes)"
             } else {
-                "it was begun then"
+                "recording started then"
             };
             page.incomplete.push(format!("the history goes back only {}: {why}", span(now_ms.saturating_sub(kept_ms))));
         }

@@ -14,13 +14,21 @@ pub fn unix_ms() -> u64 {
 }
 
 /// Adds the file of a process that started at this time, recorded these ends and stopped.
+/// An event with `what` is a pause or a change, and one with `is_added` a change of members.
 pub fn write_history(directory: &Path, started_ms: u64, events: impl IntoIterator<Item = Value>) {
     let line = |record: Value| {
         let json = record.to_string();
         let sum = json.bytes().fold(0x811c_9dc5_u32, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193));
         format!("{sum:08x} {json}\n")
     };
-    let ends = (started_ms..).zip(events).map(|(id, event)| json!({"end": [id, event]}));
+    let ends = (started_ms..).zip(events).map(|(id, event)| {
+        let extended = |extension: Value| json!({"head": {"node": "db1", "is_off": false, "extension": extension}});
+        match (event.get("what"), event.get("is_added")) {
+            (Some(_), _) => extended(json!({"change": [id, event]})),
+            (_, Some(_)) => extended(json!({"membership": event})),
+            _ => json!({"end": [id, event]}),
+        }
+    });
     let head = json!({"head": {"node": "db1", "is_off": false}});
     let text: String = [head].into_iter().chain(ends).chain([json!({"closed": "stop"})]).map(line).collect();
     let folder = directory.join(".distrilock/history");
