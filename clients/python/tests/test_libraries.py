@@ -62,6 +62,7 @@ def rust(blocking: bool = False) -> Names:
 def python(client: type, held: type) -> Names:
     names = {name: set(dir(getattr(distrilock, name))) for name in distrilock.__all__}
     names[""] = {*distrilock.__all__, *distrilock.Pool._fields, *distrilock.Selector._fields}
+    names[""].update(inspect.signature(distrilock.Change.policy).parameters)
     for variable, kind in ("client", client), ("held", held):
         names[variable] = {name for name in dir(kind) if not name.startswith("_")}
         for name, method in inspect.getmembers(kind, inspect.isfunction):
