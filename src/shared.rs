@@ -113,6 +113,7 @@ impl Shared {
             &settings,
             storage,
             descriptors_max,
+            Arc::clone(&access),
             Arc::<PeerState>::clone(&peers),
             Arc::clone(&telemetry),
             timers.clone(),

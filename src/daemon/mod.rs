@@ -328,6 +328,7 @@ impl Daemon {
             hand_over::take_over(&shared, &threads, left);
             // The previous process may have had other rules and settings.
             shared.locks.enforce_hosts();
+            shared.locks.identities_changed();
             if shared.settings.revoke {
                 shared.locks.revoke_by_rules();
             }
@@ -540,6 +541,7 @@ async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, notifier: Arc<Notif
             // Threads are short.
             Err(_) => reload(&shared),
         };
+        shared.locks.identities_changed();
         if are_rules_new && shared.settings.revoke {
             shared.locks.revoke_by_rules();
         }

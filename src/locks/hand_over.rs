@@ -15,6 +15,7 @@ impl Locks {
 
     /// Continues with a name of the previous process.
     pub(crate) fn take_over(self: &Arc<Self>, lock: Handed<OpenFile>) {
+        lock.holders.iter().for_each(|holder| self.member_queues.taken(&lock.name, &holder.slots));
         let shard = self.shards.index_of(&lock.name);
         self.run_effects(shard, Source::Daemon, |engine, effects| {
             engine.input(Input::Now(clock::now_ms()), effects);

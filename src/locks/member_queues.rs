@@ -1,87 +1,96 @@
-//! [`MemberQueues`]: between daemons, each member of a pool has a queue of its own, under a name
-//! that is derived from the pool's and has no file (decision 41). Like every such queue, it only
-//! says who tries next.
+//! [`MemberQueues`]: between daemons, each member of a pool and each block of members has a queue
+//! of its own, under a name that is derived from the pool's and has no file (decision 41). Like
+//! every such queue, it only says who tries next.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use super::peers::Peers;
 use crate::base::checksum::fnv1a;
 use crate::base::sync::locked;
-use distrilock_engine::pool::{Plan, places_of};
-use distrilock_engine::{Input, QueueHead, Taken};
+use distrilock_engine::pool::{Plan, Pool, Pools, places_of};
+use distrilock_engine::{Input, Taken};
 use distrilock_protocol::name::LockName;
 
 /// What the names of these queues begin with.
 const PREFIX: &str = "_member-";
 
-/// What this daemon has to do with the queues of members.
+/// What this daemon has to do with the queues of pools.
 #[derive(Debug, Default)]
 pub(super) struct MemberQueues {
-    /// For each queue in which requests wait here: its pool, and the place of its member.
-    waiting: Mutex<HashMap<LockName, (LockName, u32)>>,
-    /// For each pool, the places of members that have been released and are still locked.
-    released: Mutex<HashMap<LockName, BTreeSet<u32>>>,
+    /// The pools, by the hashes of their names.
+    pools: Mutex<HashMap<u32, (LockName, Arc<Pool>)>>,
+    /// For each pool, the places of the members that its file has locked.
+    taken: Mutex<HashMap<LockName, BTreeSet<u32>>>,
 }
 
 impl MemberQueues {
-    /// Another request is first for a member at this daemon, or none is.
-    pub(super) fn head_changed(&self, peers: &dyn Peers, pool: LockName, place: u32, head: Option<QueueHead>) {
-        let queue = queue_of(&pool, place);
-        match head {
-            Some(_) => locked(&self.waiting).insert(queue.clone(), (pool, place)),
-            None => locked(&self.waiting).remove(&queue),
-        };
-        peers.head_changed(queue, head);
+    pub(super) fn set_pools(&self, pools: &Pools) {
+        let by_hash = pools.iter().map(|(name, pool)| (hash(name), (name.clone(), Arc::clone(pool)))).collect();
+        *locked(&self.pools) = by_hash;
     }
 
-    /// A hold has ended, which may have been one of members.
-    pub(super) fn released(&self, pool: &LockName, taken: &Taken) {
+    /// A file has locked something, which may be members.
+    pub(super) fn taken(&self, pool: &LockName, taken: &Taken) {
         if taken.share().is_some_and(|share| !share.members.is_empty()) {
-            locked(&self.released).entry(pool.clone()).or_default().extend(places_of(taken).iter().flatten());
+            locked(&self.taken).entry(pool.clone()).or_default().extend(places_of(taken).iter().flatten());
         }
     }
 
-    /// The file of a pool has given places back, or has been locked anew: wakes the daemons that
-    /// wait for the released members. `given`: `None` if that concerns all of them.
-    pub(super) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, given: Option<&Range<u32>>) {
-        let mut released = locked(&self.released);
-        let Some(places) = released.remove(pool) else { return };
-        let (free, rest): (BTreeSet<u32>, BTreeSet<u32>) =
-            places.into_iter().partition(|place| given.is_none_or(|given| given.contains(place)));
-        released.extend((!rest.is_empty()).then(|| (pool.clone(), rest)));
-        drop(released);
-        if let Some(peers) = peers {
-            free.into_iter().for_each(|place| peers.freed(&queue_of(pool, place)));
+    /// The file of a pool has unlocked places: wakes the daemons that wait for those members.
+    pub(super) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, given: Range<u32>) {
+        let mut taken = locked(&self.taken);
+        let Some(places) = taken.get_mut(pool) else { return };
+        let free: Vec<u32> = places.range(given).copied().collect();
+        free.iter().for_each(|place| _ = places.remove(place));
+        if places.is_empty() {
+            taken.remove(pool);
+        }
+        drop(taken);
+        let members = locked(&self.pools).get(&hash(pool)).and_then(|(_, pool)| pool.members().cloned());
+        if let Some((peers, members)) = peers.zip(members) {
+            let queues = free.into_iter().flat_map(|place| members.queues_at(place));
+            queues.for_each(|queue| peers.freed(&queue_name(pool, queue)));
         }
     }
 
     /// If an input is news of one of these queues: its pool, and the input for that.
     pub(super) fn redirect<F>(&self, input: &Input<F>) -> Option<(LockName, Input<F>)> {
-        let Input::RemoteWaiter(queue, waiter) = input else { return None };
-        let (pool, place) = self.member_of(queue)?;
-        Some((pool.clone(), Input::RemoteMembers(pool, vec![(place, *waiter)])))
+        let (Input::RemoteWaiter(name, _) | Input::Hint(name)) = input else { return None };
+        let (pool, queue) = self.parse(name)?;
+        Some(match input {
+            Input::RemoteWaiter(_, waiter) => (pool.clone(), Input::RemoteMembers(pool, vec![(queue, *waiter)])),
+            _ => (pool.clone(), Input::MemberHint(pool, queue)),
+        })
     }
 
-    /// The pool and the place of a member, if this is its queue and requests wait in it here.
-    pub(super) fn member_of(&self, queue: &LockName) -> Option<(LockName, u32)> {
-        queue.as_str().starts_with(PREFIX).then(|| locked(&self.waiting).get(queue).cloned())?
+    /// The pool and the number of a queue, if this is the name of one.
+    pub(super) fn parse(&self, name: &LockName) -> Option<(LockName, u32)> {
+        let (hash, queue) = name.as_str().strip_prefix(PREFIX)?.split_once('-')?;
+        let pool = locked(&self.pools).get(&u32::from_str_radix(hash, 16).ok()?)?.0.clone();
+        Some((pool, u32::from_str_radix(queue, 16).ok()?))
     }
 }
 
-/// Who waits at other daemons for the members that a take may grant, if anybody waits for one that
-/// it has taken.
+/// Who waits at other daemons for what a take has taken; if anybody does, also for what the next
+/// take would try.
 pub(super) fn remote_waiters<F>(peers: &dyn Peers, pool: &LockName, plan: &Plan, taken: &Taken) -> Option<Input<F>> {
-    let waiter = |place| (place, peers.remote_waiter(&queue_of(pool, place), &|| true));
-    if taken.share()?.members.is_empty() || places_of(taken).iter().flatten().all(|place| waiter(place).1.is_none()) {
+    let waiter = |queue: &u32| peers.remote_waiter(&queue_name(pool, *queue), &|| true).map(|it| (*queue, Some(it)));
+    let queues = plan.queues_of(taken);
+    let mut waiters: Vec<_> = queues.iter().filter_map(waiter).collect();
+    if waiters.is_empty() {
         return None;
     }
-    let waiters: Vec<_> = plan.members().map(waiter).filter(|(_, waiter)| waiter.is_some()).collect();
-    (!waiters.is_empty()).then(|| Input::RemoteMembers(pool.clone(), waiters))
+    waiters.extend(plan.first_queues().difference(&queues).filter_map(waiter));
+    Some(Input::RemoteMembers(pool.clone(), waiters))
 }
 
-fn queue_of(pool: &LockName, place: u32) -> LockName {
-    let hash = fnv1a(pool.as_str().as_bytes());
-    LockName::parse(format!("{PREFIX}{hash:x}-{place:x}").as_bytes()).expect("it has only bytes of names, and fits")
+pub(super) fn queue_name(pool: &LockName, queue: u32) -> LockName {
+    LockName::parse(format!("{PREFIX}{:x}-{queue:x}", hash(pool)).as_bytes())
+        .expect("it has only bytes of names, and fits")
+}
+
+fn hash(pool: &LockName) -> u32 {
+    fnv1a(pool.as_str().as_bytes())
 }

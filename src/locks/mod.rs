@@ -31,6 +31,7 @@ pub(crate) mod peers;
 mod pools;
 pub(crate) mod remount;
 pub(crate) mod replacements;
+mod reservations;
 mod revocation;
 mod session_list;
 pub(crate) mod settings_table;
@@ -43,20 +44,22 @@ mod storage_threads;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use crate::access::Access;
 use crate::base::clock;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::{self, EFFECTS_AT_ONCE, SHEDS_PER_CALL_MAX};
 use crate::settings::Settings;
 use crate::storage::keeper_file::KeeperFile;
-use crate::storage::{OpenFile, Performed, Runner};
+use crate::storage::{OpenFile, Performed, Runner, Search};
 use crate::telemetry::Telemetry;
 use crate::telemetry::history::Admitted;
 use current_settings::CurrentSettings;
 use distrilock_engine::limits::SHARDS;
+use distrilock_engine::pool::PLACES;
 use distrilock_engine::{
     Admission, Claim, Config, Effect, FileOp, Input, Mode, Outcome, Pace, Past, Run, SessionId, Timer,
 };
@@ -119,13 +122,17 @@ pub(crate) struct Locks {
     pub(crate) jobs: Jobs,
     /// The pools, hosts and pauses of the directory.
     pub name_settings: CurrentSettings,
+    /// Says who a session is, for reservations.
+    access: Arc<Access>,
+    /// Held while passes are renewed, so that those of older settings cannot arrive last.
+    renewing: Mutex<()>,
     /// The other daemons of the directory.
     peers: Arc<dyn Peers>,
     /// The queues between daemons that are for members of pools.
     member_queues: MemberQueues,
     /// See [`Locks::consult_peers`].
     consults_peers: AtomicBool,
-    telemetry: Arc<Telemetry>,
+    pub(crate) telemetry: Arc<Telemetry>,
     /// Says how long holders may work on if this daemon is killed with its keeper.
     pub(crate) keeper_file: OnceLock<Arc<KeeperFile>>,
     /// Nothing new is granted.
@@ -142,6 +149,7 @@ impl Locks {
         settings: &Settings,
         storage: Storage,
         descriptors_max: u64,
+        access: Arc<Access>,
         peers: Arc<dyn Peers>,
         telemetry: Arc<Telemetry>,
         timers: tokio::runtime::Handle,
@@ -166,6 +174,8 @@ impl Locks {
             replacements: Replacements::default(),
             gatherings: Gatherings::default(),
             name_settings: CurrentSettings::default(),
+            access,
+            renewing: Mutex::default(),
             peers,
             member_queues: MemberQueues::default(),
             consults_peers: AtomicBool::new(false),
@@ -241,7 +251,7 @@ impl Locks {
         {
             engine.input(remote_waiters, effects);
         }
-        engine.input(input, effects);
+        engine.input(self.with_pass(input), effects);
     }
 
     /// Opening is left to the change of the settings, which goes through all names.
@@ -392,7 +402,9 @@ impl Locks {
         let Task { name, op, file, .. } = task;
         let before = file.as_ref().and_then(OpenFile::locked);
         let may_grant = op.tries() || matches!(op, FileOp::Probe(Mode::Shared) | FileOp::ProbeFence(Mode::Shared));
-        if may_grant && self.storage.files.network().is_some() && self.shards.is_wanted(&name) {
+        // In a pool, tries defer to other daemons as well.
+        let may_defer = || matches!(op, FileOp::TakeFromPool { .. }) || self.shards.is_wanted(&name);
+        if may_grant && self.storage.files.network().is_some() && may_defer() {
             // Before the calls: nothing may come between the proof of a lock and its grant.
             self.peers.await_reading();
         }
@@ -414,18 +426,21 @@ impl Locks {
         if before == Some(Mode::POOL) {
             self.freed_of_pool(&name, op);
         }
+        if let Outcome::Taken { slots, .. } = &outcome {
+            self.member_queues.taken(&name, slots);
+        }
         Input::Done { name, file, outcome, leaves_file }
     }
 
     /// Wakes the daemons that wait for what an operation has given back of a pool.
     fn freed_of_pool(&self, pool: &LockName, op: FileOp) {
         let given = match op {
-            FileOp::Give { first, count, .. } => Some(first..first + count),
+            FileOp::Give { first, count, .. } => first..first + count,
             _ if op.joins() => return,
             FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => return,
-            _ => None,
+            _ => PLACES,
         };
-        self.member_queues.freed(self.consulted_peers(), pool, given.as_ref());
+        self.member_queues.freed(self.consulted_peers(), pool, given);
     }
 
     /// Wakes the daemons that wait for a name.
@@ -487,14 +502,11 @@ impl Locks {
                 }
                 Effect::Doubt { name, session, valid_ms } => post(session, Notice::Doubt { name, valid_ms }),
                 Effect::Past { name, claim, past: what } => {
-                    if matches!(what, Past::Ended { .. }) {
-                        self.member_queues.released(&name, &claim.slots);
-                    }
                     past.extend(self.record_past(&name, what, || claim));
                 }
                 Effect::QueueHead(name, head) => self.peers.head_changed(name, head),
-                Effect::MemberHead(pool, place, head) => {
-                    self.member_queues.head_changed(&*self.peers, pool, place, head)
+                Effect::MemberHead(pool, queue, head) => {
+                    self.peers.head_changed(member_queues::queue_name(&pool, queue), head)
                 }
                 effect => scratch.due.push_back(effect),
             }
@@ -531,8 +543,12 @@ impl Locks {
         let slots_mode = op.slots().map(|(of, _)| Mode::Slots(of));
         let plan = matches!(op, FileOp::TakeFromPool { .. }).then(|| self.shards.of(name).plan(name)).flatten();
         loop {
+            let search = plan.as_deref().map(Search::new);
             let Performed { file: left, outcome, gone_while_held, leaves_file } =
-                self.storage.files.perform_and_look(name, op, file, plan.as_deref());
+                self.storage.files.perform_and_look(name, op, file, search.as_ref());
+            if let Some(busy) = search.map(Search::into_busy).filter(|busy| !busy.is_empty()) {
+                self.shards.of(name).input(Input::HeldElsewhere(name.clone(), busy), &mut Vec::new());
+            }
             if gone_while_held {
                 self.telemetry.log.deleted(name);
             }
@@ -586,7 +602,7 @@ impl Locks {
         let storage = Storage::new(crate::storage::Files::new(directory.into()), "local", None, &settings);
         let telemetry = Arc::new(Telemetry::new(&settings));
         let peers = Arc::new(crate::peers::PeerState::default());
-        Arc::new(Self::new(&settings, storage, 1000, peers, telemetry, timers.clone()))
+        Arc::new(Self::new(&settings, storage, 1000, Access::without_rules().into(), peers, telemetry, timers.clone()))
     }
 
     /// A file operation begins that nobody carries out.

@@ -18,10 +18,11 @@ impl Locks {
     /// Puts other settings in force, and returns once nothing is granted by the old ones. Only one
     /// thread calls this at a time.
     pub(crate) fn set_name_settings(self: &Arc<Self>, new: SettingsTable) {
-        let new = Arc::new(new);
+        let (old, new) = (self.name_settings.current(), Arc::new(new));
         self.name_settings.replace(Arc::clone(&new));
         self.set_admissions();
         self.set_pools(&new);
+        self.renew_passes(&old);
         for ((session, request), awaited) in self.gatherings.under_way() {
             if new.pause(&awaited).is_some() {
                 self.mailboxes.post(session, Notice::Paused(request)).into_iter().for_each(Waker::wake);

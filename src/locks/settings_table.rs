@@ -1,11 +1,11 @@
 //! [`SettingsTable`]: the settings of all names at one moment, and what they say about a lock.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::base::name_pattern;
-use distrilock_engine::Admission;
+use distrilock_engine::{Admission, Pass};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
 
@@ -19,6 +19,8 @@ pub(crate) struct SettingsTable {
     patterns: Vec<String>,
     /// The pools that list a member, by the name of the member.
     pools_by_member: BTreeMap<String, Vec<String>>,
+    /// For each name or pattern with reservations, all identities that they allow.
+    allowed: BTreeMap<String, BTreeSet<String>>,
     fault: Option<String>,
 }
 
@@ -38,7 +40,9 @@ impl SettingsTable {
                 pools_by_member.entry(member.name.clone()).or_default().push(pool.name.clone());
             }
         }
-        Self { revision, names, patterns, pools_by_member, fault: None }
+        let allowed = |it: &NameSettings| BTreeSet::from_iter(it.pauses.iter().flat_map(|pause| &pause.allow).cloned());
+        let allowed = names.values().map(|it| (it.name.clone(), allowed(it))).filter(|it| !it.1.is_empty()).collect();
+        Self { revision, names, patterns, pools_by_member, allowed, fault: None }
     }
 
     /// Marks the table as the last known one: the settings cannot be read for this reason.
@@ -117,13 +121,37 @@ impl SettingsTable {
     }
 
     pub(super) fn admission(&self, lock: &LockName) -> Admission {
-        if self.fault.is_some() || self.pauses(lock).next().is_some() {
+        let has_plain_pause = self.pauses(lock).map(|(_, pause)| pause.allow.is_empty()).max();
+        if self.fault.is_some() || has_plain_pause == Some(true) {
             Admission::Closed
+        } else if has_plain_pause.is_some() {
+            Admission::Reserved
         } else if self.names.contains_key(lock.as_str()) {
             Admission::Checked
         } else {
             Admission::Open
         }
+    }
+
+    /// Of the pauses of a whole lock that stop this identity, the one that ends last.
+    #[must_use]
+    pub(crate) fn pause_for(&self, lock: &LockName, identity: Option<&str>) -> Option<Pause> {
+        self.pauses_of(lock).into_iter().find(|pause| !pause.allow.iter().any(|it| Some(it.as_str()) == identity))
+    }
+
+    pub(super) fn has_reservations(&self) -> bool {
+        !self.allowed.is_empty()
+    }
+
+    /// Whether a pause of a lock, or of one of its members, lets anybody pass.
+    pub(super) fn is_reserved(&self, lock: &LockName) -> bool {
+        self.allowed.contains_key(lock.as_str()) || self.pauses(lock).any(|(_, pause)| !pause.allow.is_empty())
+    }
+
+    pub(super) fn pass(&self, lock: &LockName, identity: &str) -> Pass {
+        let whole = self.pauses(lock).map(|(_, pause)| pause.allow.iter().any(|it| it == identity)).min() == Some(true);
+        let is_named = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
+        Pass { whole, identity: is_named.then(|| identity.into()) }
     }
 
     /// Whether only some hosts may hold a lock.

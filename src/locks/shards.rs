@@ -5,13 +5,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::base::sync::locked;
 use crate::limits::{COUNTED_AT_ONCE, HISTORY_OPEN_MAX, NAMES_AT_ONCE, QUEUE_ENTRIES_PER_READ};
 use crate::storage::OpenFile;
 use distrilock_engine::deadlock::{Holder, Queue};
 use distrilock_engine::limits::SHARDS;
+use distrilock_engine::pool::Pool;
 use distrilock_engine::{Claim, Config, Engine, SessionId, Totals, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
@@ -114,12 +115,23 @@ impl Shards {
 
     /// Why a pool could never grant a request, if that is known.
     pub(crate) fn misfit(&self, name: &LockName, wanted: &Share) -> Option<String> {
-        self.of(name).misfit(name, wanted)
+        let pools = self.of(name).pools()?;
+        Pool::misfit(pools.get(name).map(|pool| &**pool), name, wanted)
     }
 
-    /// Whether what these sessions hold of a pool keeps a request waiting.
-    pub(crate) fn keep_from_pool(&self, name: &LockName, sessions: &[SessionId], wanted: &Share) -> bool {
-        self.of(name).keep_from_pool(name, sessions, wanted)
+    /// What the settings say of a pool.
+    pub(crate) fn pool(&self, name: &LockName) -> Option<Arc<Pool>> {
+        self.of(name).pools()?.get(name).cloned()
+    }
+
+    /// The session of this daemon that holds a member, if one does.
+    pub(crate) fn holders_of_member(&self, name: &LockName, member: &str) -> Vec<SessionId> {
+        self.of(name).holder_of_member(name, member).into_iter().collect()
+    }
+
+    /// The names of the members that a session holds.
+    pub(crate) fn members_of(&self, name: &LockName, session: SessionId) -> Vec<String> {
+        self.of(name).share(name, session).into_iter().flat_map(|it| &it.members).map(|it| it.name.clone()).collect()
     }
 
     /// Locks one shard after the other.

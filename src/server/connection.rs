@@ -139,8 +139,11 @@ impl Connection {
         // The socket does not know the token that the client showed to the previous process.
         let identity = mailbox.description().identity.unwrap_or_else(|| stream.identity());
         if identity.is_first_of_user() {
-            let identity = Arc::clone(&identity);
-            tokio::task::spawn_blocking(move || identity.look_up_user());
+            let (identity, locks) = (Arc::clone(&identity), Arc::clone(&session.shared().locks));
+            tokio::task::spawn_blocking(move || {
+                identity.look_up_user();
+                locks.identities_changed();
+            });
         }
         let awaits_name = session.shared().locks.name_settings.any() && identity.awaits_name();
         mailbox.identify(identity);

@@ -7,10 +7,10 @@ use nix::unistd::unlink;
 
 use super::lock_directory::Files;
 use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
+use super::pool::Search;
 use super::ranges::{ALL, BEYOND_SHARED, DELETION, HELD, Range, SHARED};
 use crate::base::clock::now_ms;
 use distrilock_engine::fault::Operation;
-use distrilock_engine::pool::Plan;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::steps::local::{Call, Next, Steps};
 use distrilock_engine::{FileOp, Mode};
@@ -33,7 +33,7 @@ impl<'a> LocalExecutor<'a> {
         Self { files, name, file, before }
     }
 
-    pub(super) fn perform(mut self, op: FileOp, plan: Option<&Plan>) -> Performed {
+    pub(super) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         if op == FileOp::Unlock && self.file.as_ref().is_some_and(|file| file.was_locked_for_long(now_ms())) {
             self.linked();
         }
@@ -41,7 +41,7 @@ impl<'a> LocalExecutor<'a> {
         let (mut steps, mut next) = Steps::begin(op, self.file.is_some(), locked);
         loop {
             match next {
-                Next::Call(call) => next = steps.returned(self.make(call, plan)),
+                Next::Call(call) => next = steps.returned(self.make(call, search)),
                 Next::End(outcome) => return self.before.end(self.file, outcome),
             }
         }
@@ -51,7 +51,7 @@ impl<'a> LocalExecutor<'a> {
         self.file
     }
 
-    fn make(&mut self, call: Call, plan: Option<&Plan>) -> CallResult {
+    fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         match call {
             Call::Open => self.open(OFlag::O_RDWR | OFlag::O_CREAT),
             Call::OpenToRead => self.open(OFlag::O_RDONLY),
@@ -63,7 +63,7 @@ impl<'a> LocalExecutor<'a> {
             Call::UnlockTurn => self.open_file().unlock_turn(),
             Call::LockHeld => self.open_file().lock_held(),
             Call::LockNumber(of) => self.open_file().lock_number(of),
-            Call::LockSlots(of, take) => self.open_file().lock_slots(of, take, plan),
+            Call::LockSlots(of, take) => self.open_file().lock_slots(of, take, search),
             Call::UnlockSlots(first, count) => self.open_file().unlock_slots(first, count),
             Call::Uses => self.open_file().uses(),
             Call::Fence(mode) => {

@@ -50,6 +50,7 @@ pub(crate) use hand_over::HandedFile;
 pub(crate) use lock_directory::Files;
 pub(crate) use lock_file::{OpenFile, Performed, refuse_to_locks};
 pub(crate) use network::unlink_helper::run_as_unlink_helper;
+pub(crate) use pool::Search;
 pub(crate) use roster::leave_as_keeper;
 pub(crate) use runs::by_job::job_key;
 pub(crate) use runs::newest::{Arrival, RecordError, Sequence};

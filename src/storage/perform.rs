@@ -8,8 +8,9 @@ use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::lock_file::{OpenFile, Performed};
 use super::network::executor::NetworkExecutor;
+use super::pool::Search;
 use distrilock_engine::fault::{Fault, Operation};
-use distrilock_engine::pool::{Plan, places_of};
+use distrilock_engine::pool::places_of;
 use distrilock_engine::{FileOp, Outcome};
 use distrilock_protocol::name::LockName;
 
@@ -22,14 +23,14 @@ impl Files {
     }
 
     /// Carries out one operation, and reports a file that was deleted although it was locked. A
-    /// take of a pool follows its `plan`.
+    /// take of a pool has a `search`.
     #[must_use]
     pub(crate) fn perform_and_look(
         &self,
         name: &LockName,
         op: FileOp,
         file: Option<OpenFile>,
-        plan: Option<&Plan>,
+        search: Option<&Search<'_>>,
     ) -> Performed {
         let is_peek = op == FileOp::Peek;
         if (op.tries() || is_peek) && self.is_known_withheld(name, op, file.as_ref()) {
@@ -45,7 +46,7 @@ impl Files {
             // A holder may enter without another admission. If this fails, the lock is lost too.
             let _ = self.write_roster_delay();
         }
-        let mut performed = self.execute(name, op, file, plan);
+        let mut performed = self.execute(name, op, file, search);
         match &performed.outcome {
             Outcome::Locked | Outcome::Fenced(_) | Outcome::Taken { .. } if op.tries() => {
                 if let Some(refusal) = performed.file.as_mut().and_then(|file| self.refusal(name, file)) {
@@ -63,10 +64,10 @@ impl Files {
         performed
     }
 
-    fn execute(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
+    fn execute(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, search: Option<&Search<'_>>) -> Performed {
         let performed = match self.network() {
-            Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, plan),
-            None => LocalExecutor::new(self, name, file).perform(op, plan),
+            Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, search),
+            None => LocalExecutor::new(self, name, file).perform(op, search),
         };
         performed.file.iter().for_each(OpenFile::publish_lock);
         performed

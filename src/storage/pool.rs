@@ -1,14 +1,34 @@
-//! The system calls by which a daemon takes a part of a pool. Their number depends on how many
-//! ranges other daemons hold, and not on the size of the pool or of the request.
+//! The system calls by which a daemon takes a part of a pool. For slots, their number depends on
+//! how many ranges other daemons hold. For members, it is one for each member that is tried.
+
+use std::cell::RefCell;
+use std::ops::Range;
 
 use super::lock_file::OpenFile;
 use super::ranges::{GUARDS, SLOTS, places};
-use distrilock_engine::pool::{PLACES, Plan, places_of};
+use distrilock_engine::pool::{Plan, places_of};
 use distrilock_engine::steps::call::CallResult;
-use distrilock_engine::{Mode, Spans};
+use distrilock_engine::{Mode, Spans, Taken};
 
 /// How many guards are tried. With a thousand daemons in a pool, one in 260 is taken.
 const GUARD_TRIES_MAX: usize = 8;
+
+/// The plan of a take, and the places of the members that it has found held by other processes.
+#[derive(Debug)]
+pub(crate) struct Search<'a> {
+    plan: &'a Plan,
+    busy: RefCell<Vec<u32>>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(plan: &'a Plan) -> Self {
+        Self { plan, busy: RefCell::default() }
+    }
+
+    pub(crate) fn into_busy(self) -> Vec<u32> {
+        self.busy.into_inner()
+    }
+}
 
 impl OpenFile {
     /// Locks one of the guards that no other process has.
@@ -20,8 +40,8 @@ impl OpenFile {
 
     /// Locks what the plan chooses, or nothing. This process has the turn, so others can only give
     /// places back meanwhile.
-    pub(super) fn lock_share(&self, plan: &Plan) -> CallResult {
-        let taken = match self.held_elsewhere().map(|elsewhere| plan.choose(&elsewhere)) {
+    pub(super) fn lock_share(&self, search: &Search<'_>) -> CallResult {
+        let taken = match self.choose(search) {
             Ok(Some(taken)) => taken,
             Ok(None) => return CallResult::No,
             Err(answer) => return answer,
@@ -39,10 +59,25 @@ impl OpenFile {
         CallResult::Slots(taken)
     }
 
-    /// The places of the pool that other processes have. The kernel returns one lock that is in the
+    fn choose(&self, Search { plan, busy }: &Search<'_>) -> Result<Option<Taken>, CallResult> {
+        let mut failure = None;
+        let mut is_free = |place: u32| {
+            match failure.is_none().then(|| self.ask(Mode::Exclusive, places(&(place..place + 1)))) {
+                Some(Ok(None)) => return true,
+                Some(Ok(Some(_))) => busy.borrow_mut().push(place),
+                Some(Err(answer)) => failure = Some(answer),
+                None => {}
+            }
+            false
+        };
+        let taken = plan.choose(&self.held_elsewhere(plan.counted())?, &mut is_free);
+        failure.map_or(Ok(taken), Err)
+    }
+
+    /// Which of these places other processes have. The kernel returns one lock that is in the
     /// way; both sides of it are then asked for.
-    fn held_elsewhere(&self) -> Result<Spans, CallResult> {
-        let (mut held, mut unknown) = (Vec::new(), vec![PLACES]);
+    fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
+        let (mut held, mut unknown) = (Vec::new(), vec![within]);
         while let Some(span) = unknown.pop() {
             let Some(found) = self.ask(Mode::Exclusive, places(&span))? else { continue };
             let end = if found.l_len > 0 { found.l_start.saturating_add(found.l_len) } else { i64::MAX };

@@ -5,8 +5,8 @@ use nix::libc::{F_RDLCK, flock};
 
 use super::lock_directory::Files;
 use super::lock_file::{LockedSlots, OpenFile};
+use super::pool::Search;
 use super::ranges::{NUMBERS, SLOTS_HELD, TURN, number, places, slots};
-use distrilock_engine::pool::Plan;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
@@ -85,9 +85,9 @@ impl OpenFile {
         }
     }
 
-    pub(super) fn lock_slots(&mut self, of: u16, take: u16, plan: Option<&Plan>) -> CallResult {
+    pub(super) fn lock_slots(&mut self, of: u16, take: u16, search: Option<&Search<'_>>) -> CallResult {
         if Mode::Slots(of) == Mode::POOL {
-            return plan.map_or(CallResult::No, |plan| self.lock_share(plan));
+            return search.map_or(CallResult::No, |search| self.lock_share(search));
         }
         let mut free = match self.spare_slots(of) {
             Ok(free) => free,

@@ -168,12 +168,12 @@ fn members_come_and_go() {
 fn other_modes_are_kept_out() {
     let daemons = two();
     let servers = daemons.each_ref().map(Daemon::tcp);
-    add_members(&servers[0], &["a1", "a2"]);
+    add_members(&servers[0], &["a1", "b1"]);
     for (mut other, refusal) in
         [(json!({}), "busy"), (json!({"mode": "shared"}), "mismatch"), (json!({"slots": 2}), "mismatch")]
     {
         (other["op"], other["lock"]) = (json!("acquire"), json!(POOL));
-        for (held, granted, asked) in [(&want(1, ""), "a1", &other), (&other, "granted", &want(1, ""))] {
+        for (held, granted, asked) in [(&want(1, "a"), "a1", &other), (&other, "granted", &want(1, ""))] {
             let mut holder = tries(&servers[0], held.clone(), granted);
             for server in &servers {
                 tries(server, asked.clone(), refusal);
@@ -317,6 +317,10 @@ fn a_grant_fits_into_a_message() {
         json!({"lock": name, "mode": "pool", "take": 40})
     });
     assert_eq!(got(&session.request(json!({"op": "acquire", "locks": locks}))), "limit");
+    let more = json!({"do": "set", "name": "one", "members": (40..80).map(member).collect::<Vec<_>>()});
+    assert_eq!(session.request(json!({"op": "configure", "changes": [more]}))["ok"], true);
+    let too_many = json!({"op": "acquire", "lock": "one", "mode": "pool", "take": 80, "wait_ms": null});
+    assert_eq!(got(&session.request(too_many)), "limit");
     let mut request = all("one");
     request["wait_ms"] = Value::Null;
     assert_eq!(V1::connect(&daemon.tcp()).request(request)["take"], 40);
@@ -336,5 +340,84 @@ fn a_free_member_is_granted_beside_a_waiter_for_another() {
         // Longer than a daemon's turn.
         std::thread::sleep(std::time::Duration::from_millis(120));
         session.release(POOL);
+    }
+}
+
+/// Members take turns from the start, with 2 before 10, until the pool asks for a fixed order.
+#[test]
+fn members_take_turns() {
+    let daemon = setup().start();
+    add_members(&daemon.tcp(), &["a10", "a2"]);
+    let job = |member| _ = tries(&daemon.tcp(), want(1, ""), member).release(POOL);
+    ["a2", "a10", "a2"].into_iter().for_each(job);
+    configure(&daemon.tcp(), json!({"do": "policy", "fixed_order": true}));
+    ["a2", "a2"].into_iter().for_each(job);
+}
+
+/// Waiters at both daemons outlast a swap of the only member, and a shared holder that comes in
+/// between.
+#[test]
+fn waiters_outlast_changes_and_other_modes() {
+    let daemons = two();
+    let [one, other] = daemons.each_ref().map(Daemon::tcp);
+    add_members(&one, &["a1"]);
+    let mut holder = tries(&one, want(1, "a"), "a1");
+    let mut waiters = [waits(&one, want(1, "a")), waits(&other, want(1, "a"))];
+    configure(&one, json!({"do": "remove", "members": ["a1"]}));
+    holder.release(POOL);
+    let mut reader = tries(&one, json!({"op": "acquire", "lock": POOL, "mode": "shared"}), "granted");
+    add_members(&other, &["a2", "a3"]);
+    tries(&other, want(1, "a"), "busy");
+    reader.release(POOL);
+    let mut granted = waiters.each_mut().map(|waiter| got(&waiter.receive()));
+    granted.sort();
+    assert_eq!(granted, ["a2", "a3"]);
+}
+
+/// Tries at one daemon leave what is free to a large request at the other, and get it afterwards.
+#[test]
+fn tries_do_not_starve_a_large_request() {
+    for settings in [json!({"do": "set", "size": 2}), json!({"do": "set", "members": [{"name": "a"}, {"name": "b"}]})] {
+        let daemons = two();
+        let [one, other] = daemons.each_ref().map(Daemon::tcp);
+        configure(&one, settings);
+        let (mut holder, mut small) = (V1::connect(&one), V1::connect(&one));
+        assert_eq!(holder.request(want(1, ""))["ok"], true);
+        let mut large = waits(&other, want(2, ""));
+        let mut is_busy = || {
+            let is_busy = got(&small.request(want(1, ""))) == "busy";
+            small.request(json!({"op": "release", "lock": POOL}));
+            is_busy
+        };
+        eventually("tries are refused", &mut is_busy);
+        holder.release(POOL);
+        assert_eq!(large.receive()["take"], 2);
+        large.release(POOL);
+        eventually("tries are granted", || !is_busy());
+    }
+}
+
+/// In a pool whose members queue in blocks, a waiter for any member and one for a certain member
+/// are served in their order, whichever is at the holder's daemon.
+#[test]
+fn a_large_pool_keeps_the_order_across_daemons() {
+    let daemons = two();
+    let [one, other] = daemons.each_ref().map(Daemon::tcp);
+    let names: Vec<String> = (0..300).map(|n| format!("a{n}")).collect();
+    add_members(&one, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let named = json!({"op": "acquire", "lock": POOL, "mode": "pool", "where": {"@member": "a7"}});
+    let (mut holder, mut rest) = (tries(&one, named.clone(), "a7"), V1::connect(&one));
+    assert_eq!(rest.request(want(299, ""))["ok"], true);
+    tries(&other, want(1, ""), "busy");
+    for (early, late) in [(want(1, ""), named.clone()), (named, want(1, ""))] {
+        eventually("nobody is shown to wait", || listed(&one)["waiters"].as_array().is_none_or(Vec::is_empty));
+        let mut first = waits(&other, early);
+        eventually("the first is shown", || listed(&one)["waiters"].as_array().is_some_and(|it| it.len() == 1));
+        let mut second = waits(&one, late);
+        holder.release(POOL);
+        assert_eq!(got(&first.receive()), "a7");
+        first.release(POOL);
+        assert_eq!(got(&second.receive()), "a7");
+        holder = second;
     }
 }

@@ -4,7 +4,11 @@
 //! this before each completion and whenever the settings change, and the fast path needs it to be
 //! open. It can only delay or refuse a grant: exclusion does not depend on it.
 
+use std::sync::Arc;
+
 use distrilock_protocol::limits::PRIORITY_MAX;
+
+use crate::waiter::Waiter;
 
 /// What the settings of a name allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -16,12 +20,27 @@ pub enum Admission {
     Checked,
     /// Nothing new is granted: waiters keep their places, and tries are refused.
     Closed,
+    /// It is closed, except to requests with a [`Pass`].
+    Reserved,
+}
+
+/// What the reservations of a name allow a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Pass {
+    /// Whether the whole name is paused, and every such pause lets it pass.
+    pub whole: bool,
+    /// Its identity, if members of the pool are reserved for that.
+    pub identity: Option<Arc<str>>,
 }
 
 impl Admission {
+    pub(crate) fn is_paused(self) -> bool {
+        matches!(self, Self::Closed | Self::Reserved)
+    }
+
     /// Whether a request has to stay out. One that joins the hold of an enclosing session does not:
     /// that holder could not finish without it.
-    pub(crate) fn stops(self, priority: i8) -> bool {
-        self == Self::Closed && priority <= PRIORITY_MAX
+    pub(crate) fn stops(self, waiter: &Waiter) -> bool {
+        (self == Self::Closed || self == Self::Reserved && !waiter.passes) && waiter.priority <= PRIORITY_MAX
     }
 }

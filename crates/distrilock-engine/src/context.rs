@@ -5,7 +5,7 @@ use distrilock_protocol::name::LockName;
 
 use crate::claim::Claim;
 use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, Past, Timer, WaitEnd};
-use crate::waiters::Waiter;
+use crate::waiter::Waiter;
 
 /// The name that an input is about, the time, and the effects to which a decision appends.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use crate::limits::{GRANTS_MAX, REFUSALS_MAX};
 use crate::message::{Answer, FileOp, Outcome};
 use crate::record::{File, Query, Question, Record};
 use crate::state::{Contention, Leftover};
-use crate::waiters::Waiter;
+use crate::waiter::Waiter;
 
 impl<F> Record<F> {
     /// The operation in flight is complete; it may have left the file behind.

@@ -9,21 +9,22 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Share};
 use distrilock_protocol::want::{Mode, Want, nested_priority};
 
-use crate::admission::Admission;
+use crate::admission::{Admission, Pass};
 use crate::check;
 use crate::claim::{Claim, Totals, View};
 use crate::contention::{ContendedNames, Pace};
 use crate::context::Context;
 use crate::deadlock::{Holder, Queue};
 use crate::fault::Fault;
-use crate::limits::{LINGER_TICKS, QUEUE_MAX, RETIRED_PER_TICK_MAX};
+use crate::limits::{LINGER_TICKS, POOL_QUEUE_MAX, QUEUE_MAX, RETIRED_PER_TICK_MAX};
+use crate::member_states::MemberStates;
 use crate::message::{
     Answer, Asker, Effect, FileOp, HoldEnd, Input, Outcome, RemoteWaiter, Timer, WaitEnd, Withdrawal,
 };
-use crate::pool::{Plan, Pool, Pools, places_of};
+use crate::pool::{Pool, Pools};
 use crate::record::{File, Question, Record, Release};
 use crate::state::{Contention, Leftover};
-use crate::waiters::Waiter;
+use crate::waiter::{Demand, Waiter};
 
 /// What an engine is told once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,7 +52,7 @@ pub struct Engine<F> {
     pub(crate) records: BTreeMap<LockName, Box<Record<F>>>,
     pub(crate) lists: Lists,
     /// `None` until the settings are known: requests for pools wait for them.
-    pools: Option<Arc<Pools>>,
+    pub(crate) pools: Option<Arc<Pools>>,
     /// What the clock is known to show; copied into claims for those who look, and subtracted for
     /// [`Effect::Past`] alone.
     now_ms: u64,
@@ -69,6 +70,8 @@ pub(crate) struct Lists {
     lingering: VecDeque<LockName>,
     linger_armed: bool,
     contended: ContendedNames,
+    /// For pools that nobody here uses at the moment: whose turn it is among their members.
+    pub(crate) idle_pools: BTreeMap<LockName, MemberStates>,
 }
 
 /// What is left to do for a name that has come to rest.
@@ -101,11 +104,22 @@ impl<F> Engine<F> {
     pub fn input(&mut self, input: Input<F>, effects: &mut Vec<Effect<F>>) {
         match input {
             Input::Acquire { asked, want, wait } => {
-                self.acquire(&mut self.about(&asked.name, effects), asked.asker(), want, wait, Labels::new());
+                self.acquire(
+                    &mut self.about(&asked.name, effects),
+                    asked.asker(),
+                    want,
+                    wait,
+                    Labels::new(),
+                    Pass::default(),
+                );
             }
-            Input::AcquireWhere { asked, want, wait, labels } => {
-                self.acquire(&mut self.about(&asked.name, effects), asked.asker(), want, wait, labels);
+            Input::AcquireWith { asked, want, wait, labels, pass } => {
+                let pass = pass.map(|pass| *pass).unwrap_or_default();
+                self.acquire(&mut self.about(&asked.name, effects), asked.asker(), want, wait, labels, pass);
             }
+            Input::Pass(name, session, pass) => self.pass(&mut self.about(&name, effects), session, pass),
+            Input::HeldElsewhere(name, places) => self.held_elsewhere(&name, &places),
+            Input::MemberHint(name, queue) => self.member_hint(&mut self.about(&name, effects), queue),
             Input::RemoteMembers(name, waiters) => self.remote_members(&mut self.about(&name, effects), &waiters),
             Input::Pools(pools) => self.set_pools(&pools, effects),
             Input::Release(asked) => self.release(&mut self.about(&asked.name, effects), asked.asker(), false),
@@ -164,7 +178,7 @@ impl<F> Engine<F> {
 
 /// Requests of sessions, and completions.
 impl<F> Engine<F> {
-    fn acquire(&mut self, cx: &mut Context<'_, F>, asker: Asker, want: Want, waits: bool, labels: Labels) {
+    fn acquire(&mut self, cx: &mut Context<'_, F>, asker: Asker, want: Want, waits: bool, labels: Labels, pass: Pass) {
         if self.closing {
             return cx.answer(asker, Answer::Closing);
         }
@@ -173,8 +187,7 @@ impl<F> Engine<F> {
         let holder = record.held_by(asker.session);
         let shares = holder.and_then(|holder| holder.slots.share()).zip(wanted.as_ref());
         let is_same_kind = shares.is_none_or(|(held, wanted)| held.labels == wanted.labels);
-        let pool = wanted.as_ref().and(self.pools.as_ref()).map(|pools| pools.get(cx.name));
-        let misfit = pool.zip(wanted.as_ref()).and_then(|(pool, it)| Pool::misfit(pool.map(|it| &**it), cx.name, it));
+        let queue_max = if wanted.is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX };
         match holder.map(|holder| holder.extent) {
             Some(held) if held == want.extent && is_same_kind => {
                 record.ask(cx, asker, Question::Already { fence: want.fence });
@@ -183,25 +196,29 @@ impl<F> Engine<F> {
                 cx.answer(asker, Answer::Disagrees { held: held.mode(), asked: want.mode() });
             }
             Some(_) => cx.answer(asker, Answer::Mismatch),
-            None if record.waiters.len() >= QUEUE_MAX => cx.answer(asker, Answer::QueueFull),
-            None if misfit.is_some() => cx.answer(asker, Answer::Misfit(misfit.unwrap_or_default().into())),
-            None => record.enqueue(Waiter {
-                session: asker.session,
-                request: asker.request,
-                since_ms: cx.now_ms,
-                extent: want.extent,
-                fence: want.fence,
-                priority: want.priority,
-                reserves: want.reserves,
-                waits,
-                needs_paused: waits
-                    && pool.flatten().zip(wanted.as_ref()).is_some_and(|(pool, it)| pool.is_paused_for(it)),
-                wanted,
-                by_member: pool.flatten().is_some_and(|pool| pool.has_members()),
-            }),
-        }
-        if let Some(pool) = pool {
-            record.pool.get_or_insert_default().pool = pool.cloned();
+            None if record.waiters.len() >= queue_max => cx.answer(asker, Answer::QueueFull),
+            None => {
+                let waiter = Waiter {
+                    session: asker.session,
+                    request: asker.request,
+                    since_ms: cx.now_ms,
+                    extent: want.extent,
+                    fence: want.fence,
+                    priority: want.priority,
+                    reserves: want.reserves,
+                    waits,
+                    wanted: wanted.map(|share| Demand::new(share, pass.identity)),
+                    by_member: false,
+                    is_parked: false,
+                    passes: pass.whole,
+                };
+                if let Some(pools) =
+                    self.pools.as_ref().filter(|_| waiter.wanted.is_some() && record.waiters.pool.is_none())
+                {
+                    record.set_pool(cx, pools.get(cx.name), self.lists.idle_pools.remove(cx.name));
+                }
+                record.admit(cx, waiter);
+            }
         }
         let rest = self.lists.settle(&self.config, cx, record, None);
         self.follow(cx, rest);
@@ -264,7 +281,7 @@ impl<F> Engine<F> {
     fn advance(&mut self, cx: &mut Context<'_, F>, asker: Asker, since_ms: u64) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove_if_later(asker, since_ms) else { return };
-        record.enqueue(Waiter { since_ms, ..waiter });
+        record.admit(cx, Waiter { since_ms, ..waiter });
         self.settle(cx);
     }
 
@@ -272,7 +289,17 @@ impl<F> Engine<F> {
     fn promote(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove(asker) else { return };
-        record.enqueue(Waiter { priority: nested_priority(waiter.extent), ..waiter });
+        record.admit(cx, Waiter { priority: nested_priority(waiter.extent), ..waiter });
+        self.settle(cx);
+    }
+
+    fn pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, Pass { whole, identity }: Pass) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let differs = |it: &&Waiter| it.passes != whole || it.wanted.as_ref().is_some_and(|it| it.identity != identity);
+        let asker = record.waiters.of_session(session).filter(differs).map(Waiter::asker);
+        let Some(waiter) = asker.and_then(|asker| record.waiters.remove(asker)) else { return };
+        let wanted = waiter.wanted.as_ref().map(|it| Arc::new(Demand { identity, ..Demand::clone(it) }));
+        record.admit(cx, Waiter { passes: whole, wanted, ..waiter });
         self.settle(cx);
     }
 
@@ -287,66 +314,6 @@ impl<F> Engine<F> {
         record.done(cx, file, outcome, leaves_file);
         let rest = self.lists.settle(&self.config, cx, record, None);
         self.follow(cx, rest);
-    }
-}
-
-/// Pools.
-impl<F> Engine<F> {
-    fn set_pools(&mut self, pools: &Arc<Pools>, effects: &mut Vec<Effect<F>>) {
-        let before = self.pools.replace(Arc::clone(pools));
-        let changed = |name: &&LockName| before.as_ref().is_none_or(|before| before.get(*name) != pools.get(*name));
-        let wanted = self.records.iter().filter(|(_, record)| record.pool.is_some() || before.is_none()).map(|it| it.0);
-        for name in wanted.filter(changed).cloned().collect::<Vec<_>>() {
-            let cx = &mut self.about(&name, effects);
-            self.learn_pool(cx);
-            self.settle(cx);
-        }
-    }
-
-    /// Tells the waiters of a name what the settings say of its pool, if they are known.
-    pub(crate) fn learn_pool(&mut self, cx: &mut Context<'_, F>) {
-        if let (Some(record), Some(pools)) = (self.records.get_mut(cx.name), &self.pools)
-            && (record.pool.is_some() || record.waiters.has(|class| class.mode == Mode::POOL))
-        {
-            record.set_pool(cx, pools.get(cx.name));
-        }
-    }
-
-    /// Word came of who waits for members at other daemons.
-    fn remote_members(&mut self, cx: &mut Context<'_, F>, waiters: &[(u32, Option<RemoteWaiter>)]) {
-        let Some(queue) = self.records.get_mut(cx.name).and_then(|record| record.pool.as_mut()) else { return };
-        waiters.iter().for_each(|(place, remote_waiter)| queue.order.learn(cx, *place, *remote_waiter));
-        self.settle(cx);
-    }
-
-    /// Whether the settings have pools, or one that they have lost is still held.
-    #[must_use]
-    pub fn has_pools(&self) -> bool {
-        self.pools.as_ref().is_some_and(|pools| !pools.is_empty())
-            || self.records.values().any(|record| record.holders.iter().any(|holder| holder.mode() == Mode::POOL))
-    }
-
-    /// What the take that is in flight for a pool may grant.
-    #[must_use]
-    pub fn plan(&self, name: &LockName) -> Option<Arc<Plan>> {
-        self.records.get(name)?.pool.as_ref()?.tried.clone()
-    }
-
-    /// Why a pool could never grant a request, if the settings are known and say so.
-    #[must_use]
-    pub fn misfit(&self, name: &LockName, wanted: &Share) -> Option<String> {
-        Pool::misfit(self.pools.as_ref()?.get(name).map(|pool| &**pool), name, wanted)
-    }
-
-    /// Whether what these sessions hold of a pool keeps a request waiting that could be granted
-    /// without them.
-    #[must_use]
-    pub fn keep_from_pool(&self, name: &LockName, sessions: &[SessionId], wanted: &Share) -> bool {
-        let pool = self.pools.as_ref().and_then(|pools| pools.get(name));
-        let Some((pool, record)) = pool.zip(self.records.get(name)) else { return false };
-        let holders = sessions.iter().filter_map(|session| record.held_by(*session));
-        let held = holders.flat_map(|holder| places_of(&holder.slots).into_ranges()).collect();
-        Pool::misfit(Some(pool), name, wanted).is_none() && !pool.fits_beside(wanted, &held)
     }
 }
 
@@ -432,9 +399,10 @@ impl<F> Engine<F> {
                 let cx = &mut self.about(name, effects);
                 let Some(record) = self.records.get_mut(name) else { return };
                 record.place.iter_mut().for_each(|place| place.elapsed(cx));
-                record.pool.iter_mut().for_each(|queue| queue.order.elapsed(cx));
+                record.waiters.pool.iter_mut().for_each(|pool| pool.expire_remote(cx));
                 self.settle(cx);
             }
+            Timer::Pool(name) | Timer::Misfit(name) => self.pool_timer(&mut self.about(name, effects), timer),
             Timer::Quantum(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
                 record.turn.elapsed();
@@ -458,6 +426,7 @@ impl<F> Engine<F> {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {
                 record.contention.due();
+                record.poll_members();
             }
             self.settle(&mut self.about(&name, effects));
         }
@@ -470,6 +439,10 @@ impl<F> Engine<F> {
         record.place.iter_mut().for_each(|place| place.expects_hint = false);
         if record.contention == Contention::Refused {
             record.contention.due();
+            // The wake-up of a member's own queue says where to look in a large pool.
+            if !record.pool().is_some_and(Pool::is_large) {
+                record.poll_members();
+            }
             self.settle(cx);
         }
     }
@@ -638,12 +611,15 @@ impl Lists {
     fn rest<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> Rest {
         if config.tells_heads {
             record.tell_head(cx);
-            record.tell_member_heads(cx);
+            record.tell_pool_heads(cx, false);
         }
         if record.waiters.is_empty() {
             record.turn.nobody_waits();
             record.place = None;
-            record.pool.take_if(|queue| queue.held.is_empty() && !record.file.is_in_flight());
+            let idle = record.waiters.pool.take_if(|pool| pool.held().is_empty() && !record.file.is_in_flight());
+            if let Some(queue) = idle.and_then(|pool| pool.members) {
+                self.idle_pools.insert(cx.name.clone(), queue.states);
+            }
             record.contention.due();
         }
         let is_refused = record.contention == Contention::Refused;
@@ -730,6 +706,12 @@ impl<F> Engine<F> {
     #[must_use]
     pub fn holders(&self, name: &LockName) -> Vec<SessionId> {
         self.records.get(name).map_or_else(Vec::new, |record| record.holders.iter().map(|it| it.session).collect())
+    }
+
+    /// The sessions of this daemon that have asked for the name, and have no answer yet.
+    #[must_use]
+    pub fn askers(&self, name: &LockName) -> Vec<SessionId> {
+        self.records.get(name).map_or_else(Vec::new, |record| record.waiters.iter().map(|it| it.session).collect())
     }
 
     /// Names after `after`, in order, that are held or waited for.

@@ -12,9 +12,9 @@ use distrilock_protocol::want::Mode;
 use crate::claim::Claim;
 use crate::engine::Engine;
 use crate::message::Effect;
-use crate::record::{File, PoolQueue, Record};
+use crate::record::{File, Record};
 use crate::state::Leftover;
-use crate::waiters::Waiter;
+use crate::waiter::{Demand, Waiter};
 
 /// One name as it goes to the next process. `F` is its open file, or a description of it. A name
 /// without anything else is one whose file was left behind, and still has to be deleted.
@@ -102,8 +102,8 @@ impl<F> Engine<F> {
                 File::Idle(file) => (Some(file), None),
                 File::Locked(file, mode) => (Some(file), Some(mode)),
             };
-            let Record { mut holders, mut waiters, .. } = record;
-            let waiters = waiters.take().into_iter().map(Waiter::hand_over).collect();
+            let Record { mut holders, waiters, .. } = record;
+            let waiters = waiters.into_vec().into_iter().map(Waiter::hand_over).collect();
             Some(Handed { name, file, locked, holders: holders.take(), waiters })
         };
         records.into_iter().filter_map(handed).collect()
@@ -132,7 +132,9 @@ impl<F> Engine<F> {
         let (holders, waiters) = (holders.into_iter().collect(), waiters.into_iter().map(Waiter::taken_over).collect());
         let mut record = Record { file, holders, waiters, leftover, ..Record::default() };
         let held = record.places_held();
-        record.pool = (!held.is_empty()).then(|| Box::new(PoolQueue { held, ..PoolQueue::default() }));
+        if !held.is_empty() {
+            record.waiters.pool.get_or_insert_default().hold(&held);
+        }
         self.records.insert(name.clone(), Box::new(record));
         let cx = &mut self.about(&name, effects);
         self.learn_pool(cx);
@@ -152,7 +154,7 @@ impl Waiter {
         let HandedWaiter { claim, request, waits, fence } = handed;
         let Claim { session, extent, since_ms, priority, reserved: reserves, slots, .. } = claim;
         let wanted = match slots {
-            Taken::Pool(wanted) => Some(wanted),
+            Taken::Pool(wanted) => Some(Demand::new(wanted, None)),
             Taken::Slots(_) => None,
         };
         Self {
@@ -166,7 +168,8 @@ impl Waiter {
             reserves,
             wanted,
             by_member: false,
-            needs_paused: false,
+            is_parked: false,
+            passes: false,
         }
     }
 }

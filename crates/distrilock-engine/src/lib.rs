@@ -10,8 +10,8 @@
 //! `engine` takes the inputs; `record` and `state` have the facts of one name, `next` decides what
 //! comes next for it, and `done` what a completed operation changes. `fast_path` does in one step
 //! what happens most often. [`steps`] has the system calls of each file operation. [`deadlock`]
-//! finds sessions that keep each other waiting. [`pool`] and `pool_queue` decide who gets which
-//! part of a pool.
+//! finds sessions that keep each other waiting. [`pool`] says how the parts of a pool are
+//! handed out.
 //!
 //! The invariants, cited by number here and in `check`:
 //!
@@ -53,12 +53,17 @@ pub mod fence;
 mod hand_over;
 pub mod limits;
 mod member_order;
+mod member_queue;
+mod member_states;
 mod message;
 #[cfg(test)]
 mod model;
 mod next;
 pub mod pool;
+mod pool_inputs;
 mod pool_queue;
+mod pool_settings;
+mod pool_state;
 mod queue_order;
 mod record;
 mod spans;
@@ -67,9 +72,10 @@ pub mod steps;
 #[cfg(test)]
 mod tests;
 mod wait_list;
+mod waiter;
 mod waiters;
 
-pub use admission::Admission;
+pub use admission::{Admission, Pass};
 pub use claim::{Claim, Totals, View};
 pub use contention::Pace;
 pub use distrilock_protocol::ids::{RequestId, SessionId};

@@ -108,6 +108,25 @@ pub(crate) const DISTURBED_MS_MAX: u64 = if cfg!(test) { 0 } else { 6000 };
 /// turn should stay below 10.
 pub const QUEUE_MAX: usize = 8192;
 
+/// Requests that wait for one pool: two for each member of the largest. A holder in another mode
+/// refuses none of them, and a change of the settings takes them a few at a time.
+pub const POOL_QUEUE_MAX: usize = 32_768;
+
+/// How long a request goes on waiting for a pool that has ceased to have what it wants, in
+/// milliseconds: long enough to type the command that adds a rig's replacement.
+pub const MISFIT_GRACE_MS: u64 = 30_000;
+
+/// A pool with more members is *large*: its members queue in blocks of about this many, and a take
+/// or a poll checks about this many. That is 5 ms if the file has 10,000 locks.
+pub(crate) const BLOCK_MEMBERS: usize = if cfg!(test) { 4 } else { 64 };
+
+/// How many waiters one step checks against new settings, and how many changes of a large pool's
+/// queues may be pending: a step stays near a millisecond.
+pub(crate) const POOL_STEP_MAX: usize = if cfg!(test) { 4 } else { 192 };
+
+/// How long a large pool collects such changes before other daemons are told, in milliseconds.
+pub(crate) const POOL_TELL_MS: u64 = 2;
+
 /// Questions about one name, such as verify and peek, that wait for a file operation: an operation
 /// answers all of them at once, and that takes a few milliseconds.
 pub const QUERIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };

@@ -1,48 +1,68 @@
-//! [`MemberOrder`]: where the waiters of this daemon stand among those of all daemons, for each
-//! member of a pool. It is to a member what `queue_order` is to a name, and can likewise only delay
-//! a grant. Under the pool's own name, these waiters do not defer to each other: one for a busy
-//! kind of member would hold up all other kinds.
+//! [`MemberOrder`]: where the waiters of this daemon stand among those of all daemons, in each
+//! queue of a pool. It is to a member what `queue_order` is to a name. Under the pool's own name,
+//! these waiters do not defer to each other: one for a busy kind would hold up all other kinds.
+//!
+//! In these queues, [`Ranks::unshared`] is that of a request for more than one. It needs several to
+//! be free at once, which a stream of tries would never allow, so tries defer to it as well.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::context::Context;
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
+use crate::wait_list::Entry;
+use crate::waiter::Waiter;
 
-/// By the places of the members.
+/// By the numbers of the queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct MemberOrder {
-    /// The rank and the arrival of the first waiter here, as other daemons were told.
-    told: BTreeMap<u32, (i64, u64)>,
+    /// The first waiter here, as other daemons were told.
+    told: BTreeMap<u32, QueueHead>,
     remote: BTreeMap<u32, RemoteWaiter>,
+    /// Those of `remote` in which nobody waits here, and of which no news is certain to come.
+    unwatched: BTreeSet<u32>,
     /// When [`Timer::RemoteWaiter`] runs out, if it is armed.
     armed_ms: Option<u64>,
 }
 
 impl MemberOrder {
-    /// Whether nobody at another daemon is known to want the member since before this rank.
-    pub(crate) fn is_first(&self, place: u32, rank: i64) -> bool {
-        self.remote.get(&place).is_none_or(|remote| remote.ranks.first >= rank)
+    /// Whether no request at another daemon is known to go before this one.
+    pub(crate) fn is_first(&self, queue: u32, waiter: &Waiter) -> bool {
+        let rank = self.remote.get(&queue).and_then(|remote| remote.ranks.in_the_way(!waiter.waits));
+        rank.is_none_or(|rank| rank >= waiter.rank())
     }
 
-    pub(crate) fn has_told(&self) -> bool {
-        !self.told.is_empty()
+    /// The queues in which other daemons know of a waiter here.
+    pub(crate) fn told(&self) -> impl Iterator<Item = u32> {
+        self.told.keys().copied()
     }
 
-    /// News of the other daemons. What has run out is no news.
-    pub(crate) fn learn<F>(&mut self, cx: &mut Context<'_, F>, place: u32, remote: Option<RemoteWaiter>) {
+    /// Takes news of the other daemons. Returns whether a request that deferred may be first now.
+    pub(crate) fn learn<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, remote: Option<RemoteWaiter>) -> bool {
         let Some(remote) = remote.filter(|remote| remote.until_ms >= cx.now_ms) else {
-            self.remote.remove(&place);
-            return;
+            return self.remote.remove(&queue).is_some();
         };
-        self.remote.insert(place, remote);
+        self.unwatched.extend((!self.told.contains_key(&queue)).then_some(queue));
+        let before = self.remote.insert(queue, remote);
         self.arm(cx);
+        before.is_some_and(|before| before.ranks != remote.ranks)
     }
 
-    /// The timer has run out; what was said may have been renewed meanwhile.
-    pub(crate) fn elapsed<F>(&mut self, cx: &mut Context<'_, F>) {
+    /// Forgets what may be outdated, and returns those queues. The next take asks again.
+    pub(crate) fn forget_unwatched(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.unwatched).into_iter().filter(|queue| self.remote.remove(queue).is_some()).collect()
+    }
+
+    /// The timer has run out. Returns the queues of which the news has not been renewed.
+    pub(crate) fn elapsed<F>(&mut self, cx: &mut Context<'_, F>) -> Vec<u32> {
         self.armed_ms.take_if(|armed_ms| *armed_ms <= cx.now_ms);
-        self.remote.retain(|_, remote| remote.until_ms > cx.now_ms);
+        let expired = self.remote.iter().filter(|(_, remote)| remote.until_ms <= cx.now_ms);
+        let expired: Vec<u32> = expired.map(|(queue, _)| *queue).collect();
+        for queue in &expired {
+            self.remote.remove(queue);
+            self.unwatched.remove(queue);
+        }
         self.arm(cx);
+        expired
     }
 
     fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
@@ -54,16 +74,20 @@ impl MemberOrder {
         }
     }
 
-    /// Says who is first here, for the members for which that has changed.
-    pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, heads: BTreeMap<u32, (i64, u64)>) {
-        for place in self.told.keys().filter(|place| !heads.contains_key(place)) {
-            self.remote.remove(place);
-            cx.effects.push(Effect::MemberHead(cx.name.clone(), *place, None));
+    /// Says who is first here in a queue, if that has changed.
+    pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
+        let head = first.map(|first| QueueHead {
+            ranks: Ranks { first: first.rank(), unshared: (first.extent.slots() > 1).then(|| first.rank()) },
+            shares: false,
+            since_ms: first.since_ms,
+        });
+        let before = match head {
+            Some(head) => self.told.insert(queue, head),
+            None => self.told.remove(&queue),
+        };
+        if before != head {
+            self.unwatched.extend((head.is_none() && self.remote.contains_key(&queue)).then_some(queue));
+            cx.effects.push(Effect::MemberHead(cx.name.clone(), queue, head));
         }
-        for (place, &(first, since_ms)) in heads.iter().filter(|(place, head)| self.told.get(place) != Some(head)) {
-            let head = QueueHead { ranks: Ranks { first, unshared: Some(first) }, shares: false, since_ms };
-            cx.effects.push(Effect::MemberHead(cx.name.clone(), *place, Some(head)));
-        }
-        self.told = heads;
     }
 }

@@ -7,7 +7,7 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Taken};
 use distrilock_protocol::want::{Mode, Run, Want};
 
-use crate::admission::Admission;
+use crate::admission::{Admission, Pass};
 pub(crate) use crate::asker::Asker;
 use crate::claim::{Claim, View};
 use crate::fault::Fault;
@@ -42,17 +42,25 @@ pub enum Input<F> {
         /// Whether the request queues if it cannot be granted at once.
         wait: bool,
     },
-    /// The same for members of a pool that have these labels.
-    AcquireWhere {
-        /// Who, and which pool.
+    /// A session wants certain members of a pool, or a name that has reservations.
+    AcquireWith {
+        /// Who, and which name.
         asked: Asked,
         /// How much of it.
         want: Want,
         /// Whether the request queues if it cannot be granted at once.
         wait: bool,
-        /// The labels.
+        /// The request's `where`.
         labels: Labels,
+        /// What the reservations allow it.
+        pass: Option<Box<Pass>>,
     },
+    /// What the reservations of a name allow a session's request from now on.
+    Pass(LockName, SessionId, Pass),
+    /// The take in flight has found that other processes hold the members at these places.
+    HeldElsewhere(LockName, Vec<u32>),
+    /// Another daemon says that it has released a member that belongs to this queue.
+    MemberHint(LockName, u32),
     /// The pools that the settings have from now on.
     Pools(Arc<Pools>),
     /// A session gives a name back.
@@ -148,7 +156,7 @@ pub enum Input<F> {
     /// Who waits for a name at other daemons, if anybody does: those here that came later defer.
     /// No effect unless requests here want the name.
     RemoteWaiter(LockName, Option<RemoteWaiter>),
-    /// The same for members of a pool, by their places.
+    /// Who waits at other daemons in these queues of a pool.
     RemoteMembers(LockName, Vec<(u32, Option<RemoteWaiter>)>),
     /// What the settings of a name allow; no effect if nothing else is known of the name.
     Admission(LockName, Admission),
@@ -173,7 +181,7 @@ impl<F> Input<F> {
         if labels.is_empty() {
             Self::Acquire { asked, want, wait }
         } else {
-            Self::AcquireWhere { asked, want, wait, labels }
+            Self::AcquireWith { asked, want, wait, labels, pass: None }
         }
     }
 }
@@ -279,6 +287,8 @@ pub enum FileOp {
         joins: bool,
         /// Whether to take a fence as well.
         fence: bool,
+        /// Whether the pool is so large that the calls can take many milliseconds.
+        is_long: bool,
     },
     /// Give slots back; the file keeps others.
     Give {
@@ -339,10 +349,10 @@ impl FileOp {
     }
 
     /// Whether it takes a fence, and therefore waits for the disk and for other processes that take
-    /// one; or opens the file of a stamp.
+    /// one; or opens the file of a stamp; or makes many calls.
     #[must_use]
     pub fn may_wait(self) -> bool {
-        self.takes_fence() || matches!(self, Self::Stamp(..))
+        self.takes_fence() || matches!(self, Self::Stamp(..) | Self::TakeFromPool { is_long: true, .. })
     }
 }
 
@@ -408,6 +418,10 @@ pub enum Timer {
     Stopped,
     /// What was said of a [`RemoteWaiter`] for this name may have run out.
     RemoteWaiter(LockName),
+    /// A pool has work left: waiters to check against new settings, or news for other daemons.
+    Pool(LockName),
+    /// Waiters that a pool cannot serve may have had their time.
+    Misfit(LockName),
     /// The daemon's turn with this name ends, or it has left the name alone for long enough.
     Quantum(LockName),
     /// Another process was in the way of a fence for this name: it is time to try again.
@@ -473,7 +487,7 @@ pub enum Effect<F> {
     /// Another request is the first that waits for a name, or none does: other daemons may be told
     /// ([`Config::tells_heads`](crate::Config)).
     QueueHead(LockName, Option<QueueHead>),
-    /// The same for the member of a pool that has this place.
+    /// Another request is the first in this queue of a pool, or none is.
     MemberHead(LockName, u32, Option<QueueHead>),
     /// Send [`Input::Elapsed`] after this many milliseconds.
     Arm(Timer, u64),

@@ -3,13 +3,12 @@
 
 use distrilock_protocol::want::{Extent, Mode};
 
-use crate::admission::Admission;
 use crate::context::Context;
 use crate::message::{Answer, FileOp};
 use crate::record::{File, ProbePriority, Query, Question, Record};
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Quantum};
-use crate::waiters::Waiter;
+use crate::waiter::Waiter;
 
 impl Waiter {
     /// The operation that may give it the lock.
@@ -26,8 +25,9 @@ impl<F> Record<F> {
     /// Answers what the facts answer, and returns the file operation that has to come next, if any.
     pub(crate) fn next(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
         self.answer_queries(cx);
-        if self.admission == Admission::Closed {
-            self.refuse_tries(cx, |waiter, _| Admission::Closed.stops(waiter.priority), &Answer::BusyHere(None));
+        let admission = self.admission;
+        if admission.is_paused() {
+            self.refuse_tries(cx, |waiter, _| admission.stops(waiter), &Answer::BusyHere(None));
         }
         if self.defers(cx.now_ms) {
             // Nothing is polled meanwhile, and the try comes at once when it is over.

@@ -1,48 +1,21 @@
 //! The queue of a pool: which take comes next, and who is granted what it has taken.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use distrilock_protocol::pool::Taken;
+use distrilock_protocol::pool::{Share, Taken};
 use distrilock_protocol::want::Mode;
 
 use crate::context::Context;
 use crate::fault::Fault;
+use crate::limits::{POOL_STEP_MAX, POOL_TELL_MS};
+use crate::member_queue::{Gate, MemberQueue};
 use crate::message::{Answer, FileOp, Outcome};
-use crate::pool::{Plan, Planner, Pool, places_of};
+use crate::pool::{Candidate, Plan, Pool, SLOTS_QUEUE, Supply, places_of};
 use crate::record::{File, Record};
-use crate::spans::Spans;
 use crate::state::{Contention, Quantum};
-use crate::wait_list::Entry;
-use crate::waiters::Waiter;
+use crate::waiter::Waiter;
 
 impl<F> Record<F> {
-    /// Takes what the settings say of the name, and refuses the requests that can never be granted
-    /// with that.
-    pub(crate) fn set_pool(&mut self, cx: &mut Context<'_, F>, pool: Option<&Arc<Pool>>) {
-        self.pool.get_or_insert_default().pool = pool.cloned();
-        let mut misfits: BTreeMap<(u32, _), Option<String>> = BTreeMap::new();
-        let mut refused = Vec::new();
-        for (waiter, wanted) in self.waiters.iter().filter_map(|waiter| Some((waiter, waiter.wanted.as_ref()?))) {
-            let misfit = || Pool::misfit(pool.map(|pool| &**pool), cx.name, wanted);
-            let misfit = misfits.entry((wanted.take, &wanted.labels)).or_insert_with(misfit);
-            refused.extend(misfit.as_deref().map(|why| (waiter.asker(), Answer::Misfit(why.into()))));
-        }
-        for (asker, answer) in refused {
-            self.waiters.remove(asker);
-            cx.answer(asker, answer);
-        }
-        self.waiters.queue_by_member(pool.is_some_and(|pool| pool.has_members()));
-        let needs_paused = |waiter: &Waiter| {
-            waiter.waits && pool.zip(waiter.wanted.as_ref()).is_some_and(|(pool, wanted)| pool.is_paused_for(wanted))
-        };
-        let moved = self.waiters.iter().filter(|waiter| waiter.needs_paused != needs_paused(waiter));
-        for asker in moved.map(Waiter::asker).collect::<Vec<_>>() {
-            let Some(waiter) = self.waiters.remove(asker) else { continue };
-            self.enqueue(Waiter { needs_paused: !waiter.needs_paused, ..waiter });
-        }
-    }
-
     /// Whether the first waiter wants the name as a pool.
     pub(crate) fn head_wants_pool(&self) -> bool {
         self.waiters.front().is_some_and(|head| head.wanted.is_some())
@@ -50,74 +23,90 @@ impl<F> Record<F> {
 
     /// Whether the first waiter wants members, and so is only in the way of requests for those.
     pub(crate) fn queues_by_member(&self) -> bool {
-        self.head_wants_pool() && self.pool().is_some_and(Pool::has_members)
+        self.head_wants_pool() && self.pool().and_then(Pool::members).is_some()
+    }
+
+    /// Which requests may be granted now; `None` if none may.
+    pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
+        let is_open = self.waiters.pool.as_ref()?.unchecked.is_empty() && !self.defers(now_ms);
+        let yields = self.turn == Quantum::Yielding;
+        is_open.then_some(Gate { admission: self.admission, fence_is_busy: self.fence_is_busy, yields })
     }
 
     /// What a take may grant now, if anything.
-    pub(crate) fn plan(&self, now_ms: u64) -> Option<Plan> {
-        let head = self.waiters.front()?;
-        if self.defers(now_ms) || self.turn == Quantum::Yielding && head.waits && !self.queues_by_member() {
-            return None;
-        }
-        let own = self.pool.as_ref()?.held.clone();
-        Some(self.planner(own)?.finish().0).filter(|plan| !plan.is_empty())
+    fn plan(&mut self, gate: Gate) -> Option<Plan> {
+        let pool = self.waiters.pool.as_deref_mut()?;
+        if pool.members.is_some() { pool.plan_members(gate) } else { self.plan_slots(gate) }
     }
 
-    /// Goes through the queue. Nobody passes a waiter that wants the whole name.
-    fn planner(&self, own: Spans) -> Option<Planner<'_>> {
-        let (mut planner, order) = (Planner::new(self.pool()?, own), &self.pool.as_ref()?.order);
-        let (mut closed, yields) = (BTreeSet::new(), self.turn == Quantum::Yielding);
-        for waiter in self.waiters.iter() {
-            let turn = waiter.waits.then(|| (waiter.rank(), waiter.since_ms));
-            // As for a name, a request that does not wait is only behind waiters here.
-            let is_first = |place| turn.is_none_or(|(rank, _)| !yields && order.is_first(place, rank));
-            match &waiter.wanted {
-                _ if planner.is_complete() => break,
-                Some(_) if self.admission.stops(waiter.priority) => break,
-                Some(_) if waiter.fence && waiter.waits && self.fence_is_busy => break,
-                Some(wanted) => {
-                    let is_last_of_kind = planner.add(waiter.asker(), turn, wanted, is_first);
-                    // A long queue for one kind of member is not read to its end.
-                    if is_last_of_kind
-                        && closed.insert(waiter.class().kind)
-                        && !self.waiters.has(|class| class.mode == Mode::POOL && !closed.contains(&class.kind))
-                    {
-                        break;
-                    }
+    /// In a pool with a size, nobody passes a waiter.
+    pub(crate) fn plan_slots(&self, gate: Gate) -> Option<Plan> {
+        let pool = self.waiters.pool.as_ref()?;
+        let supply = Supply::Slots { size: pool.settings.as_ref()?.size(), own: pool.held().clone() };
+        for waiter in self.waiters.iter().take_while(|waiter| !waiter.is_parked && !gate.stops(waiter)) {
+            if let Some(wanted) =
+                waiter.wanted.as_ref().filter(|_| waiter.waits || pool.order.is_first(SLOTS_QUEUE, waiter))
+            {
+                let wanted = Arc::clone(&wanted.share);
+                let candidate = Candidate { asker: waiter.asker(), waits: waiter.waits, wanted, offers: Vec::new() };
+                if candidate.fits(&supply) {
+                    return Some(Plan { supply, candidates: vec![candidate] });
                 }
-                None if waiter.waits => break,
-                None => {}
+            }
+            if waiter.waits {
+                break;
             }
         }
-        Some(planner)
+        None
     }
 
-    /// Says who is first here for each member. A request whose first take is under way does not
-    /// wait yet.
-    pub(crate) fn tell_member_heads(&mut self, cx: &mut Context<'_, F>) {
-        if self.pool.as_ref().is_some_and(|queue| queue.order.has_told() || !self.file.is_in_flight()) {
-            let heads = self.planner(Spans::default()).map(|planner| planner.finish().1).unwrap_or_default();
-            self.pool.get_or_insert_default().order.tell(cx, heads);
+    /// Members that other processes held may be free.
+    pub(crate) fn poll_members(&mut self) {
+        self.waiters.pool.iter_mut().flat_map(|pool| &mut pool.members).for_each(MemberQueue::poll);
+    }
+
+    /// Says who is first here in each queue of a pool. A large one waits until that `is_due`.
+    pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
+        let front = self.waiters.pool.as_ref().and_then(|_| self.waiters.front()).cloned();
+        let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
+        // A request whose first take is under way does not wait yet.
+        let is_trying = self.file.is_in_flight() && pool.order.told().next().is_none();
+        match &mut pool.members {
+            Some(members) if members.states.members().is_large() => match members.untold() {
+                0 => {}
+                1..POOL_STEP_MAX if !is_due && front.is_some() => pool.arm(cx, POOL_TELL_MS),
+                _ => members.tell(cx, &mut pool.order),
+            },
+            _ if is_trying => {}
+            Some(members) => members.tell(cx, &mut pool.order),
+            None => {
+                let is_large = |it: &&Waiter| it.wanted.is_some() && it.waits && !it.is_parked && it.extent.slots() > 1;
+                pool.order.tell(cx, SLOTS_QUEUE, front.as_ref().filter(is_large));
+            }
         }
     }
 
     /// The take that comes next, if any. Otherwise the requests that do not wait are refused.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
-        let (plan, is_contended) = (self.plan(cx.now_ms), self.contention.is_contended());
-        match plan {
+        let (gate, is_contended) = (self.gate(cx.now_ms), self.contention.is_contended());
+        let plan = gate.and_then(|gate| self.plan(gate));
+        let fence = plan.iter().flat_map(Plan::askers).any(|it| self.waiters.of(it).is_some_and(|waiter| waiter.fence));
+        let is_long = self.pool().is_some_and(Pool::is_large);
+        match (self.waiters.pool.as_deref_mut(), plan) {
+            (Some(pool), _) if !pool.unchecked.is_empty() => return None,
             // While a process that holds nothing is in the way, nobody knows what is free.
-            Some(_) if is_contended && self.contention.is_disturbed() => return None,
-            Some(plan) => {
-                let joins = !self.holders.is_empty();
-                let fence = plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence));
-                let tried = &mut self.pool.get_or_insert_default().tried;
-                if !is_contended || tried.as_deref() != Some(&plan) {
-                    *tried = Some(plan.into());
-                    return Some(FileOp::TakeFromPool { joins, fence });
-                }
+            (_, Some(_)) if is_contended && self.contention.is_disturbed() => return None,
+            (Some(pool), Some(plan)) if !is_contended || pool.tried.as_deref() != Some(&plan) => {
+                pool.tried = Some(plan.into());
+                pool.members.iter_mut().for_each(|members| members.states.hinted.clear());
+                self.contention.due();
+                return Some(FileOp::TakeFromPool { joins: !self.holders.is_empty(), fence, is_long });
             }
-            // No other process is in anybody's way, so nothing is polled.
-            None => self.contention = Contention::Clear,
+            (Some(pool), None) => {
+                let polls = gate.is_some() && pool.members.as_ref().is_some_and(MemberQueue::needs_poll);
+                (pool.tried, self.contention) = (None, if polls { Contention::Refused } else { Contention::Clear });
+            }
+            _ => {}
         }
         let holder = self.holders.front().cloned();
         self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(holder));
@@ -131,8 +120,9 @@ impl<F> Record<F> {
         if !joins {
             self.answer_releases(cx, false);
         }
-        let tried = &mut self.pool.as_mut().expect("a take has its plan").tried;
-        let plan = if *outcome == Outcome::Refused { tried.clone() } else { tried.take() };
+        let tried = &mut self.waiters.pool.as_mut().expect("a take has its plan").tried;
+        let plan =
+            if matches!(outcome, Outcome::Refused | Outcome::Disagrees(_)) { tried.clone() } else { tried.take() };
         let plan = plan.expect("a take has its plan");
         if *outcome == Outcome::Disturbed {
             return self.disturbed(cx);
@@ -145,7 +135,10 @@ impl<F> Record<F> {
                 self.contention = Contention::Refused;
                 (plan.attempt().into_iter().collect(), Answer::BusyElsewhere)
             }
-            Outcome::Disagrees(held) => (plan.askers().collect(), Answer::Disagrees { held: *held, asked: Mode::POOL }),
+            Outcome::Disagrees(held) => {
+                self.contention = Contention::Refused;
+                return self.refuse_disagreeing(cx, *held, |waiter, _| waiter.wanted.is_some());
+            }
             Outcome::Failed(fault) => (plan.askers().collect(), Answer::Storage(fault.clone())),
             outcome => panic!("{}: {outcome:?} is no outcome of a take", cx.name),
         };
@@ -154,12 +147,27 @@ impl<F> Record<F> {
         }
     }
 
+    /// The request for which a share was taken, if it may still have it.
+    fn recipient(&mut self, now_ms: u64, plan: &Plan, share: &Share) -> Option<Waiter> {
+        // Those whom it was to join may have lost their shares, and be about to stop.
+        let gate = self.gate(now_ms).filter(|_| self.stopping.is_none())?;
+        let waiter = self.waiters.of(plan.recipient(share)?).filter(|waiter| !gate.stops(waiter))?.clone();
+        waiter.wanted.as_ref().filter(|it| (it.share.take, &it.share.labels) == (share.take, &share.labels))?;
+        let pool = self.waiters.pool.as_deref_mut()?;
+        let may_have = match (&plan.supply, &mut pool.members) {
+            (Supply::Members { .. }, Some(members)) => members.may_have(&waiter, share, &pool.order),
+            (Supply::Slots { size, .. }, None) => {
+                *size <= self.pool()?.size() && self.plan_slots(gate)?.askers().eq([waiter.asker()])
+            }
+            _ => false,
+        };
+        may_have.then_some(waiter)
+    }
+
     /// Grants what was taken, or gives it back.
     fn took_share(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken, fence: Option<&Result<u64, Fault>>) {
         let share = taken.share().expect("a take of a pool chooses a share");
-        // Those whom it was to join may have lost their shares, and be about to stop.
-        let now = self.plan(cx.now_ms).filter(|_| self.stopping.is_none());
-        let waiter = now.and_then(|now| self.waiters.of(plan.recipient(share, &now)?));
+        let waiter = self.recipient(cx.now_ms, plan, share);
         let Some((asker, wants_fence)) = waiter.map(|waiter| (waiter.asker(), waiter.fence)) else {
             return self.free(taken);
         };
@@ -178,7 +186,7 @@ impl<F> Record<F> {
             }
         };
         let waiter = self.waiters.remove(asker).expect("it was found just now");
-        self.pool.iter_mut().for_each(|queue| queue.held = queue.held.with(&places_of(taken)));
+        self.waiters.pool.iter_mut().for_each(|pool| pool.hold(&places_of(taken)));
         self.grant_to(cx, &waiter, taken.clone(), fence);
     }
 }

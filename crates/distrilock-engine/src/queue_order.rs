@@ -11,7 +11,8 @@ use crate::context::Context;
 use crate::limits::{READERS_LOOKED_AT_MAX, TURN_MS};
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
 use crate::wait_list::Entry;
-use crate::waiters::{Waiter, Waiters};
+use crate::waiter::Waiter;
+use crate::waiters::Waiters;
 
 /// What is kept of the whole queue while requests wait for a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -96,13 +97,13 @@ impl QueueOrder {
 }
 
 fn head_of(waiters: &Waiters) -> Option<QueueHead> {
-    let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.needs_paused);
+    let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
     let first = waiting().next()?;
     // Behind those that were looked at there may be anybody.
     let unshared = waiting().find(|waiter| !waiter.shares());
     let is_known = first.by_member && !waiters.has(|class| class.mode != Mode::POOL);
     let unshared =
-        unshared.or_else(|| waiters.iter().nth(READERS_LOOKED_AT_MAX).filter(|it| !is_known && !it.needs_paused));
+        unshared.or_else(|| waiters.iter().nth(READERS_LOOKED_AT_MAX).filter(|it| !is_known && !it.is_parked));
     Some(QueueHead {
         ranks: Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) },
         shares: first.shares(),

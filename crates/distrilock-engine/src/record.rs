@@ -10,8 +10,6 @@
 //!   Locked ──┘                  └──▶ Locked(mode)  a try or a take got the lock, or the file kept it
 //! ```
 
-use std::sync::Arc;
-
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{PoolUse, Taken};
@@ -23,14 +21,14 @@ use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::limits::{FENCE_RETRY_MS, QUERIES_MAX, REFUSALS_MAX, TURN_MS, YIELD_MS};
-use crate::member_order::MemberOrder;
 use crate::message::{Answer, Asker, FileOp, HoldEnd, Timer, WaitEnd};
-use crate::pool::{Plan, Pool, places_of};
+use crate::pool::{Pool, places_of};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
 use crate::wait_list::{Entry, WaitList};
-use crate::waiters::{Waiter, Waiters};
+use crate::waiter::Waiter;
+use crate::waiters::Waiters;
 
 /// One name: its file, who holds it, who waits, who asks. Each fact is stored once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,8 +40,6 @@ pub(crate) struct Record<F> {
     pub(crate) stopping: Option<Box<Claim>>,
     /// Slots that no holder has and whose bytes are still locked.
     pub(crate) freed: Spans,
-    /// Boxed: most names are not pools.
-    pub(crate) pool: Option<Box<PoolQueue>>,
     pub(crate) waiters: Waiters,
     pub(crate) queries: Vec<Query>,
     pub(crate) probe_turn: ProbePriority,
@@ -60,18 +56,6 @@ pub(crate) struct Record<F> {
     pub(crate) place: Option<Box<QueueOrder>>,
     pub(crate) linger: Linger,
     pub(crate) leftover: Leftover,
-}
-
-/// What is kept of a name while sessions hold or want it as a pool.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct PoolQueue {
-    /// What the settings say; `None` until the engine has been given them.
-    pub(crate) pool: Option<Arc<Pool>>,
-    /// The plan of the take in flight, or of the last one, which was refused.
-    pub(crate) tried: Option<Arc<Plan>>,
-    pub(crate) order: MemberOrder,
-    /// The places of all holders, so that no step depends on their number.
-    pub(crate) held: Spans,
 }
 
 /// The file of a name.
@@ -180,7 +164,6 @@ impl<F> Default for Record<F> {
             holders: WaitList::default(),
             stopping: None,
             freed: Spans::default(),
-            pool: None,
             waiters: Waiters::default(),
             queries: Vec::new(),
             probe_turn: ProbePriority::default(),
@@ -255,7 +238,7 @@ impl<F> Record<F> {
 
     /// What the settings say of the name, while requests want it as a pool.
     pub(crate) fn pool(&self) -> Option<&Pool> {
-        self.pool.as_ref()?.pool.as_deref()
+        self.waiters.pool.as_ref()?.settings.as_deref()
     }
 }
 
@@ -282,7 +265,7 @@ impl<F> Record<F> {
         if taken.count() > 0 {
             let places = places_of(taken);
             self.freed = self.freed.with(&places);
-            self.pool.iter_mut().for_each(|queue| queue.held = queue.held.without(&places));
+            self.waiters.pool.iter_mut().for_each(|pool| pool.release(&places));
         }
     }
 
@@ -353,13 +336,14 @@ impl<F> Record<F> {
 
     /// Whether the first waiter waits for the end of a pause.
     pub(crate) fn is_paused(&self) -> bool {
-        self.admission == Admission::Closed
-            && self.waiters.front().is_some_and(|head| self.admission.stops(head.priority))
+        self.admission.is_paused() && self.waiters.front().is_some_and(|head| self.admission.stops(head))
     }
 
-    /// Whether the first waiter has been the first of all for long.
+    /// Whether the first waiter has been the first of all for long. A poll of a large pool costs
+    /// many calls, so it is always as rare as that.
     pub(crate) fn is_calm(&self, pace: Pace, now_ms: u64) -> bool {
         self.place.as_ref().is_some_and(|place| place.first_for_ms(now_ms) >= pace.calm_ms)
+            || self.pool().is_some_and(Pool::is_large)
     }
 
     /// Whether the first waiter waits for [`Timer::Fence`].
@@ -516,7 +500,7 @@ impl<F> Record<F> {
         these: impl Fn(&Waiter, bool) -> bool,
     ) {
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract(usize::MAX, |class| held.disagrees_with(class.mode), these, refuse);
+        self.waiters.extract(usize::MAX, |class| class.disagrees_with(held), these, refuse);
     }
 
     /// A look has shown how other processes have the name: requests whose mode or number does not
@@ -525,7 +509,7 @@ impl<F> Record<F> {
         // An exclusive holder says nothing of the number that the name has next.
         self.elsewhere = Some(held).filter(|held| *held != Mode::Exclusive);
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract_looked(|class| held.disagrees_with(class.mode), refuse);
+        self.waiters.extract_looked(|class| class.disagrees_with(held), refuse);
     }
 
     /// Refuses the first waiter.

@@ -31,13 +31,16 @@ impl Spans {
 
     /// How many of its places lie in this range.
     pub(crate) fn count_within(&self, within: &Range<u32>) -> u32 {
-        self.iter().map(|span| span.end.min(within.end).saturating_sub(span.start.max(within.start))).sum()
+        let spans = self.iter().take_while(|span| span.start < within.end);
+        spans.map(|span| span.end.min(within.end).saturating_sub(span.start.max(within.start))).sum()
     }
 
     /// The parts of this range that it does not have.
     pub(crate) fn gaps(&self, within: Range<u32>) -> impl Iterator<Item = Range<u32>> {
-        let starts = [0].into_iter().chain(self.iter().map(|span| span.end));
-        let ends = self.iter().map(|span| span.start).chain([u32::MAX]);
+        let near = &self.0[self.0.partition_point(|span| span.end <= within.start)..];
+        let near = &near[..near.partition_point(|span| span.start < within.end)];
+        let starts = [0].into_iter().chain(near.iter().map(|span| span.end));
+        let ends = near.iter().map(|span| span.start).chain([u32::MAX]);
         starts
             .zip(ends)
             .map(move |(start, end)| start.max(within.start)..end.min(within.end))
@@ -46,12 +49,20 @@ impl Spans {
 
     /// Both together.
     pub(crate) fn with(&self, other: &Self) -> Self {
-        self.iter().chain(other.iter()).collect()
+        self.edit_near(other, |near| near.iter().cloned().chain(other.iter()).collect())
     }
 
     /// The places that the other one does not have.
     pub(crate) fn without(&self, other: &Self) -> Self {
-        self.iter().flat_map(|span| other.gaps(span)).collect()
+        self.edit_near(other, |near| near.iter().flat_map(|span| other.gaps(span.clone())).collect())
+    }
+
+    /// Replaces the ranges that can touch the other's, and only copies the rest.
+    fn edit_near(&self, other: &Self, edit: impl FnOnce(&[Range<u32>]) -> Self) -> Self {
+        let Some((first, last)) = other.0.first().zip(other.0.last()) else { return self.clone() };
+        let (before, rest) = self.0.split_at(self.0.partition_point(|span| span.end < first.start));
+        let (near, after) = rest.split_at(rest.partition_point(|span| span.start <= last.end));
+        Self([before, &edit(near).0, after].concat().into())
     }
 
     /// Takes the first range out.

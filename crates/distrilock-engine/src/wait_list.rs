@@ -226,7 +226,7 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    fn at(&self, ticket: u64) -> Option<&T> {
+    pub(crate) fn at(&self, ticket: u64) -> Option<&T> {
         match &self.entries {
             Entries::Short(entries) => {
                 let place = entries.iter().position(|(other, _)| *other == ticket)?;

@@ -1,107 +1,14 @@
 //! [`Waiters`]: the requests for one name that have not been granted yet, by their ranks.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::ops::Range;
-use std::sync::Arc;
 
-use distrilock_protocol::ids::{RequestId, SessionId};
-use distrilock_protocol::pool::{Share, Taken};
-use distrilock_protocol::want::{Extent, Mode, Want, rank};
+use distrilock_protocol::ids::SessionId;
 
-use crate::claim::Claim;
-use crate::deadlock::Waiting;
 use crate::message::Asker;
-use crate::pool::Pool;
-use crate::wait_list::{Entry, WaitList};
-
-/// A request that has not been granted yet.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Waiter {
-    pub(crate) session: SessionId,
-    pub(crate) request: RequestId,
-    /// What `Input::Now` last said when it came.
-    pub(crate) since_ms: u64,
-    pub(crate) extent: Extent,
-    /// Whether the grant should carry a fence.
-    pub(crate) fence: bool,
-    /// Whether it queues; otherwise it is refused as soon as it cannot enter.
-    pub(crate) waits: bool,
-    pub(crate) priority: i8,
-    /// Whether the grant only reserves the lock.
-    pub(crate) reserves: bool,
-    /// What it wants, if that is a part of a pool.
-    pub(crate) wanted: Option<Arc<Share>>,
-    /// Whether it queues with other daemons for members, and not for the name (`member_order`).
-    pub(crate) by_member: bool,
-    /// Whether it cannot be granted before a member is resumed. All others go first until then, or
-    /// one that wants the whole name would keep them out for as long.
-    pub(crate) needs_paused: bool,
-}
-
-impl Waiter {
-    pub(crate) fn asker(&self) -> Asker {
-        Asker { session: self.session, request: self.request }
-    }
-
-    pub(crate) fn mode(&self) -> Mode {
-        self.extent.mode()
-    }
-
-    /// Whether it need not wait for others of its kind at other daemons.
-    pub(crate) fn shares(&self) -> bool {
-        self.extent == Extent::Shared || self.by_member
-    }
-
-    /// What it wants, as others see it.
-    pub(crate) fn claim(&self) -> Claim {
-        let claim = Claim::new(
-            self.session,
-            Want {
-                extent: self.extent,
-                fence: self.fence,
-                priority: self.priority,
-                reserves: self.reserves,
-                ..Want::PLAIN
-            },
-            self.since_ms,
-        );
-        Claim { slots: self.wanted.clone().map(Taken::Pool).unwrap_or_default(), ..claim }
-    }
-
-    /// The request, if it queues.
-    pub(crate) fn waiting(&self, pool: Option<&Pool>) -> Option<Waiting> {
-        let room = pool.zip(self.wanted.as_ref()).and_then(|(pool, wanted)| pool.room_beside(wanted));
-        self.waits.then(|| Waiting { room, ..Waiting::of(&self.claim(), self.request, self.rank()) })
-    }
-}
-
-/// What waiters are looked for by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Class {
-    pub(crate) mode: Mode,
-    pub(crate) waits: bool,
-    pub(crate) fence: bool,
-    /// A hash of the labels that it wants of a pool.
-    pub(crate) kind: u64,
-}
-
-impl Entry for Waiter {
-    type Class = Class;
-
-    fn session(&self) -> SessionId {
-        self.session
-    }
-
-    fn rank(&self) -> i64 {
-        const BEHIND_ALL: i64 = 1 << 60;
-        rank(self.since_ms, self.priority).saturating_add(if self.needs_paused { BEHIND_ALL } else { 0 })
-    }
-
-    fn class(&self) -> Class {
-        let hash = |wanted: &Arc<Share>| BuildHasherDefault::<DefaultHasher>::new().hash_one(&wanted.labels);
-        Class { mode: self.mode(), waits: self.waits, fence: self.fence, kind: self.wanted.as_ref().map_or(0, hash) }
-    }
-}
+use crate::pool_state::PoolState;
+use crate::wait_list::WaitList;
+use crate::waiter::{Class, Waiter};
 
 /// The requests for a name: first come first, unless they have priorities.
 #[derive(Clone, Debug, Default)]
@@ -113,6 +20,8 @@ pub(crate) struct Waiters {
     /// Those before this ticket were there at the last look at how others have the name, if there
     /// was one since the last try.
     looked_before: u64,
+    /// It indexes the waiters, and so hears of each that comes or goes. Most names are not pools.
+    pub(crate) pool: Option<Box<PoolState>>,
 }
 
 impl Waiters {
@@ -138,19 +47,38 @@ impl Waiters {
     }
 
     pub(crate) fn add(&mut self, waiter: Waiter) {
+        if let Some(members) = self.pool.as_mut().and_then(|pool| pool.members.as_mut()) {
+            members.insert(self.line.next_ticket(), &waiter);
+        }
         self.line.push_back(waiter);
     }
 
     pub(crate) fn pop_front(&mut self) -> Option<Waiter> {
-        self.line.pop_front()
+        self.line.pop_front().map(|it| unindexed(&mut self.pool, it))
     }
 
-    /// The pool has members from now on, or has none.
-    pub(crate) fn queue_by_member(&mut self, by_member: bool) {
-        let differ = self.iter().filter(|waiter| waiter.wanted.is_some() && waiter.by_member != by_member);
-        for session in differ.map(|waiter| waiter.session).collect::<Vec<_>>() {
-            self.line.of_mut(session).into_iter().for_each(|waiter| waiter.by_member = by_member);
+    /// The tickets of all requests, in their order.
+    pub(crate) fn tickets(&self) -> Vec<u64> {
+        self.line.placed().map(|(ticket, _)| ticket).collect()
+    }
+
+    pub(crate) fn at(&self, ticket: u64) -> Option<&Waiter> {
+        self.line.at(ticket)
+    }
+
+    /// Replaces the request that has this ticket with one of the same session, class and rank.
+    pub(crate) fn update(&mut self, ticket: u64, waiter: Waiter) {
+        if let Some(members) = self.pool.as_mut().and_then(|pool| pool.members.as_mut()) {
+            members.insert(ticket, &waiter);
         }
+        if let Some(old) = self.line.of_mut(waiter.session) {
+            *old = waiter;
+        }
+    }
+
+    /// The request of a session.
+    pub(crate) fn of_session(&self, session: SessionId) -> Option<&Waiter> {
+        self.line.of(session)
     }
 
     /// One request, if it is there.
@@ -160,21 +88,25 @@ impl Waiters {
 
     /// Takes one request out, if it is there.
     pub(crate) fn remove(&mut self, asker: Asker) -> Option<Waiter> {
-        self.line.remove(asker.session, |waiter| waiter.request == asker.request)
+        self.line
+            .remove(asker.session, |waiter| waiter.request == asker.request)
+            .map(|it| unindexed(&mut self.pool, it))
     }
 
-    /// The same for a request that waits, and came after this time.
+    /// Takes a request out if it waits, and came after this time.
     pub(crate) fn remove_if_later(&mut self, asker: Asker, since_ms: u64) -> Option<Waiter> {
         let is_it = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since_ms > since_ms;
-        self.line.remove(asker.session, is_it)
+        self.line.remove(asker.session, is_it).map(|it| unindexed(&mut self.pool, it))
     }
 
     /// A session has ended: takes out its requests.
     pub(crate) fn leave(&mut self, session: SessionId, each: impl FnMut(Waiter)) {
-        std::iter::from_fn(|| self.line.remove(session, |_| true)).for_each(each);
+        std::iter::from_fn(|| self.line.remove(session, |_| true))
+            .map(|it| unindexed(&mut self.pool, it))
+            .for_each(each);
     }
 
-    pub(crate) fn take(&mut self) -> Vec<Waiter> {
+    pub(crate) fn into_vec(mut self) -> Vec<Waiter> {
         self.line.take()
     }
 
@@ -194,9 +126,14 @@ impl Waiters {
     }
 
     /// Takes the requests of these classes out that were there at the last look.
-    pub(crate) fn extract_looked(&mut self, classes: impl Fn(Class) -> bool, each: impl FnMut(Waiter)) {
+    pub(crate) fn extract_looked(&mut self, classes: impl Fn(Class) -> bool, mut each: impl FnMut(Waiter)) {
         let looked_before = self.looked_before;
-        self.line.extract(usize::MAX, classes, |ticket, _| ticket < looked_before, each);
+        self.line.extract(
+            usize::MAX,
+            classes,
+            |ticket, _| ticket < looked_before,
+            |it| each(unindexed(&mut self.pool, it)),
+        );
     }
 
     /// A try begins that is for all of them.
@@ -236,9 +173,9 @@ impl Waiters {
         count: usize,
         classes: impl Fn(Class) -> bool,
         which: impl Fn(&Waiter, bool) -> bool,
-        each: impl FnMut(Waiter),
+        mut each: impl FnMut(Waiter),
     ) {
-        let tried = &self.tried;
+        let (tried, each) = (&self.tried, |waiter| each(unindexed(&mut self.pool, waiter)));
         self.line.extract(count, classes, |ticket, waiter| which(waiter, tried.contains(&ticket)), each);
     }
 
@@ -253,15 +190,22 @@ impl Waiters {
     }
 }
 
+fn unindexed(pool: &mut Option<Box<PoolState>>, waiter: Waiter) -> Waiter {
+    if let Some(members) = pool.as_mut().and_then(|pool| pool.members.as_mut()) {
+        members.remove(waiter.session);
+    }
+    waiter
+}
+
 impl FromIterator<Waiter> for Waiters {
     fn from_iter<I: IntoIterator<Item = Waiter>>(waiters: I) -> Self {
-        Self { line: waiters.into_iter().collect(), tried: 0..0, looked_before: 0 }
+        Self { line: waiters.into_iter().collect(), tried: 0..0, looked_before: 0, pool: None }
     }
 }
 
 impl PartialEq for Waiters {
     fn eq(&self, other: &Self) -> bool {
-        self.seen().eq(other.seen()) && self.line == other.line
+        self.seen().eq(other.seen()) && self.line == other.line && self.pool == other.pool
     }
 }
 
@@ -271,5 +215,6 @@ impl Hash for Waiters {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.seen().for_each(|seen| seen.hash(state));
         self.line.hash(state);
+        self.pool.hash(state);
     }
 }

@@ -51,10 +51,10 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
         if let WakeUp::Freed(key) = wake_up
             && let Some(queue) = state.queue.name_of(*key)
         {
-            let name = locks.lock_of_queue(queue);
+            let name = locks.lock_of_queue(queue.clone());
             tracing::trace!(LOCK = %name, "{medium} says that {name} is free");
-            if tried.insert(name.clone()) {
-                locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);
+            if tried.insert(*key) {
+                locks.submit(&queue, Input::Hint(queue.clone()), Source::Daemon);
             }
         } else {
             tracing::trace!("{medium} says {wake_up:?}");

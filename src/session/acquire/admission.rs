@@ -3,21 +3,22 @@
 //! why.
 
 use super::machine::{Acquire, Part, Reason, Rules};
-use super::reply::{describe_pause, overlong_pool, refusal_naming};
+use super::reply::{describe_pause, is_overlong, overlong_pool, refusal_naming};
 use crate::base::omit::is_omitted;
 use crate::session::Session;
 use distrilock_engine::{Answer, Extent, Mode, Want};
+use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::pool::{Member, Share};
-use distrilock_protocol::v1::{ErrorWord, Refusal, held_around};
+use distrilock_protocol::pool::Share;
+use distrilock_protocol::v1::{ErrorWord, Pause, Refusal, held_around};
 
 /// Returns why a part cannot be acquired, if it cannot.
 type PartCheck<'a> = &'a dyn Fn(&Part) -> Option<(ErrorWord, String)>;
 
 impl Session {
     /// The admission checks of version 1. Each runs on all parts before the next one, and the first
-    /// refusal counts. `is_checked`: the request has `sequence` or `replace`.
-    pub(super) fn admit<'a>(&self, acquire: &'a Acquire, is_checked: bool) -> Result<(), Refusal<'a>> {
+    /// refusal counts.
+    pub(super) fn admit<'a>(&self, acquire: &'a Acquire) -> Result<(), Refusal<'a>> {
         if let Some((word, message)) = self.refusal_by_limits(acquire.locks(), acquire.waits) {
             return Err(Refusal::new(word, message));
         }
@@ -27,8 +28,7 @@ impl Session {
             is_blocked.then(|| (ErrorWord::Deadlock, held_around(&part.lock)))
         };
         let settings = |part: &Part| {
-            let mismatch = || (acquire.is_batch || is_checked).then(|| self.pool_mismatch(part))?;
-            self.refusal_by_settings(&part.lock, acquire.waits_for(part)).or_else(mismatch)
+            self.refusal_by_settings(&part.lock, acquire.waits_for(part)).or_else(|| self.pool_mismatch(part))
         };
         let checks: [PartCheck<'_>; 3] = [&access, &own_job, &settings];
         match checks.iter().find_map(|check| acquire.parts.iter().find_map(|part| Some((part, check(part)?)))) {
@@ -55,9 +55,16 @@ impl Session {
         let refusal = match table.fault() {
             Some(fault) => Some((ErrorWord::Storage, fault.to_owned())),
             None if waits => None,
-            None => table.pause(lock).map(|pause| (ErrorWord::Busy, describe_pause(&pause))),
+            None => self.pause_in_the_way(lock).map(|pause| (ErrorWord::Busy, describe_pause(&pause))),
         };
         refusal.filter(|_| !self.is_held_around(lock))
+    }
+
+    /// The pause of a whole lock that the session may not pass.
+    pub(super) fn pause_in_the_way(&self, lock: &LockName) -> Option<Pause> {
+        let locks = &self.shared.locks;
+        let table = locks.name_settings.any().then(|| locks.name_settings.current())?;
+        table.pause_for(lock, locks.identity_for(&table, self.id).as_deref())
     }
 
     /// Why the session's host may not hold a lock, if it may not.
@@ -74,8 +81,8 @@ impl Session {
         self.shared.telemetry.history.backlog.add_skip(lock, self.id, self.mailbox.description());
     }
 
-    /// Why a pool could never grant a part, if that is so. The engine would say that only after the
-    /// request has replaced others, or has waited for its other locks.
+    /// Why a pool could never grant a part, if that is so. That is most likely a typo; the engine
+    /// would let the request wait for the settings to change.
     fn pool_mismatch(&self, Part { lock, want, labels, .. }: &Part) -> Option<(ErrorWord, String)> {
         if want.mode() != Mode::POOL || self.held.contains(lock) {
             return None;
@@ -87,8 +94,7 @@ impl Session {
 
 impl Rules for Session {
     fn is_paused(&self, lock: &LockName) -> bool {
-        let settings = &self.shared.locks.name_settings;
-        settings.any() && settings.current().pause(lock).is_some()
+        self.pause_in_the_way(lock).is_some()
     }
 
     fn is_held_by_job(&self, lock: &LockName) -> bool {
@@ -97,13 +103,11 @@ impl Rules for Session {
 
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
-        let table = self.shared.locks.name_settings.current();
-        let is_unchanged = |member: &Member| {
-            table.get(part.lock.as_str()).is_some_and(|settings| {
-                settings.members.iter().any(|it| it.name == member.name && it.labels == member.labels)
-                    && settings.member_pause(&member.name).is_none()
-            })
-        };
+        let locks = &self.shared.locks;
+        let (pool, identity) =
+            (locks.shards.pool(&part.lock), locks.identity_for(&locks.name_settings.current(), self.id));
+        let members = pool.as_ref().and_then(|pool| pool.members());
+        let is_unchanged = |member| members.is_some_and(|members| members.offers(member, identity.as_deref()));
         !share.members.iter().all(is_unchanged) && !is_omitted("reserved-member")
     }
 
@@ -118,7 +122,20 @@ impl Rules for Session {
     fn veto_part(&self, part: &Part) -> Option<Reason> {
         let granted = Want { extent: Extent::new(part.mode, part.slots.count()), ..Want::PLAIN };
         let denial = self.denial_of_lock(&part.lock, granted).map(|denial| (ErrorWord::Denied, denial));
-        denial.or_else(|| self.wrong_host(&part.lock)).map(|(word, message)| Reason::Rule(word, message))
+        let too_long = || {
+            is_overlong(part).then(|| {
+                (
+                    ErrorWord::Limit,
+                    format!(
+                        "these members and their labels do not fit into a reply of {FRAME_BYTES_MAX} bytes; take fewer"
+                    ),
+                )
+            })
+        };
+        denial
+            .or_else(|| self.wrong_host(&part.lock))
+            .or_else(too_long)
+            .map(|(word, message)| Reason::Rule(word, message))
     }
 
     fn veto_batch(&self, batch: &Acquire) -> Option<(LockName, Reason)> {

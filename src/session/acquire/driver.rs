@@ -36,7 +36,7 @@ impl Session {
             }
             op => unreachable!("{} is not an acquire", op.word()),
         };
-        if let Err(refusal) = self.admit(&machine, precedence.matters()) {
+        if let Err(refusal) = self.admit(&machine) {
             return self.send_refusal(id.as_ref(), refusal, out);
         }
         let deadline = match wait {

@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::session::pending::{PendingAcquire, ReplyTo};
 use crate::views::conditions::Conditions;
 use crate::views::listing::{claimant, delay_here, later, withheld};
-use distrilock_engine::limits::{QUERIES_MAX, QUEUE_MAX};
+use distrilock_engine::limits::{POOL_QUEUE_MAX, QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
@@ -86,8 +86,9 @@ impl Session {
             Answer::QueueFull => (
                 ErrorWord::Limit,
                 format!(
-                    "{QUEUE_MAX} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
-                     limit for one lock; try again later"
+                    "{} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
+                     limit for one lock; try again later",
+                    if self.shared.locks.shards.pool(name).is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX }
                 ),
             ),
             Answer::Mismatch => (
@@ -131,7 +132,7 @@ impl Session {
         lock.refusal.take_if(|refusal| refusal.cause != CauseWord::Storage || !is_closed);
         let word = if matches!(answer, Answer::TimedOut) { ErrorWord::Timeout } else { ErrorWord::Busy };
         let (own, obstacle) = (conditions.own(name), lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None));
-        let why = match (obstacle, lock.pause(), lock.first_holder()) {
+        let why = match (obstacle, self.pause_in_the_way(name).as_ref(), lock.first_holder()) {
             (Some(obstacle), ..) if obstacle.cause == CauseWord::Storage => return (ErrorWord::Storage, obstacle.why),
             (_, Some(pause), _) => return (word, describe_pause(pause)),
             _ if word == ErrorWord::Timeout => "the lock did not become free in time".to_owned(),
@@ -176,10 +177,17 @@ fn grants(batch: &Acquire, valid_ms: Option<u64>) -> Grants<'_> {
 
 /// One of a batch's pools, if their members make the grant too long for a message.
 pub(super) fn overlong_pool(batch: &Acquire) -> Option<&Part> {
+    batch.parts.iter().find(|part| part.slots.share().is_some()).filter(|_| !fits(&grants(batch, None)))
+}
+
+/// Whether the members of one part make its grant too long for a message.
+pub(super) fn is_overlong(part: &Part) -> bool {
+    part.slots.share().is_some_and(|share| !share.members.is_empty() && !fits(&grant(part)))
+}
+
+fn fits(body: &impl serde::Serialize) -> bool {
     const ENVELOPE_BYTES: usize = 1024;
-    let pool = batch.parts.iter().find(|part| part.slots.share().is_some())?;
-    let bytes = serde_json::to_vec(&grants(batch, None)).map_or(0, |text| text.len());
-    (bytes + ENVELOPE_BYTES > FRAME_BYTES_MAX).then_some(pool)
+    serde_json::to_vec(body).map_or(0, |text| text.len()) + ENVELOPE_BYTES <= FRAME_BYTES_MAX
 }
 
 /// A refusal that says which lock it is about.

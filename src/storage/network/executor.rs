@@ -6,8 +6,8 @@ use nix::sys::stat::{Mode as Permissions, lstat};
 use nix::unistd::ftruncate;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
+use crate::storage::pool::Search;
 use distrilock_engine::fault::{Cause, Fault, Operation};
-use distrilock_engine::pool::Plan;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::steps::nfs4::{Call, Next, Start, Steps};
 use distrilock_engine::{FileOp, Outcome};
@@ -72,7 +72,7 @@ impl<'a> NetworkExecutor<'a> {
         Self { files, network, name, file, before, proven_ms: 0, gated_in: 0, takes: false }
     }
 
-    pub(in crate::storage) fn perform(mut self, op: FileOp, plan: Option<&Plan>) -> Performed {
+    pub(in crate::storage) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // Who joins other holders of slots loses them together with these.
         let joins = op.joins();
         if op.tries() && !joins && self.network.is_in_doubt() {
@@ -95,7 +95,7 @@ impl<'a> NetworkExecutor<'a> {
         let mut disturbed_since_ms = None;
         loop {
             match next {
-                Next::Call(call) => next = steps.returned(self.make(call, plan)),
+                Next::Call(call) => next = steps.returned(self.make(call, search)),
                 // The engine repeats only tries.
                 Next::End(Outcome::Disturbed) if op == FileOp::Peek => {
                     if now_ms() > *disturbed_since_ms.get_or_insert_with(now_ms) + 2 * UNLINK_MS_MAX {
@@ -117,7 +117,7 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    fn make(&mut self, call: Call, plan: Option<&Plan>) -> CallResult {
+    fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         match call {
             Call::Gate(mode) => {
                 self.gated_in = self.network.epoch();
@@ -168,7 +168,7 @@ impl<'a> NetworkExecutor<'a> {
             Call::UnlockTurn => stale_is_gone(self.network, self.taking().unlock_turn()),
             Call::LockHeld => stale_is_gone(self.network, self.taking().lock_held()),
             Call::LockNumber(of) => stale_is_gone(self.network, self.taking().lock_number(of)),
-            Call::LockSlots(of, take) => stale_is_gone(self.network, self.taking().lock_slots(of, take, plan)),
+            Call::LockSlots(of, take) => stale_is_gone(self.network, self.taking().lock_slots(of, take, search)),
             Call::UnlockSlots(first, count) => stale_is_gone(self.network, self.taking().unlock_slots(first, count)),
             Call::Close => self.close(),
         }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use distrilock_protocol::pool::{Labels, Member};
 
 use super::{ALL, FileId, Kernel, NOW_MS, UnderWay, asked, explore, name, slot_part};
-use crate::pool::{Plan, Pool, places_of};
+use crate::pool::{Plan, Pool, Service, places_of};
 use crate::steps::call::CallResult;
 use crate::steps::local::{Call, Next};
 use crate::*;
@@ -36,9 +36,12 @@ fn kind(letter: char) -> Labels {
 fn pools(settings: Settings) -> Input<FileId> {
     let member = |text: &str| {
         let labels = kind(text.chars().next().unwrap());
-        (Member::new(text.trim_end_matches('-').to_owned(), labels), text.ends_with('-'))
+        (
+            Member::new(text.trim_end_matches('-').to_owned(), labels),
+            if text.ends_with('-') { Service::Paused(Vec::new()) } else { Service::Open },
+        )
     };
-    let pool = settings.parse().map_or_else(|_| Pool::of_members(settings.split(' ').map(member)), Pool::Size);
+    let pool = settings.parse().map_or_else(|_| Pool::of_members(settings.split(' ').map(member), false), Pool::Size);
     Input::Pools(Arc::new([(name(), Arc::new(pool))].into()))
 }
 
@@ -254,7 +257,10 @@ impl World {
     fn lock_share(&mut self, at: usize, plan: &Plan) -> CallResult {
         let is_same_file = self.kernel.open.get(&0) == self.kernel.open.get(&1);
         let elsewhere = self.daemons[1 - at].places.iter().filter(|_| is_same_file).map(|place| *place..place + 1);
-        let Some(taken) = plan.choose(&elsewhere.collect()) else { return CallResult::No };
+        let (elsewhere, mut busy) = (elsewhere.collect::<Spans>(), Vec::new());
+        let taken = plan.choose(&elsewhere, &mut |place| elsewhere.contains(place).then(|| busy.push(place)).is_none());
+        self.daemons[at].engine.input(Input::HeldElsewhere(name(), busy), &mut Vec::new());
+        let Some(taken) = taken else { return CallResult::No };
         self.daemons[at].places.extend(places_of(&taken).iter().flatten());
         CallResult::Slots(taken)
     }

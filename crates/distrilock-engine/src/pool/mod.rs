@@ -6,30 +6,38 @@
 //! grants only places that it has locked, so that each has one holder (I1). The settings only say
 //! which places it tries.
 //!
-//! This module has no state; `Plan` is what one take may grant.
+//! This module has what the settings say, and the [`Plan`] of one take. The state is beside it:
+//!
+//! | file | job |
+//! |---|---|
+//! | `pool_inputs` | the engine's inputs about pools |
+//! | `pool_settings` | checks requests against the settings, also when those change |
+//! | `pool_queue` | which take comes next, and who is granted what it has taken |
+//! | `pool_state` | what a name keeps for that, with the next three |
+//! | `member_queue` | who is first here for each member |
+//! | `member_order` | who is first at other daemons |
+//! | `member_states` | which members may be free, and which has rested longest |
 
+mod matching;
+mod members;
+mod places;
 mod plan;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
+use distrilock_protocol::limits::MEMBERS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::pool::{Labels, Member, Share, Taken, labels_text};
+use distrilock_protocol::pool::{Member, Share, labels_text};
+use distrilock_protocol::selector::Selector;
 
-use crate::spans::Spans;
+pub use matching::assign;
+pub(crate) use members::{MemberSet, Selection};
+pub use members::{Members, Placed, Service};
+use places::count;
+pub use places::{MEMBERS, PLACES, SLOTS, places_of};
 pub use plan::Plan;
-pub(crate) use plan::Planner;
-
-/// The places of the slots of a pool with a size. Those of other locks lie before them, as does the
-/// byte of the fence.
-const SLOTS: Range<u32> = 1 << 23..1 << 28;
-
-/// The places of members.
-const MEMBERS: Range<u32> = SLOTS.end..SLOTS.end + (1 << 29);
-
-/// All places of a pool.
-pub const PLACES: Range<u32> = SLOTS.start..MEMBERS.end;
+pub(crate) use plan::{Candidate, SLOTS_QUEUE, Supply};
 
 /// The pools that the settings have.
 pub type Pools = BTreeMap<LockName, Arc<Pool>>;
@@ -39,23 +47,15 @@ pub type Pools = BTreeMap<LockName, Arc<Pool>>;
 pub enum Pool {
     /// It has this many slots, all alike.
     Size(u32),
-    /// It has these members, which are granted in this order.
-    Members(Vec<Arc<Placed>>),
-}
-
-/// A member with its place.
-#[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Placed {
-    member: Member,
-    place: u32,
-    is_paused: bool,
+    /// It has these members.
+    Members(Arc<Members>),
 }
 
 impl Pool {
-    /// A pool of these members, each with whether it is paused.
-    pub fn of_members(members: impl IntoIterator<Item = (Member, bool)>) -> Self {
-        let placed = |(member, is_paused): (Member, bool)| Placed { place: place_of(&member.name), member, is_paused };
-        Self::Members(members.into_iter().map(placed).map(Arc::new).collect())
+    /// A pool of these members. They are granted in this order: always if `is_fixed`, and otherwise
+    /// until each has had a turn.
+    pub fn of_members(members: impl IntoIterator<Item = (Member, Service)>, is_fixed: bool) -> Self {
+        Self::Members(Members::new(members.into_iter().collect(), is_fixed).into())
     }
 
     /// Its size, or the number of its members.
@@ -67,106 +67,77 @@ impl Pool {
         }
     }
 
-    pub(crate) fn has_members(&self) -> bool {
-        matches!(self, Self::Members(_))
+    /// Its members, unless it has a size.
+    #[must_use]
+    pub fn members(&self) -> Option<&Arc<Members>> {
+        match self {
+            Self::Size(_) => None,
+            Self::Members(members) => Some(members),
+        }
     }
 
-    fn matching<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a Arc<Placed>> {
-        let members = match self {
-            Self::Size(_) => &[][..],
-            Self::Members(members) => members,
-        };
-        members.iter().filter(|placed| placed.member.matches(labels))
+    pub(crate) fn is_large(&self) -> bool {
+        self.members().is_some_and(|members| members.is_large())
     }
 
-    /// Whether a request needs a member that is paused.
-    pub(crate) fn is_paused_for(&self, wanted: &Share) -> bool {
-        let in_service = self.matching(&wanted.labels).filter(|it| !it.is_paused);
-        self.has_members() && count(in_service.take(wanted.take as usize).count()) < wanted.take
+    /// Whether a request could be granted to this identity if nobody held anything.
+    pub(crate) fn serves(&self, wanted: &Share, identity: Option<&str>) -> bool {
+        match self {
+            Self::Size(size) => wanted.labels.is_empty() && wanted.take <= *size,
+            Self::Members(members) => members.fit(wanted, &|service| service.admits(identity)),
+        }
     }
 
-    /// Why a request could not be granted even if nobody held anything, if that is so.
-    pub(crate) fn misfit(pool: Option<&Self>, name: &LockName, wanted: &Share) -> Option<String> {
+    /// Why a request could not be granted even if nothing were held or paused, if that is so.
+    #[must_use]
+    pub fn misfit(pool: Option<&Self>, name: &LockName, wanted: &Share) -> Option<String> {
         let Share { take, labels, .. } = wanted;
-        let Some(pool) = pool else {
-            return Some(format!(
+        match pool {
+            None => Some(format!(
                 "{name} is not a pool; check the name, or give it a size or members, as in: distrilock pool set --size 1 {name}"
-            ));
-        };
-        let which = labels_text(labels);
-        if let Self::Size(size) = pool {
-            return match labels.is_empty() {
-                true => (take > size).then(|| format!("the pool {name} has a size of {size}, and {take} are wanted")),
-                false => Some(format!("the pool {name} has a size and no members, so none has {which}")),
-            };
-        }
-        match count(pool.matching(labels).count()) {
-            0 if !labels.is_empty() => Some(format!("no member of the pool {name} has {which}{}", pool.hint(labels))),
-            found if found < *take => {
-                let members = if found == 1 { "member" } else { "members" };
-                let with = if labels.is_empty() { String::new() } else { format!(" with {which}") };
-                Some(format!("the pool {name} has {found} {members}{with}, and {take} are wanted"))
+            )),
+            Some(Self::Size(size)) if labels.is_empty() => {
+                (take > size).then(|| format!("the pool {name} has a size of {size}, and {take} are wanted"))
             }
-            _ => None,
+            Some(Self::Size(_)) => {
+                Some(format!("the pool {name} has a size and no members, so none has {}", labels_text(labels)))
+            }
+            Some(Self::Members(members)) => (!members.fit(wanted, &|_| true)).then(|| shortage(members, name, wanted)),
         }
     }
 
-    /// Which values the members do have for the first label that none of them matches.
-    fn hint(&self, wanted: &Labels) -> String {
-        const VALUES_MAX: usize = 8;
-        for (key, value) in wanted {
-            let any = Labels::new();
-            let mut values: Vec<&str> =
-                self.matching(&any).filter_map(|it| it.member.labels.get(key)).map(|it| &**it).collect();
-            values.sort_unstable();
-            values.dedup();
-            if values.is_empty() {
-                return format!("; none has the label {key}");
-            }
-            if !values.contains(&&**value) {
-                let more = if values.len() > VALUES_MAX { ", ..." } else { "" };
-                values.truncate(VALUES_MAX);
-                return format!("; {key} can be {}{more}", values.join(", "));
-            }
-        }
-        String::new()
+    /// For each kind that a request wants: how many, and the places of all such members, paused or
+    /// not. A pool with a size has none.
+    #[must_use]
+    pub fn places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
+        self.members().map_or_else(Vec::new, |members| members.places(&members.select(wanted, &|_| true), usize::MAX))
     }
 
     /// How much others can hold, whichever part that is, while a request can still be granted.
     /// `None` if it depends on the part.
-    pub(crate) fn room_beside(&self, wanted: &Share) -> Option<u32> {
-        let is_plain = wanted.labels.is_empty() && self.matching(&wanted.labels).all(|placed| !placed.is_paused);
+    #[must_use]
+    pub fn room_beside(&self, wanted: &Share) -> Option<u32> {
+        let is_plain = wanted.labels.is_empty() && self.members().is_none_or(|members| !members.has_paused());
         self.size().checked_sub(wanted.take).filter(|_| is_plain)
     }
+}
 
-    /// Whether a request can be granted while these places are held.
-    pub(crate) fn fits_beside(&self, wanted: &Share, held: &Spans) -> bool {
-        let free = match self {
-            Self::Size(size) => size.saturating_sub(held.count_within(&PLACES)),
-            Self::Members(_) => count(self.matching(&wanted.labels).filter(|it| !held.contains(it.place)).count()),
-        };
-        wanted.take <= free
+/// Says what a pool lacks for a request that does not fit.
+fn shortage(members: &Members, name: &LockName, wanted: &Share) -> String {
+    let selectors = Selector::parse(wanted.take, &wanted.labels).unwrap_or_default();
+    for (kind, (take, places)) in selectors.iter().zip(members.places(&members.select(wanted, &|_| true), usize::MAX)) {
+        let with = if kind.is_any() { String::new() } else { format!(" with {kind}") };
+        match count(places.len()) {
+            found if found >= take => {}
+            0 => return format!("no member of the pool {name} has {kind}{}", members.hint(kind)),
+            1 => return format!("the pool {name} has 1 member{with}, and {take} are wanted"),
+            found => return format!("the pool {name} has {found} members{with}, and {take} are wanted"),
+        }
     }
-}
-
-/// The places that have to be locked for what a session has.
-#[must_use]
-pub fn places_of(taken: &Taken) -> Spans {
-    let one = |place: u32| place..place + 1;
-    let Some(share) = taken.share() else { return taken.iter().map(|slot| one((*slot).into())).collect() };
-    let slots = share.ranges.iter().map(|(first, count)| SLOTS.start + first..SLOTS.start + first + count);
-    slots.chain(share.members.iter().map(|member| one(place_of(&member.name)))).collect()
-}
-
-/// The place of a member: FNV-1a of its name, folded to 29 bits. All daemons have to agree on it,
-/// so it can never change. Two names with the same place exclude each other, which is safe.
-fn place_of(name: &str) -> u32 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
-    let folded = (hash ^ hash >> 29 ^ hash >> 58) % u64::from(MEMBERS.end - MEMBERS.start);
-    MEMBERS.start + u32::try_from(folded).expect("it has 29 bits")
-}
-
-fn count(length: usize) -> u32 {
-    u32::try_from(length).unwrap_or(u32::MAX)
+    match wanted.take {
+        take if take > MEMBERS_PER_REQUEST_MAX => {
+            format!("one request can take at most {MEMBERS_PER_REQUEST_MAX} members of {name}, and {take} are wanted")
+        }
+        take => format!("the pool {name} has no {take} different members for {}", labels_text(&wanted.labels)),
+    }
 }

@@ -1,56 +1,85 @@
 //! [`Plan`]: which requests one take is for, and what each of them may get. The engine knows only
 //! what its own sessions hold; the take finds out what other daemons hold, and then chooses.
-//!
-//! A request that waits keeps everything that it could use from the requests behind it. A large
-//! request therefore gets its turn, and one for a busy kind of member delays no other kind.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
-use distrilock_protocol::pool::{Labels, Share, Taken};
+use distrilock_protocol::pool::{Member, Share, Taken};
 
-use super::{PLACES, Placed, Pool, SLOTS, count};
+use super::matching::assign;
+use super::members::Members;
+use super::places::{PLACES, SLOTS, places_of};
 use crate::asker::Asker;
+use crate::limits::BLOCK_MEMBERS;
 use crate::spans::Spans;
+
+/// The queue between daemons in which a request for several slots shows that tries must not pass
+/// it. No member or block has this number.
+pub(crate) const SLOTS_QUEUE: u32 = 0;
 
 /// What a take may grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
-    /// What sessions of this daemon hold. The kernel does not report a file's own locks.
-    own: Spans,
-    /// `None`: the pool has members.
-    size: Option<u32>,
+    pub(crate) supply: Supply,
     /// In their order. Only the last one can be a request that does not wait.
-    candidates: Vec<Candidate>,
+    pub(crate) candidates: Vec<Candidate>,
+}
+
+/// The pool, and what sessions of this daemon hold: the kernel does not report a file's own locks.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Supply {
+    Slots { size: u32, own: Spans },
+    Members { members: Arc<Members>, own_slots: u32 },
 }
 
 /// A request that can be granted unless other daemons are in its way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Candidate {
-    asker: Asker,
-    waits: bool,
-    wanted: Arc<Share>,
-    /// The members that it may get. No other candidate may get them.
-    members: Vec<Arc<Placed>>,
+pub(crate) struct Candidate {
+    pub(crate) asker: Asker,
+    pub(crate) waits: bool,
+    pub(crate) wanted: Arc<Share>,
+    /// For each kind: how many members, and those that it may get, the best first. No session here
+    /// holds them, and no other candidate may get them.
+    pub(crate) offers: Vec<(u32, Vec<usize>)>,
 }
 
 impl Plan {
-    /// What the first request gets that can be granted while other daemons hold these places.
+    /// The places of which [`choose`](Self::choose) has to know all that other daemons hold.
     #[must_use]
-    pub fn choose(&self, elsewhere: &Spans) -> Option<Taken> {
-        let used = self.own.with(elsewhere);
-        let share = self.candidates.iter().find_map(|candidate| candidate.share(self.size, &used))?;
+    pub fn counted(&self) -> Range<u32> {
+        if matches!(self.supply, Supply::Slots { .. }) { PLACES } else { SLOTS }
+    }
+
+    /// What the first request gets that can be granted. Other daemons hold `elsewhere` of the
+    /// [counted](Self::counted) places, and `is_free` says whether they leave a member's place.
+    pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
+        let share = self.candidates.iter().find_map(|candidate| candidate.share(&self.supply, elsewhere, is_free))?;
         Some(Taken::Pool(share.into()))
     }
 
-    /// The places of the members that it may grant.
-    pub fn members(&self) -> impl Iterator<Item = u32> {
-        self.candidates.iter().flat_map(|candidate| &candidate.members).map(|placed| placed.place)
+    /// The queues between daemons that decide whether what was taken may be granted.
+    #[must_use]
+    pub fn queues_of(&self, taken: &Taken) -> BTreeSet<u32> {
+        match &self.supply {
+            Supply::Slots { .. } => self.attempt().map(|_| SLOTS_QUEUE).into_iter().collect(),
+            Supply::Members { members, .. } => {
+                places_of(taken).iter().flatten().flat_map(|it| members.queues_at(it)).collect()
+            }
+        }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.candidates.is_empty()
+    /// The queues of the members that it would try first.
+    #[must_use]
+    pub fn first_queues(&self) -> BTreeSet<u32> {
+        let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
+        self.candidates
+            .iter()
+            .flat_map(Candidate::offered)
+            .take(BLOCK_MEMBERS)
+            .flat_map(|it| members[it].queues())
+            .collect()
     }
 
     /// Its requests.
@@ -63,38 +92,65 @@ impl Plan {
         self.candidates.last().filter(|last| !last.waits).map(|last| last.asker)
     }
 
-    /// The request for which this plan has chosen a share, if the plan `now` still allows that:
-    /// the settings and the queue may have changed during the take.
-    pub(crate) fn recipient(&self, share: &Share, now: &Self) -> Option<Asker> {
-        let is_for = |candidate: &Candidate| {
-            (candidate.wanted.take, &candidate.wanted.labels) == (share.take, &share.labels)
-                && share.members.iter().all(|member| candidate.members.iter().any(|it| it.member == *member))
+    /// The request for which this plan has chosen a share.
+    pub(crate) fn recipient(&self, share: &Share) -> Option<Asker> {
+        let member = match &self.supply {
+            Supply::Slots { .. } => None,
+            Supply::Members { members, .. } => members.named(&share.members.first()?.name),
         };
-        let chosen = self.candidates.iter().find(|candidate| is_for(candidate))?.asker;
-        let is_as_large = self.size.is_some() == now.size.is_some() && self.size <= now.size;
-        (is_as_large && now.candidates.iter().any(|it| it.asker == chosen && is_for(it))).then_some(chosen)
+        let has_offer = |it: &&Candidate| member.is_none_or(|member| it.offered().any(|offered| offered == member));
+        self.candidates.iter().find(has_offer).map(|candidate| candidate.asker)
     }
 }
 
 impl Candidate {
-    fn share(&self, size: Option<u32>, used: &Spans) -> Option<Share> {
-        let (take, mut share) = (self.wanted.take, None::<Share>);
-        if let Some(size) = size {
-            // Slots beyond the size count as well: the pool has shrunk.
-            if used.count_within(&PLACES).saturating_add(take) <= size {
-                share.insert(Share::clone(&self.wanted)).ranges = ranges(used, size, take);
+    pub(crate) fn offered(&self) -> impl Iterator<Item = usize> {
+        self.offers.iter().flat_map(|(_, offer)| offer).copied()
+    }
+
+    /// Whether it is granted if other daemons hold nothing.
+    pub(crate) fn fits(&self, supply: &Supply) -> bool {
+        match supply {
+            Supply::Slots { size, own } => own.count_within(&PLACES).saturating_add(self.wanted.take) <= *size,
+            Supply::Members { members, own_slots } => self.pick(members, *own_slots, &mut |_| true).is_some(),
+        }
+    }
+
+    fn share(&self, supply: &Supply, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
+        let mut share = Share::clone(&self.wanted);
+        match supply {
+            Supply::Slots { size, own } => {
+                // Slots beyond the size count as well: the pool has shrunk.
+                let used = Some(own.with(elsewhere))
+                    .filter(|it| it.count_within(&PLACES).saturating_add(share.take) <= *size)?;
+                share.ranges = ranges(&used, *size, share.take);
             }
-            return share;
+            Supply::Members { members, own_slots } => {
+                let places = self.pick(members, own_slots + elsewhere.count_within(&SLOTS), is_free)?;
+                share.members = self.members_at(members, &places);
+            }
         }
-        let mut places = BTreeSet::new();
-        let free: Vec<_> =
-            self.members.iter().filter(|it| !used.contains(it.place) && places.insert(it.place)).collect();
-        // Whoever holds slots from the time when the pool had a size uses some member.
-        if take.saturating_add(used.count_within(&SLOTS)) <= count(free.len()) {
-            let members = free.into_iter().take(take as usize).map(|placed| placed.member.clone());
-            share.insert(Share::clone(&self.wanted)).members = members.collect();
+        Some(share)
+    }
+
+    /// The places that it gets, kind by kind. Whoever holds `slots` from the time when the pool had
+    /// a size uses some member, so that many more have to be free.
+    fn pick(&self, members: &Members, slots: u32, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Vec<u32>> {
+        let place = |index: usize| members[index].place;
+        let kinds = self.offers.iter().map(|(take, offer)| (*take, offer.iter().copied().map(place).collect()));
+        let spare = (slots > 0).then(|| (slots, self.offered().map(place).collect()));
+        assign(&Vec::from_iter(kinds.chain(spare)), is_free)
+    }
+
+    /// The members at the picked places; those of each kind in the pool's order.
+    fn members_at(&self, members: &Members, places: &[u32]) -> Vec<Member> {
+        let (mut places, mut found) = (places.iter(), Vec::new());
+        for (take, offer) in &self.offers {
+            let offered = |place: &u32| members.at(*place).find(|index| offer.contains(index));
+            let kind = places.by_ref().take(*take as usize).filter_map(offered).map(|index| &members[index]);
+            found.extend(BTreeMap::from_iter(kind.map(|it| (it.position, it.member.clone()))).into_values());
         }
-        share
+        found
     }
 }
 
@@ -113,73 +169,4 @@ fn ranges(used: &Spans, size: u32, take: u32) -> Vec<(u32, u32)> {
     }
     ranges.sort_unstable();
     ranges
-}
-
-/// Makes a plan from the requests of a queue, one after the other.
-#[derive(Debug)]
-pub(crate) struct Planner<'a> {
-    pool: &'a Pool,
-    plan: Plan,
-    /// The places of the members that earlier requests wait for, each with the rank and the
-    /// arrival of the first.
-    awaited: BTreeMap<u32, (i64, u64)>,
-    /// The members that are neither paused nor awaited.
-    left: Vec<&'a Arc<Placed>>,
-    /// Labels that none of those has.
-    exhausted: BTreeSet<&'a Labels>,
-    is_complete: bool,
-}
-
-impl<'a> Planner<'a> {
-    pub(crate) fn new(pool: &'a Pool, own: Spans) -> Self {
-        let size = matches!(pool, Pool::Size(_)).then(|| pool.size());
-        let left = pool.matching(&Labels::new()).filter(|placed| !placed.is_paused).collect();
-        let plan = Plan { own, size, candidates: Vec::new() };
-        Self { pool, plan, awaited: BTreeMap::new(), left, exhausted: BTreeSet::new(), is_complete: false }
-    }
-
-    /// Whether no later request could get anything.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.is_complete || self.plan.size.is_none() && self.left.is_empty()
-    }
-
-    /// Considers the next request. `turn` has its rank and arrival, if it waits. `may_get` says
-    /// whether it is the first of all daemons for the member at a place. Returns whether it is the
-    /// last one with its labels that can get anything.
-    pub(crate) fn add(
-        &mut self,
-        asker: Asker,
-        turn: Option<(i64, u64)>,
-        wanted: &'a Arc<Share>,
-        may_get: impl Fn(u32) -> bool,
-    ) -> bool {
-        if self.exhausted.contains(&wanted.labels) {
-            return false;
-        }
-        let is_wanted = |placed: &Placed| placed.member.matches(&wanted.labels);
-        let members = self.left.iter().filter(|it| is_wanted(it) && may_get(it.place)).map(|it| Arc::clone(it));
-        let candidate =
-            Candidate { asker, waits: turn.is_some(), wanted: Arc::clone(wanted), members: members.collect() };
-        let can_be_granted = candidate.share(self.plan.size, &self.plan.own).is_some();
-        if can_be_granted {
-            self.plan.candidates.push(candidate);
-        }
-        let Some(turn) = turn else {
-            self.is_complete = can_be_granted;
-            return false;
-        };
-        self.is_complete = self.plan.size.is_some();
-        // One that needs a paused member keeps nobody waiting until that is back.
-        if self.pool.has_members() && !self.pool.is_paused_for(wanted) {
-            self.awaited.extend(self.left.iter().filter(|it| is_wanted(it)).map(|it| (it.place, turn)));
-            self.left.retain(|placed| !is_wanted(placed));
-            return self.exhausted.insert(&wanted.labels);
-        }
-        false
-    }
-
-    /// The plan, and the first waiter of each awaited member.
-    pub(crate) fn finish(self) -> (Plan, BTreeMap<u32, (i64, u64)>) {
-        (self.plan, self.awaited)
-    }
 }

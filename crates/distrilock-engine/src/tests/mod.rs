@@ -315,10 +315,10 @@ fn queues_are_read_in_pieces() {
     n.input(acquire("wanted", 2, Shared, true));
     n.input(acquire("wanted", 3, Mode::Slots(2), true));
     n.input(acquire("wished", 3, Exclusive, true));
-    let holder = Holder { session: SessionId(1), mode: Exclusive, slots: 0, since_ms: 0 };
+    let holder = Holder { session: SessionId(1), mode: Exclusive, slots: 0, members: None, since_ms: 0 };
     let waiting = |session, mode, take| {
         let (session, request) = (SessionId(session), RequestId(session));
-        Waiting { session, request, mode, take, room: None, since_ms: 0, rank: 0 }
+        Waiting { session, request, mode, take, room: None, wanted: None, since_ms: 0, rank: 0 }
     };
     let wanted = Queue {
         name: name("wanted"),

@@ -3,31 +3,42 @@
 use std::sync::Arc;
 
 use distrilock_protocol::pool::{Labels, Member, Share};
+use distrilock_protocol::selector::Selector;
 
 use super::*;
-use crate::pool::{Pool, places_of};
+use crate::limits::{BLOCK_MEMBERS, MISFIT_GRACE_MS};
+use crate::pool::{Pool, Service, places_of};
 
 /// A pool of this daemon, beside what other daemons hold. Its file operations complete at once.
 struct Pooled {
     n: Scenario,
     elsewhere: Spans,
     effects: Effects,
+    /// How many members the takes have looked at.
+    probes: usize,
 }
 
-fn board(board: &str) -> Labels {
-    if board.is_empty() { Labels::new() } else { [("board".to_owned(), board.to_owned())].into() }
+/// A `where`: boards, and other conditions as `key=value`.
+fn board(text: &str) -> Labels {
+    let pairs = text.split_whitespace().map(|it| it.split_once('=').unwrap_or(("board", it)));
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// Members whose first letter is their board; `-` pauses one.
+/// A member whose first letter is its board; `-` pauses it, and `-ann` reserves it.
+fn member(text: &str) -> (Member, Service) {
+    let paused = text.split_once('-').map(|(name, who)| (name, Service::Paused(vec![who.to_owned()])));
+    let (name, service) = paused.unwrap_or((text, Service::Open));
+    (Member::new(name.to_owned(), board(&format!("{} id={name}", &name[..1]))), service)
+}
+
 fn members(names: &str) -> Pool {
-    let member = |it: &str| (Member::new(it.trim_end_matches('-').to_owned(), board(&it[..1])), it.ends_with('-'));
-    Pool::of_members(names.split(' ').map(member))
+    Pool::of_members(names.split(' ').map(member), false)
 }
 
 impl Pooled {
     fn new(pool: Pool) -> Self {
         let n = Scenario::with(Config { tells_heads: true, ..Scenario::new().engine.config });
-        let mut pooled = Self { n, elsewhere: Spans::default(), effects: Vec::new() };
+        let mut pooled = Self { n, elsewhere: Spans::default(), effects: Vec::new(), probes: 0 };
         pooled.set(pool);
         pooled
     }
@@ -38,6 +49,7 @@ impl Pooled {
         while let Some(effect) = due.pop_front() {
             match &effect {
                 Effect::File { op, .. } => due.extend(self.complete(*op)),
+                Effect::Arm(timer @ Timer::Pool(_), _) => due.extend(self.n.input(Input::Elapsed(timer.clone()))),
                 Effect::Answer { answer: Answer::Released { .. }, .. } => {}
                 Effect::Answer { session, answer, .. } => answers.push(format!("{}:{}", session.0, text(answer))),
                 _ => {}
@@ -49,10 +61,15 @@ impl Pooled {
 
     fn complete(&mut self, op: FileOp) -> Effects {
         let outcome = match op {
-            FileOp::TakeFromPool { .. } => match self.n.engine.plan(&name("n")).unwrap().choose(&self.elsewhere) {
-                Some(slots) => Outcome::Taken { slots, fence: None },
-                None => Outcome::Refused,
-            },
+            FileOp::TakeFromPool { .. } => {
+                let mut busy = Vec::new();
+                let taken = self.n.engine.plan(&name("n")).unwrap().choose(&self.elsewhere, &mut |place| {
+                    self.probes += 1;
+                    self.elsewhere.contains(place).then(|| busy.push(place)).is_none()
+                });
+                self.n.input(Input::HeldElsewhere(name("n"), busy));
+                taken.map_or(Outcome::Refused, |slots| Outcome::Taken { slots, fence: None })
+            }
             FileOp::Try(_) | FileOp::Retry(_) => Outcome::Locked,
             FileOp::Give { .. } => Outcome::Given,
             FileOp::Look => Outcome::Seen(None),
@@ -170,18 +187,125 @@ fn the_whole_name_gets_its_turn() {
     assert_eq!([pool.wait(3, 1, "b"), pool.release(1), pool.release(2)], ["", "2:all", "3:b1"]);
 }
 
-/// What a pool could never grant is refused with the reason, at once or when the settings change.
+/// What a pool could never grant is refused with the reason: a try at once, a waiter if it lasts.
 #[test]
 fn misfits() {
     let mut pool = Pooled::new(members("a1 b1"));
-    assert_eq!(pool.wait(1, 1, "c"), "1:no member of the pool n has board=c; board can be a, b");
-    assert_eq!(pool.wait(1, 2, "a"), "1:the pool n has 1 member with board=a, and 2 are wanted");
+    assert_eq!(pool.ask(1, 1, "c", false), "1:no member of the pool n has board=c; board can be a, b");
+    assert_eq!(pool.ask(1, 2, "a", false), "1:the pool n has 1 member with board=a, and 2 are wanted");
+    assert_eq!(pool.ask(1, 1, "@member=c", false), "1:no member of the pool n has the name c; it has a1, b1");
+    assert!(pool.ask(1, 2, "1/@take=1 1/board=a 2/@take=1 2/id=a1", false).contains("no 2 different members"));
     assert_eq!([pool.wait(1, 2, ""), pool.wait(2, 1, "a"), pool.wait(3, 2, "")], ["1:a1,b1", "", ""]);
     let refused =
         "2:the pool n has a size and no members, so none has board=a 3:the pool n has a size of 1, and 2 are wanted";
-    assert_eq!(pool.set(Pool::Size(1)), refused);
-    assert_eq!(pool.wait(4, 1, ""), "");
-    assert!(pool.input(Input::Pools(Arc::default())).starts_with("4:n is not a pool"));
+    let at = |pool: &mut Pooled, ms| pool.input(Input::Now(ms)) + &pool.input(Input::Elapsed(Timer::Misfit(name("n"))));
+    assert_eq!([pool.set(Pool::Size(1)), at(&mut pool, MISFIT_GRACE_MS - 1)], ["", ""]);
+    assert_eq!(at(&mut pool, MISFIT_GRACE_MS), refused);
+    assert_eq!([pool.wait(4, 1, ""), pool.input(Input::Pools(Arc::default()))], ["", ""]);
+    assert!(at(&mut pool, 2 * MISFIT_GRACE_MS).starts_with("4:n is not a pool"));
+}
+
+/// While a size dips, smaller requests pass a waiter, which has its place again afterwards.
+#[test]
+fn a_waiter_outlasts_a_dip() {
+    let mut pool = Pooled::new(Pool::Size(3));
+    assert_eq!([pool.wait(1, 1, ""), pool.wait(2, 3, ""), pool.input(Input::Now(1))], ["1:0+1", "", ""]);
+    assert_eq!([pool.wait(3, 1, ""), pool.wait(4, 1, ""), pool.set(Pool::Size(2))], ["", "", "3:1+1"]);
+    assert_eq!([pool.set(Pool::Size(3)), pool.release(1), pool.release(3)], ["", "", "2:0+3"]);
+}
+
+/// Members take turns, across idle times and changes, unless the pool has a fixed order.
+#[test]
+fn the_member_that_has_rested_longest_is_next() {
+    let mut pool = Pooled::new(members("a1 a2 a3"));
+    let job = |pool: &mut Pooled| pool.wait(1, 1, "") + &pool.release(1);
+    pool.elsewhere = places("a2");
+    assert_eq!([job(&mut pool), job(&mut pool), pool.set(members("a1 a2 a3 a4"))], ["1:a1", "1:a3", ""]);
+    pool.elsewhere = Spans::default();
+    assert_eq!([(); 4].map(|()| job(&mut pool)), ["1:a4", "1:a1", "1:a2", "1:a3"]);
+    pool.set(Pool::of_members(["a3", "a1"].map(member), true));
+    assert_eq!([(); 2].map(|()| job(&mut pool)), ["1:a3"; 2]);
+}
+
+/// A member that fits two kinds goes to the one that has no other.
+#[test]
+fn several_kinds_are_granted_together() {
+    let mut pool = Pooled::new(members("a1 b1 c1"));
+    assert_eq!([pool.wait(1, 1, "b"), pool.wait(2, 2, "1/@take=1 1/@except=c1 2/@take=1 2/board=a")], ["1:b1", ""]);
+    assert_eq!([pool.wait(3, 1, "@member=a1,c1"), pool.release(1)], ["3:c1", "2:b1,a1"]);
+}
+
+/// Only its owner gets a reserved member, and only a request with a pass gets a reserved name.
+#[test]
+fn reservations() {
+    let mut pool = Pooled::new(members("a1-ann b1"));
+    let pass = |session, whole, who: &str| {
+        Input::Pass(name("n"), SessionId(session), Pass { whole, identity: Some(who.into()) })
+    };
+    assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.input(pass(1, false, "bob"))], ["", "", ""]);
+    assert_eq!(pool.input(pass(2, false, "ann")), "2:a1");
+    pool.input(Input::Admission(name("n"), Admission::Closed));
+    assert_eq!([pool.wait(3, 1, ""), pool.wait(4, 1, ""), pool.input(pass(4, true, "bob"))], ["", "", ""]);
+    assert_eq!([pool.input(Input::Admission(name("n"), Admission::Reserved)), pool.release(4)], ["4:b1", ""]);
+}
+
+/// Another daemon holds 2,000 members. After its wake-up, a take looks at one member or one block.
+#[test]
+fn a_release_elsewhere_costs_few_calls() {
+    let names: Vec<String> = (0..2000).map(|n| format!("a{n}")).collect();
+    let settings = members(&names.join(" "));
+    let mut pool = Pooled::new(settings.clone());
+    pool.elsewhere = names.iter().flat_map(|name| places(name).into_ranges()).collect();
+    for (session, name) in (0..1000).zip(&names) {
+        assert_eq!(pool.wait(session, 1, &format!("id={name}")), "");
+    }
+    assert_eq!((pool.probes, pool.wait(1000, 1, "a")), (1000, String::new()));
+    for (freed, granted) in [("a7", "7:a7"), ("a1500", "1000:a1500")] {
+        (pool.elsewhere, pool.probes) = (pool.elsewhere.without(&places(freed)), 0);
+        let queues = settings.members().unwrap().queues_at(places(freed).iter().next().unwrap().start);
+        assert_eq!(queues.map(|queue| pool.input(Input::MemberHint(name("n"), queue))).collect::<String>(), granted);
+        assert!(pool.probes <= 8 * BLOCK_MEMBERS, "{}", pool.probes);
+    }
+}
+
+proptest::proptest! {
+    /// In a pool with blocks, requests come and go and members are paused. A plain walk through the
+    /// queue agrees with each grant, and finds no waiter that could have been granted.
+    #[test]
+    fn the_index_agrees_with_a_walk(steps in proptest::collection::vec((0..14u64, 1..4u32, 0..8usize), 1..80)) {
+        const NAMES: [&str; 14] = ["a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9", "b1", "b2", "b3", "b4", "c1"];
+        const WHERES: [&str; 7] = ["", "a", "b", "a @except=a2", "@except=b1,a5", "@member=a1,a2,c1", "id=a3"];
+        let (mut pool, mut paused) = (Pooled::new(members(&NAMES.join(" "))), "");
+        let (mut queue, mut held) = (Vec::<(u64, Selector)>::new(), Vec::<(u64, String)>::new());
+        for (now_ms, (session, take, which)) in (1..).zip(steps) {
+            pool.input(Input::Now(now_ms));
+            let answers = if which == WHERES.len() {
+                paused = NAMES[usize::try_from(session).unwrap()];
+                pool.set(members(&NAMES.join(" ").replace(paused, &format!("{paused}-"))))
+            } else if queue.iter().any(|it| it.0 == session) || held.iter().any(|it| it.0 == session) {
+                queue.retain(|it| it.0 != session);
+                held.retain(|it| it.0 != session);
+                pool.input(Input::Leave { name: name("n"), session: SessionId(session) })
+            } else {
+                queue.push((session, Selector::parse(take, &board(WHERES[which])).unwrap().remove(0)));
+                pool.wait(session, take, WHERES[which])
+            };
+            let mut kept = Vec::new();
+            queue.retain(|(session, kind)| {
+                let usable = NAMES.into_iter().filter(|it| *it != paused && kind.matches(it, &member(it).0.labels));
+                let usable: Vec<_> = usable.collect();
+                let free = usable.iter().filter(|it| !kept.contains(*it) && held.iter().all(|held| held.1 != **it));
+                let (free, take) = (Vec::from_iter(free.copied()), kind.take as usize);
+                let got = answers.split(' ').find_map(|answer| answer.strip_prefix(&format!("{session}:")));
+                let got: Vec<_> = got.into_iter().flat_map(|got| got.split(',')).collect();
+                assert_eq!(got.len(), if free.len() >= take { take } else { 0 }, "{session} {kind}: {free:?}");
+                assert!(got.iter().all(|it| free.contains(it)), "{got:?} of {free:?}");
+                held.extend(got.iter().map(|it| (*session, (*it).to_owned())));
+                kept.extend(usable.iter().copied().filter(|_| got.is_empty() && usable.len() >= take));
+                got.is_empty()
+            });
+        }
+    }
 }
 
 /// Other daemons learn who is first for each member. An earlier waiter there keeps only the members

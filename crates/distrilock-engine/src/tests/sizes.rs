@@ -2,7 +2,7 @@
 
 use crate::claim::Claim;
 use crate::record::Record;
-use crate::waiters::Waiter;
+use crate::waiter::Waiter;
 
 /// A name with one holder stays small: put what few names need in a box. The benchmark `load`
 /// measures what a session with a lock costs.

@@ -9,6 +9,7 @@ use super::{RequestObject, Wrong, missing, name, shortened};
 use crate::limits::{LOCKS_PER_REQUEST_MAX, POOL_TAKE_MAX, SLOTS_MAX, WHERE_BYTES_MAX};
 use crate::name::LockName;
 use crate::pool::{Labels, Member, Taken};
+use crate::selector::Selector;
 use crate::v1::id::whole;
 use crate::v1::{ErrorWord, ModeWord, Text};
 use crate::want::{Extent, Mode, Want};
@@ -151,7 +152,7 @@ impl<'a> RequestObject<'a> {
         let (text, slots, take) = (self.mode.take(), self.slots.take(), self.take.take());
         let priority = self.priority.take().unwrap_or_default();
         let mode = mode(text.as_ref())?;
-        check_labels(self.labels.as_ref(), mode)?;
+        check_labels(self.labels.as_ref(), mode, take)?;
         Ok(Want { priority, ..want(mode, slots, take, fence)? })
     }
 
@@ -175,7 +176,7 @@ impl<'a> RequestObject<'a> {
                 let own = mode(text.as_ref())?;
                 // The mode for all says nothing about a lock with slots.
                 let mode = own.or(for_all.filter(|_| slots.is_none()));
-                check_labels(labels.as_ref(), mode)?;
+                check_labels(labels.as_ref(), mode, take)?;
                 Ok((name(&lock)?, Want { no_wait: wait == Some(false), ..want(mode, slots, take, fence)? }))
             }
         });
@@ -289,15 +290,19 @@ fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, Wrong> {
     }
 }
 
-fn check_labels(labels: Option<&Labels>, mode: Option<Mode>) -> Result<(), Wrong> {
+fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) -> Result<(), Wrong> {
     let Some(labels) = labels else { return Ok(()) };
     let texts = || labels.iter().flat_map(|(key, value)| [key, value]);
+    // A wrong `take` has a message of its own.
+    let take = take.and_then(|take| u32::try_from(take).ok()).unwrap_or(1).max(1);
     let message = if mode != Some(Mode::POOL) {
         "\"where\" picks members of a pool; add \"mode\":\"pool\"".into()
     } else if texts().map(String::len).sum::<usize>() > WHERE_BYTES_MAX {
         format!("\"where\" has more than {WHERE_BYTES_MAX} bytes")
     } else if texts().any(|text| text.contains(char::is_control)) {
         "\"where\" has a control character".into()
+    } else if let Err(error) = Selector::parse(take, labels) {
+        error.to_string()
     } else {
         return Ok(());
     };

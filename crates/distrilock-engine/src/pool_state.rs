@@ -1,0 +1,69 @@
+//! [`PoolState`]: what is kept of a name while sessions hold or want it as a pool.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::context::Context;
+use crate::member_order::MemberOrder;
+use crate::member_queue::{Gate, MemberQueue};
+use crate::message::Timer;
+use crate::pool::{Plan, Pool};
+use crate::spans::Spans;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct PoolState {
+    /// `None` if the settings have no such pool.
+    pub(crate) settings: Option<Arc<Pool>>,
+    /// `None` unless it has members.
+    pub(crate) members: Option<MemberQueue>,
+    pub(crate) order: MemberOrder,
+    /// The plan of the take in flight, or of the last one, which was refused.
+    pub(crate) tried: Option<Arc<Plan>>,
+    /// The tickets of the requests that have yet to be checked against the settings. Nothing is
+    /// granted until then.
+    pub(crate) unchecked: VecDeque<u64>,
+    /// Whether [`Timer::Pool`] is armed.
+    pub(crate) is_armed: bool,
+    /// The earliest time for which a [`Timer::Misfit`] is armed.
+    pub(crate) deadline_ms: Option<u64>,
+    /// The places of all holders, so that no step has to go through them.
+    held: Spans,
+}
+
+impl PoolState {
+    pub(crate) fn held(&self) -> &Spans {
+        &self.held
+    }
+
+    pub(crate) fn hold(&mut self, places: &Spans) {
+        self.held = self.held.with(places);
+        self.members.iter_mut().for_each(|members| members.set_held(places, true));
+    }
+
+    pub(crate) fn release(&mut self, places: &Spans) {
+        self.held = self.held.without(places);
+        self.members.iter_mut().for_each(|members| members.set_held(places, false));
+    }
+
+    pub(crate) fn plan_members(&mut self, gate: Gate) -> Option<Plan> {
+        self.members.as_mut()?.plan(gate, &self.order, &self.held)
+    }
+
+    /// Waiters at other daemons may no longer be first in these queues.
+    pub(crate) fn wake(&mut self, queues: &[u32]) {
+        if let Some(members) = &mut self.members {
+            queues.iter().for_each(|queue| members.wake_queue(*queue));
+        }
+    }
+
+    pub(crate) fn expire_remote<F>(&mut self, cx: &mut Context<'_, F>) {
+        let expired = self.order.elapsed(cx);
+        self.wake(&expired);
+    }
+
+    pub(crate) fn arm<F>(&mut self, cx: &mut Context<'_, F>, after_ms: u64) {
+        if !std::mem::replace(&mut self.is_armed, true) {
+            cx.arm(Timer::Pool(cx.name.clone()), after_ms);
+        }
+    }
+}
