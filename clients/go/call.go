@@ -21,6 +21,7 @@ type call struct {
 	parent context.Context    // of the lock
 	ctx    context.Context    // of the wait; abort ends it too
 	cancel context.CancelFunc // set if something may call abort
+	entry  queueEntry
 
 	mutex      sync.Mutex
 	connection *connection // the one that is asked, or else the client's first
@@ -46,7 +47,8 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		a.replace = "" // A job never replaces itself.
 	}
 	k := &call{client: c, params: a, began: time.Now(), parent: parent, ctx: ctx, connection: c.main}
-	t := c.queues.join(a, FromContext(ctx) != nil, c.main.daemon.Server)
+	k.entry.params, k.entry.nested = a, FromContext(ctx) != nil
+	t := c.queues.join(&k.entry, c.main.daemon.Server)
 	var watch func()
 	watchAfter := grantedWithin
 	if a.wait == nil {
@@ -161,7 +163,7 @@ func (k *call) mayCloseCycle(a *acquireParams) (may bool) {
 func (k *call) lastTry() (*Lock, error) {
 	try := *k.params
 	Wait(0)(&try)
-	lock, err := k.serve(k.client.queues.join(&try, false, k.client.server.String()))
+	lock, err := k.serve(k.client.queues.join(&queueEntry{params: &try}, k.client.server.String()))
 	var refused *RefusedError
 	if errors.As(err, &refused) && refused.Word == "busy" {
 		timeout := &RefusedError{refused.Server, "timeout", ErrTimeout.Error(), refused.Lock}
@@ -237,7 +239,7 @@ func (k *call) requestOn(c *connection, t *queueEntry) (*Lock, error) {
 		return nil, err
 	}
 	k.use(c)
-	lock := newLock(k.parent, &hold{client: k.client, connection: c})
+	lock := firstLock(k.parent, k.client, c)
 	c.with(func(s *session) {
 		lock.add(lock)
 		lock.claim = s.acquire(t.params.since(k.began), lock.cancelAll)

@@ -30,6 +30,8 @@ type claim struct {
 	cancel   func(cause error)  // of the lock's context
 
 	acquired, released result
+
+	firstGrant [1]grant // Room for one saves an allocation.
 }
 
 func (c *claim) until() instant {
@@ -156,7 +158,7 @@ func (s *session) decided(c *claim, reply *message, validUntil instant) {
 		err = s.outcome(reply)
 	}
 	if err == nil {
-		if c.grants = c.params.granted(reply); reply.err != nil {
+		if c.grants = c.params.granted(reply, c.firstGrant[:0]); reply.err != nil {
 			s.end(reply.err, 0)
 			err = s.ended
 		}

@@ -48,7 +48,7 @@ func (h *hold) valid() (valid bool) {
 
 // join returns another lock of the hold, or nil if it is lost or released.
 func (h *hold) join(parent context.Context) *Lock {
-	lock, joined := newLock(parent, h), false
+	lock, joined := new(Lock).attach(parent, h), false
 	h.connection.with(func(*session) {
 		if joined = h.claim.err() == nil; joined {
 			h.add(lock)

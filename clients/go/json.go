@@ -112,9 +112,15 @@ func decodePlain(raw []byte, into any) (done bool) {
 		*into = string(raw) == "true"
 		return *into || string(raw) == "false"
 	case *uint64:
-		number, err := strconv.ParseUint(string(raw), 10, 64)
-		*into = number
-		return err == nil
+		const digitsMax = 19 // More could overflow. strconv would allocate a string.
+		*into = 0
+		for _, digit := range raw {
+			if digit < '0' || digit > '9' {
+				return false
+			}
+			*into = *into*10 + uint64(digit-'0')
+		}
+		return len(raw) <= digitsMax
 	case *string:
 		if done = raw[0] == '"' && plainLength(raw) == len(raw); done {
 			*into = string(raw[1 : len(raw)-1])

@@ -26,8 +26,19 @@ type Lock struct {
 	detachedLost error
 }
 
-func newLock(parent context.Context, h *hold) *Lock {
-	l := &Lock{hold: h, parent: parent, unlink: func() {}}
+// firstLock returns a lock with a new hold. Both take one allocation.
+func firstLock(parent context.Context, client *Client, c *connection) *Lock {
+	both := new(struct {
+		lock  Lock
+		hold  hold
+		locks [1]*Lock
+	})
+	both.hold.client, both.hold.connection, both.hold.locks = client, c, both.locks[:0]
+	return both.lock.attach(parent, &both.hold)
+}
+
+func (l *Lock) attach(parent context.Context, h *hold) *Lock {
+	l.hold, l.parent, l.unlink = h, parent, func() {}
 	if _, isOurs := parent.(valuesOnly); !isOurs {
 		// Cancelling a context calls into its parent, which may be the program's own type, under the
 		// connection's mutex. One of the standard library in between keeps that from happening.

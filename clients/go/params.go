@@ -248,13 +248,13 @@ func (a *acquireParams) explain(refused *RefusedError, reply *message) error {
 }
 
 // granted reads a grant. If it is not what was asked for, reply.err says so.
-func (a *acquireParams) granted(reply *message) []grant {
+func (a *acquireParams) granted(reply *message, room []grant) []grant {
 	if a.isPlain && reply.hasOnlyLock(a.names[0]) {
-		return []grant{{Grant: Grant{Name: a.names[0]}}}
+		return append(room, grant{Grant: Grant{Name: a.names[0]}})
 	}
 	var grants []grant
 	if len(a.wanted) == 1 {
-		grants = []grant{a.decodeGrant(reply)}
+		grants = append(room, a.decodeGrant(reply))
 	} else {
 		grants = each(reply, "locks", a.decodeGrant)
 	}

@@ -95,8 +95,8 @@ func (a *acquireParams) queueNames() (names string, last want) {
 
 // join queues a call. A try behind a call that waits for a conflicting lock is refused as busy,
 // unless it has a sequence number: only the daemon knows whether that is outdated.
-func (qs *queues) join(a *acquireParams, nested bool, server string) *queueEntry {
-	t := &queueEntry{params: a, nested: nested}
+func (qs *queues) join(t *queueEntry, server string) *queueEntry {
+	a := t.params
 	if a.sameConnection {
 		t.admitted.settle(nil)
 		return t
