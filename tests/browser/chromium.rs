@@ -126,6 +126,19 @@ impl Browser {
         self.try_value(expression) == true
     }
 
+    /// Clicks where an element is, so that one that is covered or out of reach gets no click.
+    #[track_caller]
+    pub(crate) fn click(&self, selector: &str) {
+        let middle = self.value(&format!(
+            "{{ const element = document.querySelector('{selector}'); element.scrollIntoView({{block: 'nearest'}});
+                const box = element.getBoundingClientRect(); [box.x + box.width / 2, box.y + box.height / 2] }}"
+        ));
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({"type": kind, "x": middle[0], "y": middle[1], "button": "left", "clickCount": 1});
+            self.call("Input.dispatchMouseEvent", event);
+        }
+    }
+
     /// Presses a key and lets it go: a character, or a key by its name.
     pub(crate) fn press(&self, key: &str) {
         let code = match key {
@@ -193,7 +206,7 @@ fn chromium(profile: &Path) -> Command {
         .arg("--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess")
         .args(["--disable-gpu", "--disable-dev-shm-usage", "--disable-quic", "--no-first-run"])
         .args(["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-breakpad"])
-        .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+        .arg("--host-resolver-rules=MAP rebound.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
         .arg(format!("--user-data-dir={}", profile.display()))
         .env("HOME", profile)
         .process_group(0)

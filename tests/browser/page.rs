@@ -22,8 +22,9 @@ pub(crate) fn names(browser: &Browser) -> Vec<String> {
     serde_json::from_value(names).expect("a list of text")
 }
 
+/// The text of the element with this id, which the rest of a selector may follow.
 pub(crate) fn text(browser: &Browser, id: &str) -> String {
-    let text = browser.try_value(&format!("document.getElementById('{id}').innerText"));
+    let text = browser.try_value(&format!("document.querySelector('#{id}').innerText"));
     text.as_str().unwrap_or_default().to_owned()
 }
 

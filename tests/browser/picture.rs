@@ -1,5 +1,5 @@
-//! Takes the pictures of the page, one of which is docs/images/page.png. Three daemons, on hosts of
-//! their own as far as they can tell, share a lock directory.
+//! Takes the pictures of a busy page. Three daemons, on hosts of their own as far as they can tell,
+//! share a lock directory.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::page::shows;
 struct Scene(&'static str, usize, Who, u64, &'static [(Who, u64)]);
 
 /// Name, user, command, note.
-type Who = (&'static str, &'static str, &'static str, &'static str);
+pub(crate) type Who = (&'static str, &'static str, &'static str, &'static str);
 
 const SCENES: [Scene; 22] = [
     Scene(
@@ -85,7 +85,7 @@ const JOBS: [(&str, &str, u64, u64, u64, u8); 9] = [
 
 /// Time passes quickly on this page: its sessions are as old as the scene says, by the numbers of
 /// their processes, and it looks at the daemon more often.
-const QUICKLY: &str = r#"
+pub(crate) const QUICKLY: &str = r#"
   const parse = JSON.parse, wait = setTimeout;
   const older = (key, value) => value?.pid >= 100000 && value.since_ms >= 0
     ? { ...value, pid: value.pid % 30000 + 900, since_ms: value.since_ms + (value.pid - 100000) * 60000 } : value;
@@ -94,15 +94,15 @@ const QUICKLY: &str = r#"
 "#;
 
 /// Some sessions prove who they are, by a token that is the name of their user.
-const PROVEN: [&str; 3] = ["postgres", "deploy", "billing"];
+const PROVEN: [&str; 4] = ["postgres", "deploy", "billing", "chen"];
 
-fn rules() -> String {
+pub(crate) fn rules() -> String {
     let tokens = PROVEN.map(|user| format!("{user} = [\"{}\"]\n", TokenHash::of(user)));
     format!("[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\", \"configure\"]\n[tokens]\n{}", tokens.concat())
 }
 
 /// A daemon that takes its host for this one and its lock directory for /srv/locks.
-fn daemon(host: &str, locks: &Path, rules: &Path) -> Daemon {
+pub(crate) fn daemon(host: &str, locks: &Path, rules: &Path) -> Daemon {
     let mounts = "mount -t tmpfs tmpfs /srv && mkdir /srv/locks && mount --bind";
     let inside = format!("hostname {host} && {mounts} {} /srv/locks && exec \"$0\" \"$@\"", locks.display());
     let outside = format!("exec unshare --map-root-user --mount --uts sh -c '{inside}' \"$0\" \"$@\"");
@@ -110,7 +110,7 @@ fn daemon(host: &str, locks: &Path, rules: &Path) -> Daemon {
     setup.flag("--access", rules.to_str().expect("text")).start()
 }
 
-fn session(daemon: &Daemon, who: Who, minutes: u64) -> V1 {
+pub(crate) fn session(daemon: &Daemon, who: Who, minutes: u64) -> V1 {
     let mut session = V1::connect(&daemon.tcp());
     let (name, user, command, note) = who;
     let host = name.split_once('@').map(|(_, host)| host);
@@ -137,7 +137,7 @@ fn work(address: &str, turn: u64, end: &AtomicBool) {
     }
 }
 
-const TESTERS: [Who; 4] = [
+pub(crate) const TESTERS: [Who; 4] = [
     ("anna@ci1", "anna", "pytest boot", "pipeline 815"),
     ("ben@ci2", "ben", "pytest wifi", "pipeline 817"),
     ("nightly@ci1", "ci", "soak-test", ""),
@@ -145,7 +145,7 @@ const TESTERS: [Who; 4] = [
 ];
 
 /// A day of test runs on four rigs, of which the third broke three hours ago.
-fn past_of_the_rigs() -> Vec<Value> {
+pub(crate) fn past_of_the_rigs() -> Vec<Value> {
     let (now_ms, mut events) = (unix_ms(), Vec::new());
     for rig in 1..=4_u64 {
         let mut minutes = 1500;
@@ -250,6 +250,14 @@ fn scopeguard(end: &AtomicBool) -> impl Drop + '_ {
     End(end)
 }
 
+pub(crate) fn save(browser: &Browser, name: &str) {
+    let picture = browser.picture();
+    assert!(picture.len() > 20_000, "{name} is empty");
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("page-{name}.png"));
+    fs::write(&path, picture).expect("the folder is there");
+    println!("{}", path.display());
+}
+
 fn take(daemon: &Daemon) {
     let browser = Browser::start();
     browser.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": QUICKLY}));
@@ -264,13 +272,7 @@ fn take(daemon: &Daemon) {
         let has_reached = format!("parseInt(document.querySelector('.line').getAttribute('d').slice(1)) <= {left}");
         eventually("a longer chart", || browser.is(&has_reached));
     }
-    let save = |name: &str| {
-        let picture = browser.picture();
-        assert!(picture.len() > 20_000, "{name} is empty");
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("page-{name}.png"));
-        fs::write(&path, picture).expect("the folder is there");
-        println!("{}", path.display());
-    };
+    let save = |name: &str| save(&browser, name);
     save("light");
     browser.prefer("dark");
     save("dark");

@@ -4,7 +4,8 @@ use distrilock_testing::{Daemon, eventually, unix_ms, write_history};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::page::{is_content, names, open, shows};
+use crate::actions::{configure, go, permissive_daemon, take};
+use crate::page::{is_content, names, open, session, shows};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -57,5 +58,60 @@ fn last_night_on_another_host() {
     assert_eq!(unknown, 57, "four days of seven are not known");
     browser.resize(360, 740);
     eventually("it fits on a phone", || browser.is("document.documentElement.scrollWidth <= 360"));
+    is_content(&browser);
+}
+
+/// A pool is defined, a job fails, a rig is paused and resumed, another is reserved, and a waiter
+/// is replaced: the timeline has each with who and why, and the summary has each member.
+#[test]
+fn pauses_changes_and_outcomes() {
+    let folder = TempDir::new().expect("a folder");
+    let daemon = permissive_daemon(&folder);
+    let mut joe = session(&daemon, json!({"user": "joe", "host": "db1"}));
+    configure(&mut joe, &json!({"do": "set", "name": "rig", "members": [{"name": "a"}, {"name": "b"}]}));
+    assert!(take(&mut joe, "a"));
+    assert_eq!(joe.request(json!({"op": "report", "lock": "rig", "status": 3}))["ok"], true);
+    joe.release("rig");
+    for change in [
+        json!({"do": "pause", "name": "rig", "member": "a", "reason": "<i>fan</i>"}),
+        json!({"do": "resume", "name": "rig", "member": "a"}),
+        json!({"do": "reserve", "name": "rig", "member": "b", "reason": "demo", "allow": ["token:anna"]}),
+        json!({"do": "pause", "name": "r*", "reason": "power cut"}),
+    ] {
+        configure(&mut joe, &change);
+    }
+    joe.acquire("deploy");
+    let _waiters = ["older", "newer"].map(|name| {
+        let mut waiter = session(&daemon, json!({"name": name}));
+        waiter.send(&json!({"op": "acquire", "lock": "deploy", "wait_ms": null, "replace": "waiting"}));
+        eventually("it waits", || joe.request(json!({"op": "list"})).to_string().contains(&format!("\"{name}\"")));
+        waiter
+    });
+    eventually("all is recorded", || joe.request(json!({"op": "history"})).to_string().contains("replaced"));
+    let browser = open(&daemon);
+    browser.resize(1280, 800);
+    go(&browser, "view=history&open=rig");
+    let lanes = "[...document.querySelectorAll('.lane')].map((lane) =>
+        [lane.textContent, ...[...lane.querySelectorAll('path')].map((path) => path.classList)].join(' '))";
+    let has_lanes = |expected: &[&str]| {
+        eventually(&format!("the lanes are {expected:?}"), || browser.value(lanes) == json!(expected));
+    };
+    has_lanes(&["a paused failed", "b reserved", "paused paused", "settings changed"]);
+    for part in ["<i>fan</i>", "resumed by joe@db1", "changed by joe@db1", "failed with status 3"] {
+        shows(&browser, "ends", part);
+    }
+    browser.value("document.getElementById('lanes').focus()");
+    for said in ["a · paused by joe@db1", "reserved for token:anna by joe@db1", "power cut", "changed by joe@db1"] {
+        browser.press("ArrowDown");
+        shows(&browser, "picked", said);
+    }
+    shows(&browser, "detail-body", "of what was not paused");
+    shows(&browser, "detail .links", "1 run · 1 failed");
+    go(&browser, "view=members&open=rig/b");
+    has_lanes(&["b reserved", "paused paused", "settings changed"]);
+    go(&browser, "view=history&open=deploy");
+    shows(&browser, "picked", "1 replaced");
+    shows(&browser, "lanes", "replaced");
+    shows(&browser, "detail-body", "Replaced\n1");
     is_content(&browser);
 }

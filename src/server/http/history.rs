@@ -11,7 +11,7 @@ use crate::peers::history::HistoryQuestion;
 use crate::server::write_batch::ended;
 use distrilock_protocol::v1::HistoryQuery;
 
-/// A page of events, or of summaries.
+/// A page of events, of pauses and changes, or of summaries.
 pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, summary: bool) -> Result<Response, Refusal> {
     let bad = |why: String| (StatusCode::BAD_REQUEST, why);
     let time = |parameter: &str| {
@@ -22,6 +22,7 @@ pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, summary
     query.lock = given.lock_name("lock")?;
     (query.since_ms, query.age_ms, query.until_ms) = (time("since_ms")?, time("age_ms")?, time("until_ms")?);
     (query.after, query.summary) = (given.get("after").map(str::to_owned), summary);
+    (query.settings, query.by_member) = (given.get("settings").is_some(), given.get("by_member").is_some());
     query.check().map_err(|why| bad(why.to_owned()))?;
     let access = &site.shared.access;
     query.lock.iter().try_for_each(|lock| site.may_look(who, Some(lock)))?;

@@ -70,7 +70,8 @@ impl Route {
             Self::Locks => &["after", "here", "lock"],
             Self::Sessions | Self::Jobs => &["after"],
             Self::History => &["lock"],
-            Self::Events | Self::Summary => &["lock", "since_ms", "age_ms", "until_ms", "after"],
+            Self::Events => &["lock", "since_ms", "age_ms", "until_ms", "after", "settings"],
+            Self::Summary => &["lock", "since_ms", "age_ms", "until_ms", "after", "by_member"],
             Self::WebSocket | Self::People | Self::Metrics | Self::Alive | Self::Ready | Self::Daemons | Self::Node => {
                 &[]
             }

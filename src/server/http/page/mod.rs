@@ -3,7 +3,8 @@
 //! notes contain.
 //!
 //! The script asks the daemon to be shown its locks (the op `watch`, docs/reference/protocol.md),
-//! and never for a lock. It is one block from the files in `script`, which share their names.
+//! and never for a lock. Its buttons send `configure` and `kick` in the same session, so HTTP
+//! itself changes nothing. It is one block from the files in `script`, which share their names.
 
 use std::sync::LazyLock;
 
@@ -21,13 +22,21 @@ macro_rules! script {
             "\"use strict\";\n{\n",
             include_str!("script/text.js"),
             include_str!("script/names.js"),
+            include_str!("script/notes.js"),
+            include_str!("script/selectors.js"),
             include_str!("script/commands.js"),
             include_str!("script/link.js"),
+            include_str!("script/identity.js"),
             include_str!("script/daemons.js"),
             include_str!("script/locks.js"),
             include_str!("script/ask.js"),
             include_str!("script/jobs.js"),
             include_str!("script/settings.js"),
+            include_str!("script/pauses.js"),
+            include_str!("script/members.js"),
+            include_str!("script/dialog.js"),
+            include_str!("script/actions.js"),
+            include_str!("script/kick.js"),
             include_str!("script/account.js"),
             include_str!("script/timeline.js"),
             include_str!("script/usage.js"),

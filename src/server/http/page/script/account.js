@@ -23,7 +23,7 @@ function memberState(pool, member) {
   const lock = lockOf(pool);
   const holder = lock?.holders.find(({ mode, members }) => mode !== "pool" || members?.includes(member));
   const use = holder ? `held by ${nameOf(holder)}` : lock?.pool?.members_in_use?.includes(member) && "in use";
-  const pauses = [...pausesOf(pool), ...memberPauses(pool).filter((pause) => pause.member === member)];
+  const pauses = pausesOver(pool, member);
   return [use, ...pauses.map(pauseText)].filter(Boolean).map((text) => `, ${text}`).join("");
 }
 
@@ -35,6 +35,7 @@ function aboutAccount(key) {
     readAccount();
     return [];
   }
-  const membership = (pool) => make("p", "account", "It is a member of the pool ", leadsTo(shownName(pool), "locks", pool), make("bdi", "", memberState(pool, key)), ".");
+  const membership = (pool) => make("p", "account", "It is a member of the pool ", leadsTo(shownName(pool), "locks", pool), make("bdi", "", memberState(pool, key)), ". ",
+    leadsTo("Show the member", "members", memberKey(pool, key)));
   return [...account.pools.map(membership), ...(account.why ? [make("p", "hint account", make("bdi", "", account.why))] : [])];
 }

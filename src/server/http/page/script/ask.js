@@ -79,6 +79,7 @@ const readings = () => [
   { read: readSettings, every: [SETTINGS_MS, SETTINGS_MS] },
   { read: readJobs, view: "jobs", every: [JOBS_MS, 6 * JOBS_MS] },
   { read: readUsage, view: "history", every: [USAGE_MS, null], about: state.period },
+  { read: readMemberUsage, view: "history", every: [USAGE_MS, null], about: memberUsageWanted() },
   { read: readDaemons, view: "daemons", every: [DAEMONS_MS, 6 * DAEMONS_MS], needsAll: true },
 ];
 const lastReadings = new Map();

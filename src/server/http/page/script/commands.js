@@ -24,6 +24,14 @@ const adminServer = () => (node?.socket ? ["--server", `unix:${node.socket}`] : 
 /** A name with options behind it. One that begins with a dash comes last, where it is no option. */
 const named = (name, ...options) => (name.startsWith("-") ? [...options, "--", name] : [typedName(name), ...options]);
 
+/** A name, and perhaps a member of it, with options. */
+function withMember(name, member, ...options) {
+  if (member == null) return named(name, ...options);
+  return [name, member].some((one) => one.startsWith("-")) ? [...options, "--", typedName(name), member] : [typedName(name), member, ...options];
+}
+
+const reasonOption = (reason) => (reason.startsWith("-") ? [`--reason=${reason}`] : ["--reason", reason || "REASON"]);
+
 function command(...words) {
   const parts = ["distrilock", ...words.map(word)];
   const text = parts.join(" ");

@@ -34,6 +34,13 @@ function leadsTo(text, view, key) {
   return button;
 }
 
+function leadsToMembers({ name }) {
+  const button = leadsTo("Search the members", "members");
+  button.className = "fold";
+  button.onclick = () => look("members", null, state.node, `${name}/ `);
+  return button;
+}
+
 function beyond(total, shown) {
   return total > shown ? [make("p", "hint", `and ${number(total - shown)} more`)] : [];
 }
@@ -49,13 +56,15 @@ function aboutLock(lock) {
   const { key, holders, last } = lock;
   const hosts = settings.byName.get(key)?.hosts.join(", ");
   const lastKnown = last.map((session) => () => holderLine(session, { isOpen: last.length === 1 }));
-  const pauses = pausesOf(key).map((pause) => aboutPause(pause, key));
-  if (isPattern(key)) return pauses;
+  const policy = policyText(settings.byName.get(key));
+  const top = [lockActions(key), ...pausesOf(key).map(aboutPause)];
+  if (isPattern(key)) return top;
   return [
-    ...pauses,
+    ...top,
     ...aboutFailure(key),
     ...(settings.failure ? [make("p", "hint warn", settings.failure)] : []),
     ...(hosts ? [make("p", "hint", `Only on the hosts ${hosts}.`)] : []),
+    ...(policy ? [make("p", "hint", policy)] : []),
     ...(lock.delay ? aboutDelay(lock.delay) : []),
     ...(lock.contender && !holders.length && !lock.delay && !lock.pool?.in_use
       ? part("Held by", make("p", "", "Another program, or a daemon that does not say for whom. On this host, lslocks(8) finds its process."))
@@ -72,12 +81,13 @@ function aboutHolders(lock) {
   const isPool = Boolean(lock.pool || sizeOf(named));
   const inUse = tagOf(lock).replace(/\d$/, "$& in use");
   // Its name means all of its holders, or a session if it looks like one.
-  const whom = isPool || holding > 1 || /^s-[0-9a-f]+$/i.test(key) ? null : key;
+  const whom = isPool || holding > 1 || isSessionName(key) ? null : key;
   const isOpen = holding === 1 && !isPool && holders[0]?.mode !== "slots";
   const lead = (session) => (session.mode === "pool" && lock.pool?.size > LANES_MAX ? number(session.take ?? 1) : undefined);
-  const holder = (session) => () => holderLine(session, { lead: lead(session), below: toKick(session, whom), isOpen });
+  const holder = (session) => () => holderLine(session, { lead: lead(session), above: holding > 1 ? [sessionActions(session)] : [], below: kickCommand(session, whom), isOpen });
   if (named?.members.length) {
-    return part(`Members, ${inUse}`, ...lines("holders", [...memberLines(lock, named), ...holders.filter(({ members }) => !members).map(holder)]));
+    const all = [...holders.filter(({ members }) => !members).map(holder), ...memberLines(key)];
+    return part(`Members, ${inUse}`, ...lines("holders", all), ...(all.length > LINES_MAX ? [leadsToMembers(lock)] : []));
   }
   const title = holders.length && holders.every(({ reserved }) => reserved) ? "Reserved by"
     : isPool ? `Pool, ${inUse}` : { shared: "Held, shared with others", slots: `Held, ${tagOf(lock)}` }[holders[0]?.mode] ?? "Held by";
@@ -103,11 +113,21 @@ function aboutSession(session) {
   };
   const certain = [["Connected", clock(session.since)], ["From", session.peer], ["By", session.transport], ["Speaks", session.dialect], ["Locks", session.locks]];
   return [
+    sessionActions(session),
     card(session, certain),
     ...part("Holds, for longer than a second", ...has("holders")),
     ...part("Waits for", ...has("waiters")),
-    ...toKick(session),
+    ...kickCommand(session),
   ];
+}
+
+/** The details of a name that has no row. A member gets no buttons here, since they would act on a lock of its name. */
+function aboutUnlisted(key, missing) {
+  const isMember = settings.pools.some(({ name }) => membersOf(name).has(key));
+  if (state.view !== "locks") return [make("p", "", missing)];
+  const canAct = settings.text && !isMember && (isName(key) || isPattern(key));
+  const sentence = isPattern(key) ? "This pattern stands for all names that match it." : missing;
+  return [...(canAct ? [lockActions(key)] : []), ...pausesOf(key).map(aboutPause), ...aboutFailure(key), ...(isMember && isName(key) ? [] : [make("p", "", sentence)])];
 }
 
 function showDetail() {
@@ -121,21 +141,24 @@ function showDetail() {
   const view = views[state.view];
   const item = view.item(cursor.key);
   const missing = link.known ? view.gone : "Connecting to the daemon.";
-  const besides = [missing, accountVersion(), node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
+  const besides = [missing, accountVersion(), memberUsage.version, node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
   if (detailed && !detailed.isOld && detailed.item === item && detailed.key === cursor.key && detailed.besides === besides && detailed.named === settings.byName) {
     for (const [time, text] of ages) put(time, text());
     return;
   }
+  // A button that is replaced while it is pressed gets no click.
+  if (detailed?.key === cursor.key && !detailed.isOld && at("detail-body").querySelector(":is(a, button):active")) return;
   ages = [];
   if (detailed?.key !== cursor.key) [at("detail").scrollTop, opened] = [0, new Map()];
   detailed = { key: cursor.key, item, besides, named: settings.byName };
   put(at("detail-title"), view.title?.(cursor.key) ?? shownName(cursor.key));
   // Whoever is at a button or a line stays at it.
-  const idOf = (element) => element.dataset.focus ?? element.ariaLabel;
+  const idOf = (element) => element.dataset.focus ?? element.ariaLabel ?? element.href;
   const focused = at("detail-body").contains(document.activeElement) && idOf(document.activeElement);
-  const isMember = account.key === cursor.key && account.pools.length > 0;
-  const gone = () => [...(state.view === "locks" ? [...pausesOf(cursor.key).map((pause) => aboutPause(pause, cursor.key)), ...aboutFailure(cursor.key)] : []), ...(isMember ? [] : [make("p", "", missing)])];
-  at("detail-body").replaceChildren(...aboutAccount(cursor.key), ...(item ? view.about(item) : gone()));
-  if (focused) [...at("detail-body").querySelectorAll("button, summary")].find((one) => idOf(one) === focused)?.focus({ preventScroll: true });
-  showPast(view.hasPast && isName(cursor.key) ? cursor.key : null);
+  const content = item ? view.about(item) : aboutUnlisted(cursor.key, missing);
+  // The account comes late, and must not move the buttons.
+  at("detail-body").replaceChildren(...content.toSpliced(content[0]?.matches(".actions") ? 1 : 0, 0, ...aboutAccount(cursor.key)));
+  if (focused) [...at("detail-body").querySelectorAll("a, button, summary")].find((one) => idOf(one) === focused)?.focus({ preventScroll: true });
+  const [name, member] = state.view === "members" ? splitMemberKey(cursor.key) : [cursor.key];
+  showPast(view.hasPast && isName(name) ? name : null, member);
 }

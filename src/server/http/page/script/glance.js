@@ -2,20 +2,21 @@
 
 const rate = (value) => (value < 10 ? String(Math.round(value * 10) / 10) : number(Math.round(value)));
 
-function chart(name, samples) {
-  const most = Math.max(...samples, 0);
-  const last = samples.at(-1);
-  put(at(name), last === undefined ? "–" : rate(last));
-  put(at(`${name}-most`), most ? `at most ${rate(most)}` : "");
-  const svg = at(`${name}-chart`);
+/** Draws the grants a second as a line, and those after a wait as the area beneath it. */
+function chart({ grants, waits }) {
+  const most = Math.max(...grants, 0);
+  const last = grants.at(-1);
+  put(at("grants"), last === undefined ? "–" : rate(last));
+  put(at("waits"), waits.at(-1) ? `${rate(waits.at(-1))} after a wait` : "");
+  const svg = at("grants-chart");
   svg.setAttribute("viewBox", `0 0 ${SAMPLES - 1} 1`);
   const minutes = Math.round((SAMPLES * POLL_MS) / 60000);
-  svg.setAttribute("aria-label", `${name} a second in the last ${minutes} minutes: now ${rate(last ?? 0)}, at most ${rate(most)}`);
-  const x = (index) => SAMPLES - samples.length + index;
-  const points = samples.map((value, index) => `${x(index)} ${(1 - value / Math.max(most, 1)).toFixed(3)}`).join("L");
+  svg.parentNode.title = svg.ariaLabel = `grants a second in the last ${minutes} minutes: now ${rate(last ?? 0)}, at most ${rate(most)}`;
+  const x = (index) => SAMPLES - grants.length + index;
+  const points = (samples) => samples.map((value, index) => `${x(index)} ${(1 - value / Math.max(most, 1)).toFixed(3)}`).join("L");
   const [area, line] = svg.children;
-  line.setAttribute("d", points && `M${points}`);
-  area.setAttribute("d", points && `M${x(0)} 1L${points}L${SAMPLES - 1} 1Z`);
+  line.setAttribute("d", grants.length ? `M${points(grants)}` : "");
+  area.setAttribute("d", waits.length ? `M${x(0)} 1L${points(waits)}L${SAMPLES - 1} 1Z` : "");
 }
 
 const KINDS = { local: "local file system", nfs4: "NFSv4", ceph: "CephFS", unknown: "a file system on which lost locks are not noticed" };
@@ -35,7 +36,7 @@ function showDaemon() {
   at("connected").title = `at most ${number(most)}`;
   at("place").replaceChildren(make("b", "", node.node), ` · ${visible(node.directory)} · version ${visible(node.version)}, pid ${node.pid}, up ${duration(node.uptime_ms)}`);
   document.title = `${visible(node.node)}: locks`;
-  for (const [name, samples] of Object.entries(rates)) chart(name, samples);
+  chart(rates);
   const { server, error, calls, oldest_call_ms: oldest } = storage;
   put(at("storage"), error ? "Fails" : server && server.margin_ms === 0 ? "Locks in doubt" : "Answers");
   at("storage").dataset.state = error || (server && server.margin_ms === 0) ? "bad" : "good";

@@ -3,7 +3,7 @@
 /** What is certain of a session stands apart from what it says. */
 function card(session, certain) {
   const { name, user, host, pid, command, note } = session;
-  const claims = facts([["Name", name], ["User", user], ["Host", host], ["Process", pid], ["Command", command], ["Note", note]]);
+  const claims = facts([["Name", name], ["User", user], ["Host", host], ["Process", pid], ["Command", command], ["Note", noteOf(note)]]);
   const says = claims.children.length ? "It says of itself, unchecked:" : "It says nothing of itself.";
   return make("div", "card",
     facts([["Identity", session.identity ?? "not verified", session.identity && "verified"], ...certain]),
@@ -18,7 +18,7 @@ function line(id, { lead, session, who = make("bdi", "", nameOf(session)), time,
   if (why) summary.append(make("bdi", "why", why));
   const details = make("details", "", summary, ...content);
   details.open = opened.get(id) ?? isOpen;
-  summary.onclick = () => void opened.set(id, !details.open);
+  summary.onclick = ({ target }) => void (target.closest("a") || opened.set(id, !details.open));
   return make("li", "", details);
 }
 
@@ -34,7 +34,7 @@ function slotsText({ taken = [], ranges = taken.map((slot) => [slot, 1]) }) {
 
 const sessionKey = (session) => `${session.session} ${daemonOf(session)}`;
 
-function holderLine(session, { lead = slotsText(session), more = [], below = [], isOpen }) {
+function holderLine(session, { lead = slotsText(session), more = [], above = [], below = [], isOpen }) {
   const { fence, seen } = session;
   const state = session.reserved && reservedText(session.reserved);
   const certain = [
@@ -47,51 +47,33 @@ function holderLine(session, { lead = slotsText(session), more = [], below = [],
     ["Members", session.members?.join(", ")],
   ];
   const time = seen ? make("time", "", `for ${duration(session.since_ms)}`) : since(session.since);
-  const content = [card(session, certain), ...below];
-  return line(`holder ${lead} ${sessionKey(session)}`, { lead, session, time, more: [state, ...more, doing(session)], content, isOpen });
+  const content = [...above, card(session, certain), ...below];
+  // Labels must not push a link out of sight.
+  const parts = addressIn(session.note) ? activityOf(session).toSpliced(1, 0, ...more) : [...more, ...activityOf(session)];
+  return line(`holder ${lead} ${sessionKey(session)}`, { lead, session, time, more: [state, ...parts], content, isOpen });
 }
 
 function waiterLine(session) {
   const lead = [session.place ?? "?", session.place_max].filter(Boolean).join("–");
   const take = session.take ?? 1;
-  const wants = { shared: "it shared", slots: many(take, "slot"), pool: [take > 1 && number(take), labelsText(session.where)].filter(Boolean).join(" with ") }[session.mode];
-  const more = [wants && `wants ${wants}`, session.priority && `priority ${session.priority}`, doing(session)];
+  const wants = { shared: "it shared", slots: many(take, "slot"), pool: selectionText(session) }[session.mode];
+  const more = [wants && `wants ${wants}`, session.priority && `priority ${session.priority}`, ...activityOf(session)];
   const certain = [["Session", session.session], ["Daemon", daemonName(daemonOf(session))], ["Since", clock(session.since)]];
-  return line(`waiter ${sessionKey(session)}`, { lead, session, time: since(session.since), more, why: session.why ?? "the reason is not known", content: [card(session, certain)] });
-}
-
-/** A line for each member of a pool, and for each that is still held after it was removed. */
-function memberLines(lock, { members }) {
-  const holders = new Map(lock.holders.flatMap((holder) => (holder.members ?? []).map((name) => [name, holder])));
-  // Of a member's pauses, the first ends last.
-  const pauses = new Map(memberPauses(lock.key).toReversed().map((pause) => [pause.member, pause]));
-  const inUse = new Set([...holders.keys(), ...(lock.pool?.members_in_use ?? [])]);
-  const present = new Set(members.map(({ name }) => name));
-  const all = [...members, ...[...inUse].filter((name) => !present.has(name)).map((name) => ({ name, isRemoved: true }))];
-  // A list names only so many members in use.
-  const isUnknown = incomplete || unlisted || (lock.pool ? lock.pool.in_use > inUse.size : lock.contender);
-  // What is folded away should be what needs no attention.
-  if (all.length > LINES_MAX) all.sort(by(({ name }) => (pauses.has(name) ? 0 : inUse.has(name) ? 1 : 2)));
-  return all.map(({ name, labels, isRemoved }) => () => {
-    const [holder, pause] = [holders.get(name), pauses.get(name)];
-    const more = [isRemoved && "removed from the pool", pause && make("bdi", "warn", pauseText(pause)), labelsText(labels) && make("bdi", "labels", labelsText(labels))];
-    const about = facts([["Labels", labelsText(labels)], ["Paused", pause && `${pauseText(pause).slice("paused ".length)}, ${pauseTimes(pause)}`]]);
-    const below = [about, ...(pause ? [command("resume", ...adminServer(), ...([lock.key, name].some((one) => one.startsWith("-")) ? ["--"] : []), typedName(lock.key), name)] : [])];
-    if (holder) return holderLine(holder, { lead: name, more, below: [...below, ...toKick(holder)] });
-    const who = inUse.has(name) ? "in use" : pause ? "out of service" : isUnknown ? "not known" : "free";
-    return line(`member ${name}`, { lead: name, who: make("span", "nobody", who), time: make("time"), more, content: below });
-  });
+  return line(`waiter ${sessionKey(session)}`, { lead, session, time: since(session.since), more, why: session.why ?? "the reason is not known", content: [sessionActions(session), card(session, certain)] });
 }
 
 /** So many lines of a list are drawn until the visitor asks for all. */
 const LINES_MAX = 10;
+/** No list has more lines than this, since each change draws all of them again. */
+const LINES_UNFOLDED_MAX = 200;
 
 /** A list from functions that make its lines. */
 function lines(id, makers, most = LINES_MAX) {
   const isFolded = makers.length > most + 1 && !opened.get(id);
-  const list = make("ol", `lines ${id}`, ...makers.slice(0, isFolded ? most : undefined).map((maker) => maker()));
+  const list = make("ol", `lines ${id}`, ...makers.slice(0, isFolded ? most : LINES_UNFOLDED_MAX).map((maker) => maker()));
   if (makers.length <= most + 1) return makers.length ? [list] : [];
-  const button = make("button", "fold", isFolded ? `Show all ${number(makers.length)}` : "Show fewer");
+  const count = `${makers.length > LINES_UNFOLDED_MAX ? `${LINES_UNFOLDED_MAX} of` : "all"} ${number(makers.length)}`;
+  const button = make("button", "fold", isFolded ? `Show ${count}` : "Show fewer");
   button.type = "button";
   button.dataset.focus = id;
   button.ariaExpanded = !isFolded;
@@ -101,13 +83,4 @@ function lines(id, makers, most = LINES_MAX) {
     draw();
   };
   return [list, button];
-}
-
-/** How a session can be ended, which only its daemon does. `whom` is what that is to be told. */
-function toKick(session, whom) {
-  const socket = session.node ? [] : adminServer();
-  return [
-    make("p", "hint", `To end it, through the Unix socket of the daemon on ${daemonName(daemonOf(session))}:`),
-    command("kick", ...socket, ...named(whom ?? `${session.session}@${session.node ?? here}`, "--reason", "it hangs")),
-  ];
 }

@@ -70,7 +70,8 @@ function aboutFailure(key) {
 function aboutJob(job) {
   const run = lastRun(job);
   return [
-    ...pausesOf(job.key).map((pause) => aboutPause(pause, job.key)),
+    lockActions(job.key),
+    ...pausesOf(job.key).map(aboutPause),
     ...part("Last run", facts([
       ["Began", clock(job.began)], ["Went", [run.text, run.more].filter(Boolean).join(" "), run.weight], ["Host", job.host],
       ["Lock", locks.has(job.key) ? leadsTo("held now", "locks", job.key) : null],

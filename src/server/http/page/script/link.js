@@ -26,8 +26,7 @@ const isLive = () => link.complete && !(link.asked && Date.now() - link.asked > 
 const now = () => (isLive() ? Date.now() : link.known);
 
 function connect() {
-  for (const answer of awaited.values()) answer({ message: "The daemon did not answer." });
-  awaited.clear();
+  abandonRequests();
   clearTimeout(link.retry);
   const url = new URL("distrilock", location.origin + location.pathname);
   url.protocol = location.protocol === "https:" ? "wss:" : "ws:";
@@ -35,29 +34,34 @@ function connect() {
   Object.assign(link, { socket, asked: Date.now(), complete: false });
   const isOurs = (act) => (event) => socket === link.socket && act(event);
   socket.onopen = isOurs(() => {
-    say({ id: "hello", op: "hello", version: 1, name: "browser", note: "watches the locks", token });
+    say({ id: "hello", ...hello(token) });
     say({ id: "watch", op: "watch", all: true });
   });
   socket.onmessage = isOurs(({ data }) => hear(JSON.parse(data)));
   socket.onclose = isOurs(disconnected);
 }
 
-function say(request) {
+function say(request, isSlow = false) {
   link.socket.send(JSON.stringify(request));
-  link.asked ||= Date.now();
+  if (!isSlow) link.asked ||= Date.now();
 }
 
 /** What waits for replies, by the ids of their requests. */
 const awaited = new Map();
 let lastId = 0;
 
-/** Sends a request, and returns its reply. */
-function request(message) {
+/** Sends a request, and returns its reply. The wait for a slow one does not count as silence. */
+function request(message, { isSlow } = {}) {
   return new Promise((resolve, reject) => {
     if (!link.complete) throw new Error("The daemon does not answer.");
-    awaited.set(++lastId, (reply) => (reply.ok ? resolve(reply) : reject(new Error(reply.message))));
-    say({ ...message, id: lastId });
+    awaited.set(++lastId, (reply) => (reply.ok ? resolve(reply) : reject(Object.assign(new Error(reply.message), { word: reply.error }))));
+    say({ ...message, id: lastId }, isSlow);
   });
+}
+
+function abandonRequests() {
+  for (const answer of awaited.values()) answer({ error: "unanswered", message: "The daemon did not answer." });
+  awaited.clear();
 }
 
 function hear(message) {
@@ -65,7 +69,7 @@ function hear(message) {
   if (message.event === "locks") take(message);
   else if (awaited.has(message.id)) awaited.get(message.id)(message);
   else if (message.ok === false) refused(message);
-  else if (message.id === "hello") here = message.node;
+  else if (message.id === "hello") welcomed(message);
   else if (message.id === "watch") link.refusal = "";
   awaited.delete(message.id);
   if (link.complete) link.known = link.heard;
@@ -89,6 +93,7 @@ function refused({ error, message }) {
 function disconnected() {
   Object.assign(link, { socket: null, asked: 0, complete: false });
   coming = null;
+  abandonRequests();
   // Not all pages at the same time.
   link.retry = setTimeout(connect, link.pause * (0.5 + Math.random() / 2));
   link.pause = Math.min(link.pause * 2, PAUSE_MS.most);

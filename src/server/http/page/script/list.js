@@ -43,16 +43,20 @@ function arrange() {
   const total = view.total(items.length) + (doubt ? ", incomplete" : "");
   at("doubt").hidden = !doubt || !items.length;
   put(at("doubt"), doubt ? `Incomplete: ${doubt}` : "");
+  document.querySelector("[data-view=members]").hidden = !settings.pools.length && state.view !== "members";
   badge("jobs", jobs.list.filter(({ status }) => status).length, "failed");
   badge("daemons", daemons.list.filter((daemon) => stateOf(daemon)[1] === "bad").length, "in trouble");
   at("count").toggleAttribute("data-unlisted", unlisted > 0 || Boolean(doubt));
   put(at("count"), found.length < items.length ? `${number(found.length)} of ${total}` : total);
   at("empty").hidden = found.length > 0;
   const [missing, ...first] = items.length ? ["Nothing matches."] : view.missing();
+  // A free lock or a pattern has no row, but can be paused.
+  const sought = state.find.trim();
+  const name = state.view === "locks" && (isName(sought) || isPattern(sought)) ? sought : "";
   // What is there already stays, with a selection in it.
-  if (missing + first !== at("empty").dataset.shown) {
-    at("empty").dataset.shown = missing + first;
-    at("empty").replaceChildren(make("p", "", missing), ...(first.length ? [command(...first)] : []));
+  if (missing + first + name !== at("empty").dataset.shown) {
+    at("empty").dataset.shown = missing + first + name;
+    at("empty").replaceChildren(make("p", "", missing), ...(first.length ? [command(...first)] : []), ...(name ? [actionBar(leadsTo(`Open ${name}`, "locks", name))] : []));
   }
   at("list").setAttribute("aria-rowcount", rows.length + 1);
 }
@@ -146,7 +150,7 @@ function draw() {
     columns.forEach(([, , texts], column) => {
       const [main, more, tag, weight = "", flag = ""] = texts(item);
       const cell = row.children[column];
-      [main, more, tag, flag].forEach((text, part) => put(cell.children[part], text));
+      [main, more, tag, flag].forEach((text, part) => putInCell(cell.children[part], text));
       cell.dataset.weight = weight;
       cell.lastChild.classList.toggle("bad", flag.includes("failed"));
     });

@@ -61,9 +61,6 @@ function nameOf({ name, user, host, command, session }) {
   return name || (user && host ? `${user}@${host}` : user || host) || command || session;
 }
 
-/** What it does. The note comes first, since somebody has written it for others. */
-const doing = (session) => [session.note, session.command].filter((text) => text && text !== nameOf(session)).join(" · ");
-
 const DELAY_REASONS = new Map([
   ["connection", "its holder's connection broke"],
   ["revoked", "its holder has been told to stop"],
@@ -99,7 +96,7 @@ function holderOf(lock, holders, last) {
   if (holders.length) {
     const others = (lock.holders_total ?? holders.length) - 1;
     const first = holders.find((holder) => !holder.reserved) ?? holders[0];
-    const what = first.reserved ? reservedText(first.reserved) : doing(first);
+    const what = first.reserved ? reservedText(first.reserved) : others && addressIn(first.note) ? "" : doing(first);
     return [nameOf(first) + (others ? ` and ${number(others)} more` : ""), what, first.identity];
   }
   if (lock.delay) return [last.length ? `last known: ${nameOf(last[0])}` : "unknown", ""];

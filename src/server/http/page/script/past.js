@@ -9,13 +9,13 @@ const PAST_FEW = 1000;
 const PAST_SETTLED_MS = 5 * MINUTE_MS;
 /** How many of the latest events are listed. */
 const ENDS_MAX = 32;
-const past = { key: null, period: "", read: null, asked: 0, took: 0, changed: 0, isReading: false };
+const past = { key: null, member: undefined, period: "", read: null, asked: 0, took: 0, changed: 0, isReading: false };
 
-/** Shows the past of a name below the details, which have just changed; or that of none. */
-function showPast(key) {
+/** Shows the past of a name or of one member below the details, which have just changed; or that of none. */
+function showPast(key, member) {
   at("past").hidden = key == null;
-  if (past.key !== key || past.period !== state.period) {
-    Object.assign(past, { key, period: state.period, read: null, asked: 0 });
+  if (past.key !== key || past.member !== member || past.period !== state.period) {
+    Object.assign(past, { key, member, period: state.period, read: null, asked: 0 });
     timeline.picked = null;
     at("timeline").hidden = true;
     at("ends").replaceChildren();
@@ -35,7 +35,7 @@ async function recall() {
   Object.assign(past, { isReading: true, asked: Date.now() });
   const read = await readEvents(key, periodMs(period || "24h"), past.read).catch((error) => ({ failure: error.message }));
   // Without a history in the lock directory, this daemon still knows its own.
-  const own = read.events?.length ? null : await ask(`api/v1/history?lock=${encodeURIComponent(key)}`).catch(() => null);
+  const own = read.events?.length || past.member ? null : await ask(`api/v1/history?lock=${encodeURIComponent(key)}`).catch(() => null);
   past.isReading = false;
   if (!past.asked) return void recall();
   past.took = Date.now() - past.asked - 1000;
@@ -47,12 +47,16 @@ async function recall() {
 async function readEvents(key, length, before) {
   const path = `api/v1/history/events?lock=${encodeURIComponent(key)}`;
   const settled = before?.events.length > PAST_FEW && before.now - PAST_SETTLED_MS;
-  const { first, list, doubts, more } = await askHistory(path, settled ? `since_ms=${settled}` : `age_ms=${length}`, "events");
+  const [{ first, list, doubts, more }, changes] = await Promise.all([
+    askHistory(path, settled ? `since_ms=${settled}` : `age_ms=${length}`, "events"),
+    askHistory(`${path}&settings`, `age_ms=${length}`, "changes"),
+  ]);
+  if (changes.more) doubts.push("only the latest pauses and changes are shown");
   const isKept = ({ ended_at_ms: ended }) => ended < settled && ended > first.now_ms - length;
   const events = [...list, ...(settled ? before.events.filter(isKept) : [])];
   const known = more ? list.at(-1).asked_at_ms : settled ? before.known : first.since_ms;
   const older = settled ? before.older : doubts;
-  return { events, older, doubts: [...new Set([...older, ...doubts])], known, isCut: more || Boolean(settled && before.isCut), now: first.now_ms, ahead: first.heard - first.now_ms };
+  return { events, changes: changes.list, older, doubts: [...new Set([...older, ...doubts])], known, isCut: more || Boolean(settled && before.isCut), now: first.now_ms, ahead: first.heard - first.now_ms };
 }
 
 const eventKey = (event) => `${event.node} ${event.session} ${event.asked_at_ms} ${event.granted_at_ms}`;
@@ -70,21 +74,25 @@ async function askHistory(path, period, member) {
 }
 
 function drawPast(failure, own) {
-  const { key, read } = past;
-  const events = read?.events.map((event) => datedEvent(event, read)) ?? [];
+  const { key, member, read } = past;
+  const hadMember = ({ members, mode, granted_at_ms: granted }) => members?.includes(member) || (mode !== "pool" && granted != null);
+  const events = read?.events.filter((event) => !member || hadMember(event)).map((event) => datedEvent(event, read)) ?? [];
+  const isShown = (change) => ["paused", "changed"].includes(change.what) && (!member || (change.member ?? member) === member);
+  const changes = read?.changes.filter(isShown).map((change) => datedChange(change, read)) ?? [];
+  const spans = [...events, ...changes];
   at("timeline").hidden = !read;
   if (read) {
     const to = read.now + read.ahead;
     // Unless the visitor has chosen one, the period is the shortest that has all events of a day.
-    const covers = (period) => events.length && events.every(({ asked }) => asked > to - periodMs(period));
+    const covers = (period) => spans.length && spans.every(({ asked }) => asked > to - periodMs(period));
     const period = past.period || ["10m", "1h", "6h"].find(covers) || "24h";
     markPeriod(at("past-periods"), period);
-    drawTimeline({ key, events, period, known: read.known + read.ahead, to });
+    drawTimeline({ key, member, events, changes, period, known: read.known + read.ahead, to });
   }
-  const doubts = [failure && `the history could not be read. ${failure}`, read?.isCut && `only the latest ${many(events.length, "event")} are shown`];
+  const doubts = [failure && `the history could not be read. ${failure}`, read?.isCut && `only the latest ${many(read.events.length, "event")} are shown`];
   const all = [...doubts, ...(read?.doubts ?? [])].filter(Boolean);
   put(at("past-doubt"), all.length ? `Incomplete: ${all.join("; ")}` : "");
-  const ends = own ? own.ends.map(datedEnd) : events.filter(({ isOpen }) => !isOpen).sort(by((event) => -event.to)).slice(0, ENDS_MAX);
+  const ends = [...(own?.ends.map(datedEnd) ?? []), ...spans].filter(({ isOpen }) => !isOpen).sort(by((event) => -event.to)).slice(0, ENDS_MAX);
   at("ends").replaceChildren(...(ends.length ? part("Before", make("ol", "", ...ends.map(end))) : []));
   const whose = own?.ends.length ? `this daemon, since it started at ${clock(Date.now() - own.since_ms)}` : "all daemons";
   const missed = own?.ends.length && own.missed ? ` Of all locks, ${many(own.missed, "event")} are missing, since they were too many.` : "";
@@ -97,7 +105,23 @@ function datedEvent(event, { now: moment, ahead }) {
   return { ...event, id: eventKey(event), asked: asked + ahead, from: granted == null ? null : granted + ahead, to: (ended ?? moment) + ahead, isOpen: ended == null };
 }
 
-/** The same for what this daemon remembers itself. */
+/** A pause or a change of the settings, in the form of an event. */
+function datedChange(change, { now: moment, ahead }) {
+  const { lock, what, at_ms: began, ended_at_ms: ended, member, text } = change;
+  const isPause = what === "paused";
+  const [from, to] = [began + ahead, (isPause ? ended ?? moment : began) + ahead];
+  return { change, id: [lock, began, member, text].join(), kind: isPause ? pauseWord(change) : what, members: member && [member], asked: from, from, to, isOpen: isPause && ended == null };
+}
+
+/** Whose hold it was, or who changed what and why. */
+function headline(event) {
+  const { change, kind } = event;
+  return !change ? nameOf(event) : kind === "changed" ? `changed by ${change.by}: ${change.text}` : pauseText({ ...change, reason: change.text });
+}
+
+const lengthOf = ({ kind, asked, from, to }) => (kind === "changed" ? "" : from == null ? `waited ${duration(to - asked)}` : duration(to - from));
+
+/** An end that this daemon remembers itself, with moments on the browser's clock. */
 function datedEnd(event) {
   const to = Date.now() - event.age_ms;
   return { ...event, asked: to - (event.held_ms ?? 0) - event.waited_ms, from: event.held_ms == null ? null : to - event.held_ms, to };
@@ -105,22 +129,25 @@ function datedEnd(event) {
 
 /** When a hold or a wait was, how it ended, and what it was for. */
 function aboutEvent(event) {
-  const { asked, from, to, ended, status, isOpen } = event;
+  const { asked, from, to, ended, status, isOpen, change, kind } = event;
+  if (kind === "changed") return [clock(from)];
   const isOneDay = new Date(from ?? asked).toDateString() === new Date(to).toDateString();
   const until = isOpen ? "now" : isOneDay ? new Date(to).toLocaleTimeString("en-GB") : clock(to);
+  const when = `${clock(from ?? asked)} to ${until}`;
+  if (change) return [when, isPattern(change.lock) && `as one of ${change.lock}`, change.ended_by ? `${change.ended} by ${change.ended_by}` : change.ended];
   return [
-    `${clock(from ?? asked)} to ${until}`,
+    when,
+    event.replaced && !ended?.includes("replaced") && "replaced",
     status && make("span", "bad", `failed with status ${status}`),
-    ended && !(status && isUsualEnd(ended)) && make("bdi", from == null || isUsualEnd(ended) ? "" : "bad", ended),
+    ended && !(status && isUsualEnd(ended)) && make("bdi", from == null || isUsualEnd(ended) || event.replaced ? "" : "bad", ended),
     from != null && from - asked >= 1000 && `after a wait of ${duration(from - asked)}`,
-    doing(event),
+    ...activityOf(event),
     event.identity && `verified as ${event.identity}`,
   ];
 }
 
 function end(event) {
-  const length = event.from == null ? `waited ${duration(event.to - event.asked)}` : duration(event.to - event.from);
-  return make("li", "", make("bdi", "", nameOf(event)), make("span", "", length), make("small", "", ...dotted([event.members?.join(", "), ...aboutEvent(event)])));
+  return make("li", "", make("bdi", "", headline(event)), make("span", "", lengthOf(event)), make("small", "", ...dotted([event.members?.join(", "), ...aboutEvent(event)])));
 }
 
 function markPeriod(group, period) {

@@ -1,88 +1,86 @@
 // The settings of names: pools, their members, hosts and pauses.
 
 const SETTINGS_MS = 3000;
-/** Pauses end without a new revision, so all settings are read again after this time. */
-const SETTINGS_KEPT_MS = 15000;
-let settings = { byName: new Map(), patterns: [], idle: new Map(), pauses: new Map(), failure: "", text: "" };
+/**
+ * New access rules change what is visible without a new revision. Long settings are therefore read again after this
+ * time for each message that they took.
+ */
+const SETTINGS_KEPT_MS = 5000;
+/** How often a large pool is read before giving up, if it changes in between. */
+const SETTINGS_ATTEMPTS = 3;
+let settings = { byName: new Map(), patterns: [], pools: [], idle: new Map(), pauses: new Map(), failure: "", text: "", due: 0 };
 
 const isPattern = (name) => /[*?]/.test(name);
+const sizeOf = (named) => named && (named.size ?? named.members.length);
 
 async function readSettings() {
   try {
-    let page = await request({ op: "settings" });
-    const { revision, names } = page;
-    if (page.more && settings.text && revision === settings.revision && Date.now() - settings.read < SETTINGS_KEPT_MS) return;
-    while (page.more && page.names.length) {
-      page = await request({ op: "settings", after: names.at(-1).name });
-      names.push(...page.names);
+    const first = await request({ op: "settings", part: 0 });
+    const isLong = first.more || first.parts > 1;
+    if (isLong && settings.text && first.revision === settings.revision && Date.now() < settings.due) return;
+    const pages = [await withAllParts(first)];
+    while (pages.at(-1).more && pages.at(-1).names.length) {
+      pages.push(await withAllParts(await request({ op: "settings", part: 0, after: pages.at(-1).names.at(-1).name })));
     }
+    const names = pages.flatMap((page) => page.names);
     const text = JSON.stringify(names);
-    Object.assign(settings, { revision, read: Date.now() });
+    const kept = Date.now() + SETTINGS_KEPT_MS * pages.reduce((sum, { parts = 1 }) => sum + parts, 0);
+    // Pauses also end without a new revision.
+    const due = names.flatMap(({ pauses = [] }) => pauses).reduce((soonest, pause) => Math.min(soonest, pause.until_unix_ms ?? soonest), kept);
+    Object.assign(settings, { revision: first.revision, due });
     if (text === settings.text) return;
-    const byName = new Map(names.map((named) => [named.name, { members: [], hosts: [], pauses: [], ...named }]));
-    const all = [...byName.values()];
-    // Pools, and names with pauses or hosts, have a row even while nobody uses them.
-    const idle = all.map(({ name }) => [name, dated({ lock: name, isIdle: true })]);
-    all.forEach((named) => (named.text = wordsOf(named)));
-    settings = { ...settings, byName, patterns: all.filter(({ name }) => isPattern(name)), idle: new Map(idle), pauses: new Map(), failure: "", text };
+    adoptSettings(names.map(indexed), text);
   } catch (error) {
     settings = { ...settings, failure: `Pools and pauses could not be read. ${error.message}`, text: "" };
   }
   changed();
 }
 
-/** What a search finds a name by, beside its sessions. */
-function wordsOf(named) {
-  const members = named.members.flatMap((member) => [member.name, labelsText(member.labels)]);
-  const pauses = named.pauses.flatMap(({ by, reason }) => ["paused", by, reason]);
-  return [sizeOf(named) ? "pool" : "", ...members, ...pauses, ...named.hosts].join("\n").toLowerCase();
-}
-
-const sizeOf = (named) => named && (named.size ?? named.members.length);
-const labelsText = (labels) => Object.entries(labels ?? {}).map(([key, value]) => `${key}=${value}`).join(" ");
-
-/** Whether a name fits a pattern with `*` and `?`. A regular expression could take very long. */
-function fits(pattern, name) {
-  let [inPattern, inName, star, resume] = [0, 0, -1, 0];
-  while (inName < name.length) {
-    if (pattern[inPattern] === "*") [star, resume] = [inPattern++, inName];
-    else if (pattern[inPattern] === "?" || pattern[inPattern] === name[inName]) [inPattern, inName] = [inPattern + 1, inName + 1];
-    else if (star >= 0) [inPattern, inName] = [star + 1, ++resume];
-    else return false;
+/** Completes a page that has only the first part of a large pool. */
+async function withAllParts(page, attempt = 1) {
+  if (!(page.parts > 1)) return page;
+  const [named] = page.names;
+  const readPart = (part) => request({ op: "settings", lock: named.name, part });
+  const pieces = [named];
+  while (pieces.length < page.parts) {
+    const { revision, parts, names } = await readPart(pieces.length);
+    if (revision === page.revision && parts === page.parts) pieces.push(names[0]);
+    else if (attempt < SETTINGS_ATTEMPTS) return withAllParts({ ...(await readPart(0)), more: page.more }, attempt + 1);
+    else throw new Error("They keep changing.");
   }
-  return /^\**$/.test(pattern.slice(inPattern));
+  const joined = (list) => pieces.flatMap((piece) => piece[list] ?? []);
+  return { ...page, names: [{ ...named, members: joined("members"), pauses: joined("pauses") }] };
 }
 
-/** The pauses of a whole name, each with the name or pattern that has it. */
-function pausesOf(key) {
-  if (!settings.pauses.has(key)) {
-    // A pattern matches the name, or the text or path that the name stands for.
-    const spellings = isPattern(key) ? [] : [key, textOf(key) ?? shownName(key)].filter(Boolean);
-    const concerned = [settings.byName.get(key), ...settings.patterns.filter(({ name }) => spellings.some((one) => fits(name, one)))];
-    const whole = ({ name, pauses }) => pauses.filter(({ member }) => !member).map((pause) => ({ ...pause, name }));
-    // Names come and go for as long as the page is open.
-    if (settings.pauses.size > 100_000) settings.pauses.clear();
-    settings.pauses.set(key, concerned.filter(Boolean).flatMap(whole));
+/** The settings of a name, with what a search finds them by, and with the pauses of each member. */
+function indexed(read) {
+  const named = { members: [], hosts: [], pauses: [], ...read, pausesByMember: new Map(), memberCounts: { paused: 0, reserved: 0 } };
+  const { name, members, pauses, pausesByMember } = named;
+  const shown = shownName(name);
+  members.sort((one, other) => naturally(one.name, other.name));
+  for (const member of members) member.words = `${memberKey(shown, member.name)}\n${labelsText(member.labels)}`.toLowerCase();
+  for (const pause of pauses) {
+    pause.name = name;
+    if (pause.member) pausesByMember.set(pause.member, [...(pausesByMember.get(pause.member) ?? []), pause]);
   }
-  return settings.pauses.get(key);
+  for (const stack of pausesByMember.values()) named.memberCounts[stackWord(stack)]++;
+  named.text = [sizeOf(named) ? "pool" : "", ...members.map(({ words }) => words), ...pauses.map(pauseText), ...named.hosts].join("\n").toLowerCase();
+  return named;
 }
 
-const memberPauses = (key) => settings.byName.get(key)?.pauses.filter(({ member }) => member) ?? [];
-const pauseText = ({ by, reason }) => `paused by ${by}${reason ? `: ${reason}` : ""}`;
-
-/** The word in a row for the pauses of a name or of its members. */
-function pauseFlag(key) {
-  const members = new Set(memberPauses(key).map(({ member }) => member)).size;
-  return pausesOf(key).length ? "paused" : members ? `${number(members)} paused` : "";
+function adoptSettings(all, text) {
+  settings = {
+    ...settings, text, failure: "", pauses: new Map(),
+    byName: new Map(all.map((named) => [named.name, named])),
+    patterns: all.filter(({ name }) => isPattern(name)),
+    pools: all.filter(({ members }) => members.length),
+    // Pools, and names with pauses or hosts, have a row even while nobody uses them.
+    idle: new Map(all.map(({ name }) => [name, dated({ lock: name, isIdle: true })])),
+  };
+  countPauses();
 }
 
-function pauseTimes({ since_unix_ms: from, until_unix_ms: until }) {
-  return `from ${clock(from)} until ${until ? clock(until) : "somebody resumes it"}`;
-}
-
-function aboutPause(pause, key) {
-  const which = isPattern(pause.name) ? `Names that match ${pause.name} are` : "It is";
-  return make("div", "pause", make("p", "", make("b", "", "Paused"), " by ", make("bdi", "", pause.by), pause.reason ? ": " : "", make("bdi", "", pause.reason)),
-    make("p", "hint", `${which} granted to nobody new ${pauseTimes(pause)}.`),
-    command("resume", ...adminServer(), ...named(pause.name)));
+/** How a pool differs from the default, in sentences. */
+function policyText({ fixed_order: isFixed, pause_after: failures } = {}) {
+  return [isFixed && "The first free member is granted.", failures && `A member is paused after ${many(failures, "failed job")} in a row.`].filter(Boolean).join(" ");
 }

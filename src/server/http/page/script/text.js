@@ -30,6 +30,8 @@ function duration(ms) {
   return `${Math.floor(seconds / 86400)} d ${Math.floor(seconds / 3600) % 24} h`;
 }
 
+/** Compares names so that 2 comes before 10. */
+const naturally = new Intl.Collator("en", { numeric: true }).compare;
 const number = (count) => count.toLocaleString("en");
 const many = (count, one, several = `${one}s`) => `${number(count)} ${count === 1 ? one : several}`;
 const clock = (moment) => {

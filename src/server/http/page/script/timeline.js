@@ -1,4 +1,4 @@
-// The timeline of a lock: a lane for each slot or member, and the length of the queue beneath.
+// The timeline of a lock: a lane for each slot or member, lanes for pauses and changes, and the length of the queue beneath.
 
 const MINUTE_MS = 60_000;
 /** The periods to choose from, each with its length and the minutes between two marks. */
@@ -17,7 +17,7 @@ const timeline = { lanes: [], from: 0, to: 0, lane: 0, picked: null };
 
 const weightOf = ({ members, taken, take }) => members?.length || taken?.length || take || 1;
 const isUsualEnd = (ended) => [undefined, "released", "session ended"].includes(ended);
-const kindOf = (hold) => (hold.status ? "failed" : !isUsualEnd(hold.ended) ? "cut" : hold.isOpen ? "open" : "held");
+const kindOf = (hold) => hold.kind ?? (hold.replaced ? "replaced" : hold.status ? "failed" : !isUsualEnd(hold.ended) ? "cut" : hold.isOpen ? "open" : "held");
 
 /** The holds by lane, each in the order of time; or null if there are too many lanes. */
 function lanesOf(holds, named) {
@@ -32,7 +32,7 @@ function lanesOf(holds, named) {
     if (lanes.size > LANES_MAX) return null;
   }
   if (lanes.size === Number(lanes.has(WHOLE))) return [["held", holds]];
-  return [...lanes].sort(([one], [other]) => one.localeCompare(other, "en", { numeric: true }));
+  return [...lanes].sort(([one], [other]) => naturally(one, other));
 }
 
 /** The lanes for a hold that does not say which it had. */
@@ -45,6 +45,15 @@ function freeLanes(lanes, hold) {
   return names;
 }
 
+/** Puts the pauses of members into their lanes. Returns further lanes, for all else that is no hold. */
+function addChanges(lanes, events, changes) {
+  const [byName, further] = [new Map(lanes), { paused: [], settings: [], replaced: events.filter(({ replaced, from }) => replaced && from == null) }];
+  for (const span of changes) (span.kind === "changed" ? further.settings : byName.get(span.change.member) ?? further.paused).push(span);
+  return Object.entries(further);
+}
+
+/** Where a span begins: a request that was never granted is drawn as its wait. */
+const startOf = ({ from, asked }) => from ?? asked;
 const placeAt = (moment) => Math.max(0, Math.min(WIDTH, Math.round((WIDTH * (moment - timeline.from)) / (timeline.to - timeline.from))));
 const percent = (place) => `${(100 * place) / WIDTH}%`;
 
@@ -61,15 +70,17 @@ function drawing(paths) {
   return svg;
 }
 
-/** Holds that went wrong are taller than others, so that colour is not the only sign. */
-function bar(hold) {
-  const isBad = ["failed", "cut"].includes(kindOf(hold));
-  const width = Math.max(isBad ? 3 : 1, placeAt(hold.to) - placeAt(hold.from) - (hold.isOpen ? 0 : 1));
-  return `M${Math.min(placeAt(hold.from), WIDTH - width)} ${isBad ? 0 : 2}h${width}v${isBad ? 10 : 6}h${-width}z`;
+/** The height of each kind of bar, from back to front. They differ, so that colour is not the only sign. */
+const BAR_HEIGHTS = { paused: 10, reserved: 10, held: 6, open: 6, replaced: 3, cut: 10, failed: 10, changed: 10 };
+
+function bar(span) {
+  const [kind, start] = [kindOf(span), placeAt(startOf(span))];
+  const width = Math.max(["held", "open"].includes(kind) ? 1 : 3, placeAt(span.to) - start - (span.isOpen ? 0 : 1));
+  return `M${Math.min(start, WIDTH - width)} ${(10 - BAR_HEIGHTS[kind]) / 2}h${width}v${BAR_HEIGHTS[kind]}h${-width}z`;
 }
 
 function lane([name, holds]) {
-  const bars = { held: new Set(), open: new Set(), cut: new Set(), failed: new Set() };
+  const bars = Object.fromEntries(Object.keys(BAR_HEIGHTS).map((kind) => [kind, new Set()]));
   for (const hold of holds) bars[kindOf(hold)].add(bar(hold));
   const label = make("bdi", "", name);
   label.title = visible(name);
@@ -114,26 +125,29 @@ function axis(period) {
 }
 
 /** Draws the events of the period that ends at `to`. Nothing is known of the time before `known`. */
-function drawTimeline({ key, events, period, known, to }) {
+function drawTimeline({ key, member, events, changes, period, known, to }) {
   Object.assign(timeline, { from: to - periodMs(period), to });
   const named = settings.byName.get(key);
   const holds = events.filter((event) => event.from != null && event.to > timeline.from).sort(by((hold) => hold.from));
-  const lanes = lanesOf(holds, named);
-  timeline.lanes = lanes ?? [["in use", holds]];
+  const lanes = member ? [[member, [...holds]]] : lanesOf([...holds], named);
+  const recent = (spans) => spans.filter((span) => span.to > timeline.from);
+  const failures = holds.filter((hold) => kindOf(hold) === "failed");
+  const further = [["failed", lanes ? [] : failures], ...addChanges(lanes, recent(events), recent(changes))].filter(([, spans]) => spans.length);
+  timeline.lanes = [...(lanes ?? [["in use", holds]]), ...further];
+  for (const [, spans] of timeline.lanes) spans.sort(by(startOf));
   const size = sizeOf(named) || holds.at(-1)?.slots;
-  const rows = lanes?.map(lane) ?? [
-    levelChart("in use", holds.map((hold) => [hold.from, hold.to, weightOf(hold)]), size),
-    ...[["failed", holds.filter((hold) => hold.status)]].filter(([, failed]) => failed.length).map(lane),
-  ];
+  const rows = [...(lanes?.map(lane) ?? [levelChart("in use", holds.map((hold) => [hold.from, hold.to, weightOf(hold)]), size)]), ...further.map(lane)];
   const waits = events.map((event) => [event.asked, event.from ?? event.to, 1]).filter(([from, until]) => until - from >= 1000);
   const unknown = make("i", "unknown");
   unknown.style.width = percent(placeAt(known));
-  at("lanes").replaceChildren(...rows, levelChart("waiting", waits), make("div", "over", unknown, axis(period), make("i", "picked")));
+  at("lanes").replaceChildren(...rows, ...(member ? [] : [levelChart("waiting", waits)]), make("div", "over", unknown, axis(period), make("i", "picked")));
   at("lanes").classList.toggle("dense", rows.length > 10);
-  const kinds = new Set([...holds.map((hold) => (lanes || hold.status ? kindOf(hold) : "held")), placeAt(known) > 0 && "unknown"]);
+  const kinds = new Set([...[...(lanes ?? []), ...further].flatMap(([, spans]) => spans.map(kindOf)), !lanes && "held", placeAt(known) > 0 && "unknown"]);
   for (const entry of at("legend").children) entry.hidden = !kinds.has(entry.className);
-  const failed = holds.filter((hold) => hold.status).length;
-  timeline.about = `${many(holds.length, "hold")}${failed ? `, ${number(failed)} failed` : ""}.${holds.length ? " Point at one, or use the arrow keys." : ""}`;
+  const replaced = recent(events).filter((event) => event.replaced).length;
+  const counts = [many(holds.length, "hold"), failures.length && `${number(failures.length)} failed`, replaced && `${number(replaced)} replaced`];
+  const hasBars = timeline.lanes.some(([, spans]) => spans.length);
+  timeline.about = `${counts.filter(Boolean).join(", ")}.${hasBars ? " Point at a bar, or use the arrow keys." : ""}`;
   const same = ({ id }) => id === timeline.picked?.id;
   pick(timeline.lane, timeline.lanes[timeline.lane]?.[1].find(same));
 }
@@ -144,17 +158,18 @@ function pick(index, hold) {
   const frame = at("lanes").querySelector(".picked");
   frame.hidden = !hold;
   const [name] = timeline.lanes[timeline.lane];
-  const said = hold ? [timeline.lanes.length > 1 && name, nameOf(hold), duration(hold.to - hold.from), ...aboutEvent(hold)] : [timeline.about];
+  const where = hold?.members?.length === 1 ? hold.members[0] : timeline.lanes.length > 1 && !hold?.change && name;
+  const said = hold ? [where, headline(hold), lengthOf(hold), ...aboutEvent(hold)] : [timeline.about];
   const parts = make("span", "", ...dotted(said));
   // A screen reader reads whatever is put there.
   if (parts.textContent !== at("picked").textContent) at("picked").replaceChildren(parts);
   if (!hold) return;
   const { offsetTop: top, offsetHeight: height } = at("lanes").children[timeline.lane];
-  Object.assign(frame.style, { left: percent(placeAt(hold.from)), width: percent(placeAt(hold.to) - placeAt(hold.from)), top: `${top}px`, height: `${height}px` });
+  Object.assign(frame.style, { left: percent(placeAt(startOf(hold))), width: percent(placeAt(hold.to) - placeAt(startOf(hold))), top: `${top}px`, height: `${height}px` });
 }
 
 function pickNear(index, moment) {
-  const distance = (hold) => Math.max(hold.from - moment, moment - hold.to, 0);
+  const distance = (hold) => Math.max(startOf(hold) - moment, moment - hold.to, 0);
   const holds = timeline.lanes[index][1];
   pick(index, holds.reduce((best, hold) => (distance(hold) <= distance(best) ? hold : best), holds[0]));
 }
@@ -174,6 +189,6 @@ function onTimelineKey(event) {
   const used = lanes.flatMap(([, holds], one) => (holds.length ? [one] : []));
   if (!used.length) return;
   if (!picked) pickNear(used[0], timeline.to);
-  else if (across) pickNear(used[used.indexOf(index) + across] ?? index, (picked.from + picked.to) / 2);
+  else if (across) pickNear(used[used.indexOf(index) + across] ?? index, (startOf(picked) + picked.to) / 2);
   else pick(index, lanes[index][1][lanes[index][1].indexOf(picked) + along] ?? picked);
 }

@@ -38,6 +38,27 @@ const views = {
     gone: "Nobody holds it or waits for it now.",
     extent: "Locks that are held or waited for longer than a second, through all daemons of the lock directory; pools; and names with pauses or hosts.",
   },
+  members: {
+    label: "Members of pools", kind: "plain members", first: "amount",
+    columns: {
+      name: ["Member", (a, b) => naturally(a.name, b.name), (member) => [member.name, "", "", "", member.pause && pauseWord(member.pause)]],
+      who: ["Held by", by(({ holder, use }) => (holder ? ` ${nameOf(holder)}` : use)), userOf],
+      node: ["Labels", by((member) => (member.labelsText ??= labelsText(member.labels))), (member) => [labelsText(member.labels)]],
+      time: ["Held for", by(({ holder }) => holder?.since ?? Infinity), ({ holder }) => [age(holder?.since)], true],
+      amount: ["Pool", (a, b) => (a.pool === b.pool ? a.order - b.order : naturally(a.poolName, b.poolName)), (member) => [member.poolName]],
+    },
+    items: listedMembers,
+    missing: () =>
+      settings.text ? ["No pool has members. This makes one:", "pool", "set", ...adminServer(), "rig", "rig1,rig2"] : [settings.failure || "Reading the pools."],
+    doubt: memberDoubt,
+    total: (count) => many(count, "member"),
+    item: memberOf,
+    title: (key) => subjectOf(...splitMemberKey(key)),
+    about: aboutMember,
+    hasPast: true,
+    gone: "This member is not among those that are shown.",
+    extent: "The members of all pools. Search for a name, a label, a holder, or a state such as free or reserved.",
+  },
   jobs: {
     label: "Jobs that run only so often", kind: "plain jobs", first: "amount",
     columns: {
@@ -67,7 +88,7 @@ const views = {
       name: ["Lock", by((one) => one.name), (one) => [one.name, "", "", "", flagsOf(one.key, one.failed && `${number(one.failed)} failed`)]],
       who: ["Top users", by((one) => one.who), (one) => [one.who]],
       node: ["Runs", by((one) => -one.runs), (one) => [number(one.runs)], true],
-      time: ["Busy", by((one) => -one.busy), (one) => [busyText(one)], true],
+      time: ["Busy", by((one) => -one.busy), (one) => [shareText(one.busy)], true],
       amount: ["Longest wait", by((one) => -(one.wait_max_ms ?? 0)), (one) => [one.wait_max_ms >= 1000 ? duration(one.wait_max_ms) : ""], true],
     },
     items: () => (usage.period === state.period ? usage.list : []),

@@ -1,9 +1,9 @@
 // What the visitor does.
 
-function look(view, key = null, daemon = state.node) {
-  Object.assign(state, { view, sort: "", back: false, open: key != null, find: "", node: daemon });
+function look(view, key = null, daemon = state.node, find = "") {
+  Object.assign(state, { view, sort: "", back: false, open: key != null, find, node: daemon });
   Object.assign(cursor, { key, index: 0 });
-  at("find").value = "";
+  at("find").value = find;
   titles();
   changed();
   writeAddress(true);
@@ -53,6 +53,7 @@ function onListKey(event) {
 }
 
 function onKey(event) {
+  if (at("act").open) return;
   const isTyping = event.target.matches?.("input:not([type=radio]), select");
   if (event.key === "Escape") {
     if (event.target === at("find") && state.find) return;
@@ -110,8 +111,8 @@ at("list").onkeydown = onListKey;
 at("list").onfocus = () => rows[cursor.index]?.key !== cursor.key && at("list").matches(":focus-visible") && choose(cursor.index);
 at("window").onclick = ({ target }) => {
   const row = target.closest(".row");
-  // Whoever selects text does not want the details.
-  if (row && getSelection().isCollapsed) choose(Number(row.getAttribute("aria-rowindex")) - 2, true);
+  // Whoever selects text or follows a link does not want the details.
+  if (row && !target.closest("a") && getSelection().isCollapsed) choose(Number(row.getAttribute("aria-rowindex")) - 2, true);
 };
 document.onkeydown = onKey;
 document.onvisibilitychange = seen;
