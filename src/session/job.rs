@@ -3,9 +3,9 @@
 
 use super::Session;
 use crate::locks::jobs::{Enclosing, Fingerprint, Member};
-use distrilock_engine::deadlock::{Holder, can_join, leave_no_room};
+use distrilock_engine::deadlock::{Holder, Selections, can_join, leave_no_room};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::pool::{Labels, Share};
+use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v1::{ErrorWord, Id, Job, JobKey, JobReply, Reply};
 use distrilock_protocol::want::{Mode, Want, nested_priority};
 
@@ -77,14 +77,16 @@ impl Session {
     pub(super) fn is_blocked_by_job(&self, lock: &LockName, want: Want, labels: &Labels) -> bool {
         let certain = self.holds_around(lock).into_iter().filter(|(outer, _)| outer.is_certain);
         let holders: Vec<Holder> = certain.map(|(_, holder)| holder).collect();
-        let keep_from_pool = || {
-            let sessions: Vec<_> = holders.iter().map(|holder| holder.session).collect();
-            let wanted = Share::wanted(want.extent.slots(), labels.clone());
-            self.shared.locks.shards.keep_from_pool(lock, &sessions, &wanted)
-        };
-        !holders.is_empty()
-            && !self.held.contains(lock)
-            && (leave_no_room(holders.iter().copied(), want.extent) || want.mode() == Mode::POOL && keep_from_pool())
+        if holders.is_empty() || self.held.contains(lock) {
+            return false;
+        }
+        if want.mode() != Mode::POOL || holders[0].mode == Mode::Exclusive {
+            return leave_no_room(&holders, want.extent);
+        }
+        // If it is no pool, the engine says so.
+        let Some(pool) = self.shared.locks.shards.pool(lock) else { return false };
+        leave_no_room(&holders, want.extent)
+            || Selections::new(&pool).leave_no_room(&holders, want.extent.slots(), labels)
     }
 
     /// The priority with which a request is queued.

@@ -12,8 +12,10 @@ use crate::base::clock::now_ms;
 use crate::limits::{BOARD_AFTER_MS, BOARD_WAITS_MAX, DEADLOCK_BEAT_MS};
 use crate::locks::jobs::Member;
 use crate::locks::{Locks, Shards};
+use distrilock_engine::deadlock::{HeldMembers, Holder};
 use distrilock_engine::{Extent, Mode, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Labels;
 
 /// The sessions of one daemon that wait, or that hold locks for sessions within them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +48,9 @@ pub(crate) struct Hold {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
     pub(crate) slots: u32,
+    /// The places of its members of a pool. Release 0.4 does not say.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    places: Vec<u32>,
     pub(crate) since_ms: u64,
 }
 
@@ -56,6 +61,9 @@ pub(crate) struct Wait {
     pub(crate) take: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) room: Option<u32>,
+    /// Which members of a pool it can use. Release 0.4 does not say.
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    labels: Option<Labels>,
     pub(crate) since_ms: u64,
     pub(crate) request: RequestId,
     pub(crate) rank: i64,
@@ -72,7 +80,20 @@ pub(crate) struct RemoteWaits {
     pub(crate) waits: Waits,
 }
 
+impl Hold {
+    pub(crate) fn holder(&self, session: SessionId) -> Holder {
+        let members = Some(HeldMembers::Places(self.places.clone()));
+        Holder { session, mode: self.mode, slots: self.slots, members, since_ms: self.since_ms }
+    }
+}
+
 impl Wait {
+    /// Its `where`, if it wants a pool and that is known. Only a request without one has a `room`.
+    pub(crate) fn labels(&self) -> Option<&Labels> {
+        static ANY: Labels = Labels::new();
+        self.labels.as_ref().or(self.room.map(|_| &ANY))
+    }
+
     pub(crate) fn extent(&self) -> Extent {
         Extent::new(self.mode, self.take)
     }
@@ -87,7 +108,12 @@ impl Party {
 
     /// How much of [`BOARD_WAITS_MAX`] it takes.
     fn size(&self) -> usize {
-        (self.holds.len() + self.waits.len()).max(1)
+        const ENTRY_BYTES: usize = 128;
+        const PLACE_BYTES: usize = 10;
+        let labels = self.waits.iter().flat_map(|wait| &wait.labels).flatten();
+        let places = self.holds.iter().map(|hold| hold.places.len() * PLACE_BYTES);
+        let bytes: usize = labels.map(|(key, value)| key.len() + value.len()).chain(places).sum();
+        (self.holds.len() + self.waits.len()).max(1) + bytes / ENTRY_BYTES
     }
 }
 
@@ -103,6 +129,7 @@ impl Waits {
                     mode,
                     take,
                     room: waiter.room,
+                    labels: waiter.labels().cloned(),
                     since_ms,
                     request: waiter.request,
                     rank: waiter.rank,
@@ -112,7 +139,13 @@ impl Waits {
         }
         let wanted: BTreeSet<SessionId> = parties.keys().copied().chain(locks.jobs.enclosing_any()).collect();
         for (lock, holder) in locks.shards.holds_of(&wanted) {
-            let hold = Hold { lock, mode: holder.mode, slots: holder.slots, since_ms: holder.since_ms };
+            let hold = Hold {
+                lock,
+                mode: holder.mode,
+                slots: holder.slots,
+                places: holder.places(),
+                since_ms: holder.since_ms,
+            };
             parties.entry(holder.session).or_default().0.push(hold);
         }
         let party = |(session, (holds, waits))| {
@@ -124,7 +157,10 @@ impl Waits {
             description.revocation.is_none().then_some(Party { session, name, job, holds, waits, has_deadline })
         };
         let mut sessions: Vec<Party> = parties.into_iter().filter_map(party).collect();
-        sessions.sort_by_key(|party| (!party.is_entangled(), party.holds.is_empty()));
+        let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
+        let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
+        let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
+        sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
         Self { daemon: locks.jobs.daemon, sessions }
     }
 

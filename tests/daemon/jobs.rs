@@ -262,3 +262,80 @@ fn wrong_requests() {
     session.acquire("x");
     assert_eq!(session.request(within(1))["error"], "bad_request");
 }
+
+/// Two daemons, and these pools with the members `a`, `b` and `c`.
+fn with_pools(names: &[&str]) -> [Daemon; 2] {
+    let setup =
+        || Daemon::setup().flag("--access", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml"));
+    let one = setup().start();
+    let other = setup().directory(one.directory()).start();
+    let members = ["a", "b", "c"].map(|name| json!({"name": name}));
+    let changes = Vec::from_iter(names.iter().map(|name| json!({"do": "set", "name": name, "members": members})));
+    assert_eq!(V1::connect(&one.tcp()).request(json!({"op": "configure", "changes": changes}))["ok"], true);
+    [one, other]
+}
+
+fn among(pool: &str, take: u32, members: &str) -> Value {
+    json!({"lock": pool, "mode": "pool", "take": take, "where": {"@member": members}})
+}
+
+/// A job neither waits for its own member nor for a pool that it holds shared, at either daemon.
+#[test]
+fn a_job_does_not_wait_for_its_own_members() {
+    let daemons = with_pools(&["p", "q"]);
+    let (_member, member) = outer(&daemons[0].tcp(), among("p", 1, "a"));
+    let (_shared, shared) = outer(&daemons[0].tcp(), json!({"lock": "q", "mode": "shared"}));
+    let within = |daemon: &Daemon, acquire| ask(inner(&daemon.tcp(), &[&member, &shared]), acquire);
+    let refused = daemons.each_ref().map(|daemon| ["p", "q"].map(|pool| within(daemon, among(pool, 2, "a,b"))));
+    for mut session in refused.into_iter().flatten() {
+        assert!(deadlock(&mut session).starts_with("the distrilock run around this program holds"));
+    }
+    daemons.iter().for_each(|daemon| granted(&mut within(daemon, among("p", 1, "a,b"))));
+}
+
+/// Jobs wait for each other's members, at one daemon and at two: in several kinds, through two
+/// pools, and behind a waiter that keeps a free member. One of each cycle is refused. Jobs for
+/// which another member will do are not.
+#[test]
+fn cycles_through_members() {
+    let daemons = with_pools(&["p0", "p1", "q0", "q1", "r0", "r1", "s0", "s1", "t0", "t1"]);
+    let job = |daemon: usize, holds: Value, wants: Value| {
+        let (outer, key) = outer(&daemons[daemon].tcp(), holds);
+        (Some(outer), inner(&daemons[daemon].tcp(), &[&key]), wants)
+    };
+    let (mut cycles, mut patient, mut spares) = (Vec::new(), Vec::new(), Vec::new());
+    for far in 0..2 {
+        let [p, q, r, s, t] = ["p", "q", "r", "s", "t"].map(|pool| format!("{pool}{far}"));
+        let one = |pool: &str, members: &str| among(pool, 1, members);
+        let kinds = json!({"1/@take": "1", "1/@except": "b", "2/@take": "1", "2/@member": "c"});
+        let kinds = json!({"lock": p, "mode": "pool", "take": 2, "where": kinds});
+        cycles.push(vec![job(0, one(&p, "a"), one(&p, "b")), job(far, one(&p, "b"), kinds)]);
+        cycles.push(vec![job(0, one(&q, "a"), one(&r, "a")), job(far, one(&r, "a"), one(&q, "a"))]);
+        let mut early = among(&s, 2, "a,b");
+        early["priority"] = json!(1);
+        let early = (None, V1::connect(&daemons[far].tcp()), early);
+        cycles.push(vec![early, job(0, one(&s, "a"), one(&q, "c")), job(far, one(&q, "c"), one(&s, "b"))]);
+        spares.push(outer(&daemons[0].tcp(), one(&t, "c")));
+        patient.extend([job(0, one(&t, "a"), one(&t, "b")), job(far, one(&t, "b"), one(&t, "a,c"))]);
+    }
+    let begin = |(outer, inner, wants): (Option<V1>, V1, Value)| {
+        let mut inner = ask(inner, wants);
+        if outer.is_none() {
+            inner.ping();
+        }
+        std::thread::spawn(move || {
+            let reply = inner.receive();
+            drop((inner, outer));
+            reply
+        })
+    };
+    let errors = |threads: Vec<std::thread::JoinHandle<Value>>| {
+        let replies = threads.into_iter().map(|thread| thread.join().expect("it has a reply"));
+        Vec::from_iter(replies.filter_map(|reply| reply.get("error").cloned()))
+    };
+    let patient = patient.into_iter().map(begin).collect();
+    let cycles: Vec<Vec<_>> = cycles.into_iter().map(|cycle| cycle.into_iter().map(begin).collect()).collect();
+    assert_eq!(Vec::from_iter(cycles.into_iter().map(errors)), [["deadlock"]; 6]);
+    drop(spares);
+    assert_eq!(errors(patient), [""; 0]);
+}

@@ -7,6 +7,7 @@ use crate::limits::{CYCLE_SHOWN_MAX, DEADLOCKS_PER_SWEEP_MAX};
 use crate::locks::jobs::Enclosing;
 use distrilock_engine::SessionId;
 use distrilock_engine::deadlock::{Deadlock, Edge, Nesting, Queue, deadlocks};
+use distrilock_engine::pool::Pools;
 use distrilock_protocol::v1::JOB_WAITS_FOR_ITSELF;
 
 /// The sessions that enclose each waiting session.
@@ -20,14 +21,19 @@ pub(super) fn nesting(enclosed: &Enclosed, counts: impl Fn(&Enclosing) -> bool) 
 
 /// The requests to refuse. If a cycle rests on the word of a session that it is within one of
 /// another identity, only such a session is refused.
-pub(super) fn victims(mut queues: Vec<Queue>, enclosed: &Enclosed, moving: &BTreeSet<SessionId>) -> Vec<Deadlock> {
+pub(super) fn victims(
+    mut queues: Vec<Queue>,
+    pools: &Pools,
+    enclosed: &Enclosed,
+    moving: &BTreeSet<SessionId>,
+) -> Vec<Deadlock> {
     let trusted = nesting(enclosed, |outer| outer.is_same_identity);
-    let mut found = deadlocks(&queues, &trusted, moving, DEADLOCKS_PER_SWEEP_MAX);
+    let mut found = deadlocks(&queues, pools, &trusted, moving, DEADLOCKS_PER_SWEEP_MAX);
     let is_stranger = |session| enclosed.get(&session).is_some_and(|all| all.iter().any(|it| !it.is_same_identity));
     if found.is_empty() && enclosed.keys().copied().any(is_stranger) {
         let waiters = queues.iter_mut().flat_map(|queue| &mut queue.waiters);
         waiters.filter(|waiter| is_stranger(waiter.session)).for_each(|waiter| waiter.since_ms = u64::MAX);
-        found = deadlocks(&queues, &nesting(enclosed, |_| true), moving, DEADLOCKS_PER_SWEEP_MAX);
+        found = deadlocks(&queues, pools, &nesting(enclosed, |_| true), moving, DEADLOCKS_PER_SWEEP_MAX);
         found.retain(|deadlock| is_stranger(deadlock.victim.session));
     }
     found

@@ -8,8 +8,10 @@ use crate::limits::ORDER_DOUBT_MS;
 use crate::locks::jobs::{Enclosing, Fingerprint};
 use crate::views::waits::{Party, RemoteWaits, Waits};
 use distrilock_engine::deadlock::{Deadlock, Holder, Queue, Waiting};
+use distrilock_engine::pool::Pools;
 use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Share;
 
 /// A session, and the board that shows it, unless it is one of this daemon.
 #[derive(Clone, Copy, Debug)]
@@ -58,17 +60,17 @@ impl<'a> Graph<'a> {
     /// How a session holds a lock, if it does.
     pub(super) fn holder(&self, session: SessionId, lock: &LockName) -> Option<Holder> {
         let hold = self.node(session).party.holds.iter().find(|hold| hold.lock == *lock)?;
-        Some(Holder { session, mode: hold.mode, slots: hold.slots, since_ms: hold.since_ms })
+        Some(hold.holder(session))
     }
 
     /// The requests to refuse. A cycle is none if it may end by itself: through a wait with a time
     /// limit, or a session that may release its locks before those within it have ended.
-    pub(super) fn deadlocks(&self) -> Vec<Deadlock> {
+    pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
         let waiting = self.nodes().filter(|(_, node)| !node.party.waits.is_empty());
         let certain = |at| self.enclosing(at).into_iter().filter(|outer| outer.is_certain).collect();
         let enclosed: Enclosed = waiting.map(|(at, _)| (at, certain(at))).collect();
         let limited: BTreeSet<_> = self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
-        victims(self.queues(), &enclosed, &limited)
+        victims(self.queues(), pools, &enclosed, &limited)
     }
 
     fn queues(&self) -> Vec<Queue> {
@@ -85,6 +87,7 @@ impl<'a> Graph<'a> {
                     mode: wait.mode,
                     take: wait.take,
                     room: wait.room,
+                    wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
                     since_ms,
                     rank,
                 };
@@ -94,8 +97,7 @@ impl<'a> Graph<'a> {
         }
         for (session, node) in self.nodes() {
             for hold in &node.party.holds {
-                let holder = Holder { session, mode: hold.mode, slots: hold.slots, since_ms: hold.since_ms };
-                queues.get_mut(&hold.lock).into_iter().for_each(|queue| queue.holders.push(holder));
+                queues.get_mut(&hold.lock).into_iter().for_each(|queue| queue.holders.push(hold.holder(session)));
             }
         }
         for queue in queues.values_mut() {
@@ -104,7 +106,19 @@ impl<'a> Graph<'a> {
             let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
             let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
             queue.waiters.sort_by_key(|waiter| waiter.rank.saturating_add(doubt(waiter)));
+            park_ties(&mut queue.waiters);
         }
         queues.into_values().collect()
     }
+}
+
+/// Boards do not say which of two requests with the same rank is first. If they select different
+/// members, neither counts as keeping them from the other.
+fn park_ties(waiters: &mut [Waiting]) {
+    for tied in waiters.chunk_by_mut(|one, other| one.rank == other.rank) {
+        if tied.iter().all(|it| it.wanted.is_some()) && tied.iter().any(|it| it.labels() != tied[0].labels()) {
+            tied.iter_mut().for_each(|waiter| waiter.rank = i64::MAX);
+        }
+    }
+    waiters.sort_by_key(|waiter| waiter.rank == i64::MAX);
 }

@@ -16,8 +16,10 @@ use crate::access::{Access, Identity};
 use crate::limits::{DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
 use crate::locks::jobs::Enclosing;
 use crate::views::waits::{Party, RemoteWaits, Wait, Waits};
-use distrilock_engine::deadlock::{Deadlock, Holder, can_join, leave_no_room};
+use distrilock_engine::deadlock::{Deadlock, Holder, Selections, can_join, leave_no_room};
+use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, SessionId};
+use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::held_around;
 use distrilock_protocol::want::is_nested_rank;
 
@@ -37,6 +39,8 @@ pub(super) enum Verdict {
 pub(super) struct Evidence<'a> {
     pub(super) own: &'a Waits,
     pub(super) boards: &'a [RemoteWaits],
+    /// The pools that sessions wait for, as this daemon knows them.
+    pub(super) pools: &'a Pools,
     /// When the boards were read.
     pub(super) read: Option<Instant>,
     pub(super) now_ms: u64,
@@ -74,6 +78,7 @@ struct Round<'a> {
     evidence: &'a Evidence<'a>,
     before: BTreeMap<Subject, Suspicion>,
     after: &'a mut BTreeMap<Subject, Suspicion>,
+    selections: BTreeMap<&'a LockName, Selections<'a>>,
     verdicts: Vec<Verdict>,
 }
 
@@ -86,7 +91,8 @@ impl Lasting {
     /// Decides what can be decided. A suspicion that this evidence does not show is forgotten.
     pub(super) fn judge(&mut self, evidence: &Evidence<'_>) -> Vec<Verdict> {
         let before = std::mem::take(&mut self.suspicions);
-        let mut round = Round { evidence, before, after: &mut self.suspicions, verdicts: Vec::new() };
+        let selections = evidence.pools.iter().map(|(name, pool)| (name, Selections::new(pool))).collect();
+        let mut round = Round { evidence, before, after: &mut self.suspicions, selections, verdicts: Vec::new() };
         let graph = Graph::new(evidence.own, evidence.boards);
         for (at, node) in graph.nodes().filter(|(_, node)| node.board.is_none()) {
             let enclosing = graph.enclosing(at);
@@ -96,15 +102,15 @@ impl Lasting {
             // Of this daemon, only what the others see.
             let shown = evidence.own.shown(evidence.now_ms);
             let graph = Graph::new(&shown, evidence.boards);
-            graph.deadlocks().iter().for_each(|deadlock| round.cycle(&graph, deadlock));
+            graph.deadlocks(evidence.pools).iter().for_each(|deadlock| round.cycle(&graph, deadlock));
         }
         round.verdicts
     }
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
     /// A wait for a lock that enclosing sessions may hold.
-    fn within_job(&mut self, graph: &Graph<'_>, inner: Node<'_>, enclosing: &[Enclosing], wait: &Wait) {
+    fn within_job(&mut self, graph: &Graph<'_>, inner: Node<'_>, enclosing: &[Enclosing], wait: &'a Wait) {
         let hold = |outer: &Enclosing| Some((*outer, graph.holder(outer.session, &wait.lock)?));
         let holds: Vec<(Enclosing, Holder)> = enclosing.iter().filter_map(hold).collect();
         let (session, extent, evidence) = (inner.party.session, wait.extent(), self.evidence);
@@ -112,10 +118,14 @@ impl Round<'_> {
             can_join(holder, extent)
                 && outer.lets_pass(evidence.access, &(evidence.identity)(session), &wait.lock, extent)
         };
-        if leave_no_room(holds.iter().map(|(_, holder)| *holder), extent) {
+        let holders: Vec<Holder> = holds.iter().map(|(_, holder)| holder.clone()).collect();
+        let is_certain = holds.iter().all(|(outer, _)| outer.is_certain);
+        let pool = self.selections.get_mut(&wait.lock).zip(wait.labels()).filter(|_| is_certain && !holds.is_empty());
+        if leave_no_room(&holders, extent)
+            || pool.is_some_and(|(pool, labels)| pool.leave_no_room(&holders, wait.take, labels))
+        {
             let outers = || holds.iter().map(|(outer, _)| graph.node(outer.session));
             let is_remote = outers().any(|outer| outer.board.is_some());
-            let is_certain = holds.iter().all(|(outer, _)| outer.is_certain);
             let lasts_ms = match (is_certain, is_remote) {
                 (true, _) => 0,
                 (false, false) => RELEASE_GRACE_MS,
@@ -212,8 +222,8 @@ mod tests {
             let waits = waits(5, &party("b", "a", request));
             let boards = &[RemoteWaits { node: "db2".into(), written_ms, behind_ms: 0, waits }];
             let (read, now_ms) = (Some(begun + Duration::from_secs(*second)), 10_000 + second * 1000);
-            let identity = &|_| Identity::default();
-            !lasting.judge(&Evidence { own: &own, boards, read, now_ms, access: &access, identity }).is_empty()
+            let (pools, identity) = (&Pools::new(), &|_| Identity::default());
+            !lasting.judge(&Evidence { own: &own, boards, pools, read, now_ms, access: &access, identity }).is_empty()
         })
     }
 
@@ -235,7 +245,7 @@ mod tests {
             let outer = json!({"session": 2, "holds": job["holds"], "job": {"identity": 0, "key": [7, encloses]}});
             let inner = json!({"session": 3, "waits": job["waits"], "job": {"identity": 0, "within": [7]}});
             let own = serde_json::from_value(json!({"daemon": 1, "sessions": [other, outer, inner]})).unwrap();
-            assert_eq!(Graph::new(&own, &[]).deadlocks().len(), count, "{encloses} {has_deadline}");
+            assert_eq!(Graph::new(&own, &[]).deadlocks(&Pools::new()).len(), count, "{encloses} {has_deadline}");
         }
     }
 

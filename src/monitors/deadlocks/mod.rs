@@ -33,7 +33,9 @@ use crate::views::remote::RemoteLocks;
 use crate::views::waits::{Party, Waits};
 use cycles::{Enclosed, called, describe, nesting, victims};
 use distrilock_engine::deadlock::{Deadlock, Queue, changed, only, stuck};
-use distrilock_engine::{Asked, Input, SessionId, Withdrawal};
+use distrilock_engine::pool::Pools;
+use distrilock_engine::{Asked, Input, Mode, SessionId, Withdrawal};
+use distrilock_protocol::name::LockName;
 use lasting::{Evidence, Lasting, Verdict};
 
 /// The detector, and what sessions say to it.
@@ -134,7 +136,10 @@ impl Deadlocks {
     fn refuse(&self) -> bool {
         let mut before = self.locks.shards.queues(|_| {});
         let enclosed = self.enclosed(&before);
-        let suspects = stuck(&before, &nesting(&enclosed, |_| true));
+        // Between the two readings: what is the same in both was true together with these pools.
+        let wants_pool = |queue: &&Queue| queue.waiters.iter().any(|waiter| waiter.mode == Mode::POOL);
+        let pools = self.pools(before.iter().filter(wants_pool).map(|queue| &queue.name));
+        let suspects = stuck(&before, &pools, &nesting(&enclosed, |_| true));
         if suspects.is_empty() {
             return false;
         }
@@ -146,9 +151,9 @@ impl Deadlocks {
         let moving = changed(&before, &after);
         // A time limit ends a cycle of jobs. A cycle of sessions alone is refused in spite of it.
         let mut found =
-            if limited.is_empty() { Vec::new() } else { victims(before.clone(), &Enclosed::new(), &moving) };
+            if limited.is_empty() { Vec::new() } else { victims(before.clone(), &pools, &Enclosed::new(), &moving) };
         if found.is_empty() {
-            found = victims(before, &enclosed, &(&moving | &limited));
+            found = victims(before, &pools, &enclosed, &(&moving | &limited));
         }
         // Some cycles are looked for only when there are no others.
         let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
@@ -189,7 +194,10 @@ impl Deadlocks {
         let remote = entangled().any(needs_boards).then(boards).map(|remote| (Arc::clone(&remote.waits), remote.read));
         let (boards, read) = remote.unwrap_or_default();
         let (access, identity) = (&*self.access, &|session| self.identity(session));
-        for verdict in lasting.judge(&Evidence { own: &own, boards: &boards, read, now_ms, access, identity }) {
+        let parties = boards.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
+        let for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
+        let pools = &self.pools(for_pools.map(|wait| &wait.lock));
+        for verdict in lasting.judge(&Evidence { own: &own, boards: &boards, pools, read, now_ms, access, identity }) {
             match verdict {
                 Verdict::Refuse(asked, message) => self.withdraw(asked, message),
                 Verdict::Promote(asked) => {
@@ -198,6 +206,12 @@ impl Deadlocks {
             }
         }
         entangled().next().is_some()
+    }
+
+    /// The pools among these names.
+    fn pools<'a>(&self, names: impl Iterator<Item = &'a LockName>) -> Pools {
+        let pool = |name: &LockName| Some((name.clone(), self.locks.shards.pool(name)?));
+        BTreeSet::from_iter(names).into_iter().filter_map(pool).collect()
     }
 
     fn enclosing(&self, session: SessionId) -> Vec<Enclosing> {
