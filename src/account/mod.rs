@@ -5,6 +5,7 @@
 //! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other
 //! daemons hold is as old as their boards (docs/internals/decisions/0044).
 
+mod members;
 mod obstacle;
 #[cfg(test)]
 mod tests;

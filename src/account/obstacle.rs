@@ -1,10 +1,13 @@
 //! Whether a request would be granted now, and if not, why. No sentence here contains a time, so
 //! that an unchanged lock has an unchanged account.
 
-use super::view::{Claimant, LockView};
+use super::members::{Demand, MemberSet, Members};
+use super::view::{Claimant, LockView, stops};
+use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{Labels, labels_text};
+use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::DelayWord;
-use distrilock_protocol::v1::{CauseWord, ModeWord, NameSettings, Obstacle, Pause, PoolMember};
+use distrilock_protocol::v1::{CauseWord, ModeWord, NameSettings, Obstacle, Pause};
 use distrilock_protocol::want::Mode;
 
 /// The reason if nothing that is shown is in the way.
@@ -13,12 +16,16 @@ pub(super) const UNSHOWN: &str = "held through another daemon that does not show
 /// The reason if a waiter's place is not known exactly, and nothing else is in its way.
 const TIED: &str = "a request at another daemon goes first";
 
+/// The reason if waiters that are not listed in full may keep the members that are free.
+const CROWDED: &str = "too many requests wait to tell whether one of them goes first";
+
 /// What a request wants of one lock.
 #[derive(Clone, Debug)]
 pub(crate) struct LockRequest {
     pub(crate) mode: Mode,
     /// How many slots or members.
     pub(crate) take: u32,
+    /// Its `where`, as on the wire.
     pub(crate) labels: Labels,
     pub(crate) sequence: Option<u64>,
 }
@@ -28,19 +35,27 @@ impl LockRequest {
     pub(crate) fn new(mode: Mode) -> Self {
         Self { mode, take: 1, labels: Labels::new(), sequence: None }
     }
+}
 
-    /// How many slots or members it needs; `None`: the whole lock.
-    fn need(&self) -> Option<u32> {
-        matches!(self.mode, Mode::Slots(_)).then_some(self.take)
+/// A try or a waiter, and who has sent it.
+struct Applicant<'a> {
+    request: LockRequest,
+    /// What it wants of a pool; none if a list was cut short before that.
+    kinds: Vec<Selector>,
+    identity: Option<&'a str>,
+    waits: bool,
+}
+
+impl<'a> Applicant<'a> {
+    fn new(request: LockRequest, identity: Option<&'a str>) -> Self {
+        let kinds = (request.mode == Mode::POOL).then(|| Selector::parse(request.take, &request.labels).ok());
+        Self { request, kinds: kinds.flatten().unwrap_or_default(), identity, waits: false }
     }
 
-    fn accepts(&self, member: &PoolMember) -> bool {
-        self.labels.iter().all(|(key, value)| member.labels.get(key) == Some(value))
-    }
-
-    /// Its labels after the word "member".
-    fn with_labels(&self) -> String {
-        if self.labels.is_empty() { String::new() } else { format!(" with {}", labels_text(&self.labels)) }
+    fn of_waiter(waiter: &'a Claimant) -> Self {
+        let mut applicant = Self { waits: true, ..Self::new(waiter.request(), waiter.identity.as_deref()) };
+        applicant.kinds.retain(|_| waiter.share.is_some());
+        applicant
     }
 }
 
@@ -68,10 +83,14 @@ impl LockView {
     /// Why a request that does not wait would be refused now; `None` if it would be granted. `own`
     /// has the lock's own settings, which requests for a pool need.
     pub(crate) fn obstacle_for(&self, request: &LockRequest, own: Option<&NameSettings>) -> Option<Obstacle> {
-        let mut queue = Queue::new(self, own);
-        // Such a request passes the waiters of other daemons.
-        self.waiters.iter().filter(|waiter| waiter.node.is_none()).for_each(|waiter| queue.push(&waiter.request()));
-        queue.obstacle(request)
+        let (waiters, attempt) = self.applicants(request.clone());
+        Queue::new(self, own, &waiters, &attempt).obstacle_of_try(&waiters, &attempt)
+    }
+
+    /// The waiters, and a try of whoever has asked.
+    fn applicants(&self, request: LockRequest) -> (Vec<Applicant<'_>>, Applicant<'_>) {
+        let waiters = self.waiters.iter().map(Applicant::of_waiter).collect();
+        (waiters, Applicant::new(request, self.settings.allowed_as.as_deref()))
     }
 
     /// The request that listings explain: for one slot or member of a pool, or for the whole lock.
@@ -81,22 +100,24 @@ impl LockView {
 
     /// Records what is in the way of the usual request, and of each waiter.
     pub(crate) fn explain(&mut self, own: Option<&NameSettings>) {
-        self.obstacle = self.obstacle_for(&self.usual_request(), own).map(Box::new);
-        if self.waiters.is_empty() {
-            return;
-        }
+        let (waiters, attempt) = self.applicants(self.usual_request());
+        let mut queue = Queue::new(self, own, &waiters, &attempt);
+        let of_try = queue.obstacle_of_try(&waiters, &attempt);
         let mut order = Vec::from_iter(0..self.waiters.len());
         order.sort_by_key(|index| self.waiters[*index].place.unwrap_or(usize::MAX));
-        let (mut queue, mut obstacles) = (Queue::new(self, own), Vec::new());
+        queue.clear();
+        let mut obstacles = Vec::new();
         for index in order {
-            let request = self.waiters[index].request();
+            let (waiter, demand) = (&waiters[index], queue.members.demand(&waiters[index].kinds));
+            queue.is_partial |= self.waiters[index].place.is_some_and(|place| place > obstacles.len() + 1);
             // A waiter is past the other refusals, which are about one client or one daemon.
             let storage = self.refusal.as_deref().filter(|refusal| refusal.cause == CauseWord::Storage);
-            let obstacle = storage.cloned().or_else(|| queue.obstacle_of_lock(&request));
+            let obstacle = storage.cloned().or_else(|| queue.obstacle_of_lock(waiter, &demand));
             let tie = self.waiters[index].place_max.map(|_| Obstacle::new(CauseWord::Queue, TIED));
             obstacles.push((index, obstacle.or_else(|| queue.delay()).or(tie).unwrap_or_else(unshown)));
-            queue.push(&request);
+            queue.push(waiter, &demand);
         }
+        self.obstacle = of_try.map(Box::new);
         for (index, obstacle) in obstacles {
             self.waiters[index].obstacle = Some(obstacle.into());
         }
@@ -108,65 +129,88 @@ struct Queue<'a> {
     lock: &'a LockView,
     /// The size of a pool that has one.
     size: Option<u32>,
-    members: Vec<MemberState<'a>>,
-    /// The [need](LockRequest::need) of each request.
+    members: Members<'a>,
+    /// The members that are known to be held.
+    in_use: MemberSet,
+    /// How many slots or members each request needs; `None`: the whole lock.
     ahead: Vec<Option<u32>>,
-}
-
-struct MemberState<'a> {
-    member: &'a PoolMember,
-    pause: Option<&'a Pause>,
-    is_in_use: bool,
-    /// The first request in the queue that could use it.
-    awaited_by: Option<usize>,
+    /// For each request: the members that it keeps, together with those before it.
+    awaited: Vec<MemberSet>,
+    /// Whether further requests are ahead, and nobody says which members they want.
+    is_partial: bool,
 }
 
 impl<'a> Queue<'a> {
-    fn new(lock: &'a LockView, own: Option<&'a NameSettings>) -> Self {
-        let in_use = lock.pool.as_ref().map_or(&[][..], |pool| &pool.members_in_use);
-        let state = |member: &'a PoolMember| MemberState {
-            member,
-            pause: own.and_then(|own| own.member_pause(&member.name)),
-            is_in_use: in_use.binary_search(&member.name).is_ok(),
-            awaited_by: None,
-        };
-        let members = own.into_iter().flat_map(|own| &own.members).map(state).collect();
-        Self { lock, size: own.and_then(|own| own.size), members, ahead: Vec::new() }
+    /// An empty queue that is prepared for these requests.
+    fn new(
+        lock: &'a LockView,
+        own: Option<&'a NameSettings>,
+        waiters: &'a [Applicant<'a>],
+        attempt: &'a Applicant<'a>,
+    ) -> Self {
+        let of_pool = || waiters.iter().chain([attempt]).filter(|it| !it.kinds.is_empty());
+        let members = Members::new(own, of_pool().flat_map(|it| &it.kinds), of_pool().filter_map(|it| it.identity));
+        let in_use = members.named(lock.pool.as_ref().map_or(&[][..], |pool| &pool.members_in_use));
+        let size = own.and_then(|own| own.size);
+        Self { lock, size, members, in_use, ahead: Vec::new(), awaited: Vec::new(), is_partial: false }
     }
 
-    /// Adds a waiter. One that needs a paused member is in nobody's way.
-    fn push(&mut self, request: &LockRequest) {
-        if !self.needs_paused(request) {
-            let wanted = self.members.iter_mut().filter(|it| it.awaited_by.is_none() && request.accepts(it.member));
-            wanted.for_each(|state| state.awaited_by = Some(self.ahead.len()));
-            self.ahead.push(request.need());
+    fn clear(&mut self) {
+        (self.ahead, self.awaited, self.is_partial) = (Vec::new(), Vec::new(), false);
+    }
+
+    /// Adds a waiter. One that a pause stops, or that its pool cannot serve, is in nobody's way.
+    fn push(&mut self, waiter: &Applicant<'_>, demand: &Demand<'_>) {
+        let (request, is_paused) = (&waiter.request, self.lock.pause_for(waiter.identity).is_some());
+        if is_paused || self.misfit(request, demand).is_some() || self.needs_paused(waiter, demand) {
+            return;
         }
+        let keeps = match request.mode {
+            Mode::POOL => demand.matching.and(&self.members.in_service(waiter.identity)),
+            _ => self.members.all.clone(),
+        };
+        self.is_partial |= request.mode == Mode::POOL && waiter.kinds.is_empty();
+        self.awaited.push(keeps.or(self.awaited.last().unwrap_or(&keeps)));
+        self.ahead.push(matches!(request.mode, Mode::Slots(_)).then_some(request.take));
     }
 
-    fn obstacle(&self, request: &LockRequest) -> Option<Obstacle> {
-        self.lock.refusal.as_deref().cloned().or_else(|| self.obstacle_of_lock(request))
+    /// Queues the waiters that a try does not pass, and returns what is in its way.
+    fn obstacle_of_try(&mut self, waiters: &'a [Applicant<'a>], attempt: &'a Applicant<'a>) -> Option<Obstacle> {
+        let lock = self.lock;
+        for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
+            // At other daemons, only those count that tries could starve.
+            let is_large = waiter.request.mode == Mode::POOL && waiter.request.take > 1;
+            if listed.node.is_none() || is_large && attempt.request.mode == Mode::POOL {
+                self.push(waiter, &self.members.demand(&waiter.kinds));
+            }
+        }
+        self.is_partial |= waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len();
+        let of_lock = || self.obstacle_of_lock(attempt, &self.members.demand(&attempt.kinds));
+        lock.refusal.as_deref().cloned().or_else(of_lock)
     }
 
     /// The first cause that applies, in the order in which the daemon checks them.
-    fn obstacle_of_lock(&self, request: &LockRequest) -> Option<Obstacle> {
-        if let Some(pause) = self.lock.pause() {
+    fn obstacle_of_lock(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let request = &applicant.request;
+        if let Some(pause) = self.lock.pause_for(applicant.identity) {
             return Some(Obstacle::new(CauseWord::Paused, pause.to_string()));
         }
-        if let Some(why) = self.mismatch(request) {
+        if let Some(why) = self.mismatch(applicant, demand) {
             return Some(Obstacle::new(CauseWord::Mismatch, why));
         }
         if let Some(why) = self.outdated(request) {
             return Some(Obstacle::new(CauseWord::Outdated, why));
         }
-        if self.needs_paused(request) {
-            return self.lack_of_members(request).map(|lack| Obstacle::new(CauseWord::MemberPaused, lack.why));
+        if self.needs_paused(applicant, demand) {
+            let why = self.lack_among(&self.members.in_service(applicant.identity), applicant, demand)?;
+            return Some(Obstacle::new(CauseWord::MemberPaused, why));
         }
         // Nobody knows which slots a dead daemon had.
         let has_crashed = self.lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);
         if has_crashed && matches!(request.mode, Mode::Slots(_)) {
             return self.delay();
         }
-        let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(request))?;
+        let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(applicant, demand))?;
         // Of several holders, only one may be in the delay.
         Some(self.delay().filter(|_| self.lock.holders.len() < 2).unwrap_or(in_use))
     }
@@ -176,28 +220,32 @@ impl<'a> Queue<'a> {
         Some(Obstacle::new(CauseWord::Delay, format!("in a lock delay: {}", delay.reason())))
     }
 
-    fn matching(&self, request: &LockRequest) -> impl Iterator<Item = &MemberState<'a>> {
-        self.members.iter().filter(|state| request.accepts(state.member))
-    }
-
     /// Whether the request could not be granted even if all holders released their members.
-    fn needs_paused(&self, request: &LockRequest) -> bool {
-        let mut in_service = self.matching(request).filter(|state| state.pause.is_none());
-        request.mode == Mode::POOL
-            && !self.members.is_empty()
-            && in_service.nth((request.take as usize).saturating_sub(1)).is_none()
+    fn needs_paused(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> bool {
+        self.members.count() > 0 && demand.shortage(&self.members.in_service(applicant.identity), 0).is_some()
     }
 
-    fn mismatch(&self, request: &LockRequest) -> Option<String> {
-        if request.mode == Mode::POOL {
-            let (take, with) = (request.take as usize, request.with_labels());
-            let size = self.size.filter(|_| request.labels.is_empty());
-            let found = size.map_or_else(|| self.matching(request).take(take).count(), |size| size as usize);
-            if self.size.is_none() && self.members.is_empty() {
-                return Some("it is not a pool".to_owned());
-            } else if found < take {
-                return Some(format!("the pool has {found}{with}, and the request needs {take}"));
+    /// Why the pool could not serve a request even if nothing were held or paused.
+    fn misfit(&self, request: &LockRequest, demand: &Demand<'_>) -> Option<String> {
+        let (found, with, needed) = match self.size {
+            _ if request.mode != Mode::POOL => return None,
+            Some(size) if request.labels.is_empty() => (size, String::new(), request.take),
+            Some(_) => (0, format!(" with {}", labels_text(&request.labels)), request.take),
+            None if self.members.count() == 0 => return Some("it is not a pool".to_owned()),
+            None => {
+                let short = demand.shortage(&self.members.all, 0)?;
+                (count(short.matching.count()), short.with(), count(short.needed))
             }
+        };
+        (found < needed).then(|| format!("the pool has {found}{with}, and the request needs {needed}"))
+    }
+
+    fn mismatch(&self, Applicant { request, waits, .. }: &Applicant<'_>, demand: &Demand<'_>) -> Option<String> {
+        let misfit = self.misfit(request, demand);
+        if *waits && request.mode == Mode::POOL {
+            return misfit.map(|why| why + "; it is refused unless that changes soon");
+        } else if misfit.is_some() {
+            return misfit;
         }
         let held = self.lock.holders.iter().map(Claimant::lock_mode).find(|held| held.disagrees_with(request.mode))?;
         Some(disagreement(held, request.mode))
@@ -231,10 +279,11 @@ impl<'a> Queue<'a> {
     }
 
     /// Why a request that could join the holders does not: too little is free, or others go first.
-    fn lack_of_room(&self, request: &LockRequest) -> Option<Obstacle> {
+    fn lack_of_room(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let request = &applicant.request;
         let why = match (request.mode, self.size) {
             (Mode::POOL, Some(size)) => return self.lack_of_slots(request.take, size, self.pool_in_use()),
-            (Mode::POOL, None) => return self.lack_of_members(request),
+            (Mode::POOL, None) => return self.lack_of_members(applicant, demand),
             (Mode::Slots(of), _) => return self.lack_of_slots(request.take, of.into(), count(self.lock.slots_taken())),
             _ if self.ahead.is_empty() => return None,
             _ if self.lock.holders.is_empty() => "an earlier request goes first",
@@ -264,26 +313,47 @@ impl<'a> Queue<'a> {
         Some(Obstacle::new(CauseWord::Queue, why))
     }
 
-    fn lack_of_members(&self, request: &LockRequest) -> Option<Obstacle> {
-        let free: Vec<_> = self.matching(request).filter(|it| !it.is_in_use && it.pause.is_none()).collect();
-        let (take, with) = (request.take, request.with_labels());
-        let found = count(free.len().saturating_sub(self.lock.unnamed_in_use()));
-        if found < take && take <= count(free.len()) && !request.labels.is_empty() {
-            return Some(Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free"));
+    /// Says which kinds are lacking among the `available` members, and which of them are paused.
+    fn lack_among(&self, available: &MemberSet, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<String> {
+        let short = demand.shortage(available, 0)?;
+        let lack = match (short.matching.and(available).without(&self.in_use).count(), &short.which) {
+            (0, None) => "no member is free".to_owned(),
+            (0, Some(which)) => format!("no free member has {which}"),
+            (found, _) => format!("{}{}, but it needs {}", self.at_most(), short.are_free(found), short.needed),
+        };
+        let paused = short.matching.without(&self.members.in_service(applicant.identity));
+        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| stops(pause, applicant.identity));
+        Some(lack + &paused_members(first, 1) + &more_paused(paused.count().saturating_sub(1)))
+    }
+
+    /// What goes before a number of members that are not known to be held.
+    fn at_most(&self) -> &'static str {
+        if self.lock.unnamed_in_use() > 0 { "at most " } else { "" }
+    }
+
+    fn lack_of_members(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let free = self.members.in_service(applicant.identity).without(&self.in_use);
+        if let Some(why) = self.lack_among(&free, applicant, demand) {
+            return Some(Obstacle::new(CauseWord::Full, why));
         }
-        let are_free =
-            if found == 1 { format!("1 member{with} is free") } else { format!("{found} members{with} are free") };
-        if found < take {
-            let lack = match found {
-                0 if request.labels.is_empty() => "no member is free".to_owned(),
-                0 => format!("no free member has {}", labels_text(&request.labels)),
-                _ => format!("{are_free}, but it needs {take}"),
-            };
-            let paused = paused_members(self.matching(request).filter_map(|state| state.pause), 1);
-            return Some(Obstacle::new(CauseWord::Full, lack + &paused));
+        let (size, unnamed, take) = (self.members.count(), self.lock.unnamed_in_use(), applicant.request.take);
+        if count((size - self.in_use.count()).saturating_sub(unnamed)) < take {
+            let why = format!("the pool has {size} members, with {} in use, and it needs {take}", self.pool_in_use());
+            return Some(Obstacle::new(CauseWord::Full, why));
         }
-        let awaited = || free.iter().filter_map(|state| state.awaited_by);
-        let why = match self.ahead[awaited().min().filter(|_| found.saturating_sub(count(awaited().count())) < take)?] {
+        let left = self.awaited.last().map_or_else(|| free.clone(), |awaited| free.without(awaited));
+        let unknown = Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free");
+        let short = match demand.shortage(&left, 0) {
+            Some(short) if demand.shortage(&free, unnamed).is_none() => short,
+            _ if demand.shortage(&left, unnamed).is_some() => return Some(unknown),
+            _ => {
+                let is_unknown = self.is_partial || applicant.kinds.is_empty();
+                return is_unknown.then(|| Obstacle::new(CauseWord::Elsewhere, CROWDED));
+            }
+        };
+        let free = free.and(&short.matching);
+        let are_free = format!("{}{}", self.at_most(), short.are_free(free.count()));
+        let why = match self.ahead.get(self.awaited.partition_point(|awaited| awaited.and(&free).count() == 0))? {
             Some(1) => format!("{are_free}, but an earlier request goes first"),
             Some(need) => format!("{are_free}, but an earlier request needs {need}"),
             None => format!("{are_free}, but an earlier request needs the whole pool"),
@@ -297,10 +367,11 @@ pub(crate) fn paused_members<'a>(pauses: impl Iterator<Item = &'a Pause>, named_
     let mut paused: Vec<_> = pauses.filter_map(|pause| Some((pause.member.as_ref()?, pause))).collect();
     paused.dedup_by_key(|(member, _)| *member);
     let named: String = paused.iter().take(named_max).map(|(member, pause)| format!("; {member} is {pause}")).collect();
-    match paused.len().saturating_sub(named_max) {
-        0 => named,
-        more => format!("{named} (and {more} more paused)"),
-    }
+    named + &more_paused(paused.len().saturating_sub(named_max))
+}
+
+fn more_paused(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(" (and {count} more paused)") }
 }
 
 /// Names both sides of a mismatch.

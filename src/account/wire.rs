@@ -128,6 +128,12 @@ impl LockView {
         // Most locks are simply held, which their other fields say.
         wire.obstacle
             .take_if(|it| wire.settings.is_none() && matches!(it.cause, CauseWord::Held | CauseWord::Elsewhere));
+        // Holders with long lists of members leave room for the reasons of the first waiters.
+        let holders = wire.details.iter().take_while(|detail| detail.why.is_none()).count();
+        let reasons = wire.details.split_off(holders);
+        let room = reasons.iter().map(Detail::bytes).sum::<usize>().min(LIST_DETAILS_BYTES_MAX / 2);
+        keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX - room, Detail::bytes);
+        wire.details.extend(reasons);
         keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX, Detail::bytes);
         if let Some(pool) = &mut wire.pool {
             keep_within(&mut pool.members_in_use, LIST_MEMBERS_BYTES_MAX, |name| name.len() + 3);

@@ -18,7 +18,7 @@ impl Session {
             (other.contender, other.delay) = (false, elsewhere.delay(name));
             // The file says whether anybody else holds the lock; a board may be a second old.
             if !view.contender && view.holders.first().is_none_or(|holder| holder.mode() == Mode::Exclusive) {
-                (other.holders, other.pool, other.delay) = (Vec::new(), None, None);
+                (other.holders, other.holders_total, other.pool, other.delay) = (Vec::new(), None, None, None);
             }
         }
         let mut lock = known_of(&self.shared.locks, name, Some(view), other, elsewhere.queue(name));
@@ -30,6 +30,7 @@ impl Session {
         lock.alias_of = None;
         if !all {
             lock.holders.truncate(view.holders.len());
+            lock.holders_total = (view.holders_total > view.holders.len()).then_some(view.holders_total);
             (lock.waiters_on_other_hosts, lock.last_known) = (0, Vec::new());
         }
         lock.into_reply().map(|listed| {
@@ -53,7 +54,8 @@ impl Session {
 
     /// The conditions that a request of this session for a lock would meet.
     pub(super) fn conditions_for(&self, lock: &LockName) -> Conditions {
-        let mut conditions = Conditions::now(&self.shared.locks);
+        let asker = self.shared.access.verified_name(&self.mailbox.identity());
+        let mut conditions = Conditions::now(&self.shared.locks).asked_by(asker);
         if let Some((_, why)) = self.wrong_host(lock).filter(|_| !self.shared.locks.is_draining()) {
             conditions.refusal = Some(Obstacle::new(CauseWord::WrongHost, why));
         }

@@ -22,6 +22,8 @@ pub(crate) struct Conditions {
     table: Arc<SettingsTable>,
     /// Why every request is refused.
     pub(crate) refusal: Option<Obstacle>,
+    /// The verified identity of the one client that they are for.
+    asker: Option<String>,
 }
 
 impl Conditions {
@@ -33,7 +35,12 @@ impl Conditions {
             true => Some(Obstacle::new(CauseWord::Closing, DRAINING)),
             false => fault.map(|fault| Obstacle::new(CauseWord::Storage, fault)),
         };
-        Self { table, refusal }
+        Self { table, refusal, asker: None }
+    }
+
+    /// Lets an identity pass the pauses that allow it.
+    pub(crate) fn asked_by(self, asker: Option<String>) -> Self {
+        Self { asker, ..self }
     }
 
     /// A lock's own settings.
@@ -51,8 +58,14 @@ impl Conditions {
 
     /// Adds them to a lock.
     pub(crate) fn apply(&self, lock: &mut LockView, name: &LockName) {
-        let (own, whole) = (self.own(name), self.table.pauses_of(name));
+        let (own, mut whole) = (self.own(name), self.table.pauses_of(name));
         let of_members = own.into_iter().flat_map(|own| &own.pauses).filter(|pause| pause.member.is_some());
+        let is_allowed = |who: &&String| {
+            whole.iter().chain(own.into_iter().flat_map(|own| &own.pauses)).any(|it| it.allow.contains(who))
+        };
+        lock.settings.allowed_as = self.asker.as_ref().filter(is_allowed).cloned();
+        // A list that is cut short has to keep a pause that stops the asker.
+        whole.sort_by_key(|pause| !lock.is_stopped_by(pause));
         let (settings, text_bytes) = (&mut lock.settings, |text: &String| text.len() + 3);
         settings.pauses = first_few(whole.iter().chain(of_members), &mut settings.more, |pause| {
             serde_json::to_vec(pause).map_or(0, |text| text.len())
@@ -66,7 +79,13 @@ impl Conditions {
     /// Adds them to a lock, and then what is in the way of its requests.
     pub(crate) fn explain(&self, lock: &mut LockView, name: &LockName) {
         self.apply(lock, name);
+        // A pause for which the reply has no room may be the one that stops a waiter.
+        let shown =
+            lock.settings.more.then(|| std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name)));
         lock.explain(self.own(name));
+        if let Some(shown) = shown {
+            lock.settings.pauses = shown;
+        }
     }
 }
 

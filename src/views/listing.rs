@@ -120,7 +120,8 @@ pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Opti
     uses.into_iter().for_each(|used| total.get_or_insert_default().add(used));
     let mut total = total?;
     let listed = total.members_in_use.len();
-    total.members_in_use.sort_unstable();
+    // This sort merges the parts that are in order already.
+    total.members_in_use.sort();
     total.members_in_use.dedup();
     // A board may still show a member that has passed on to another daemon.
     let twice = u32::try_from(listed - total.members_in_use.len()).unwrap_or(u32::MAX);
@@ -214,11 +215,17 @@ pub(crate) fn joined(here: LockView, other: LockView) -> LockView {
     let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref().filter(|_| !is_alone)));
     let (waiting, listed) =
         (here.waiter_count().saturating_add(other.waiter_count()), here.waiters.len() + other.waiters.len());
+    let shares_pool = other.mode == Some(ModeWord::POOL.into()) && (here.mode.is_none() || here.mode == other.mode);
+    let holders_total = match here.holders_total.or(other.holders_total) {
+        Some(_) if shares_pool => Some(here.holder_count().saturating_add(other.holder_count())),
+        _ => here.holders_total,
+    };
     let is_held_here = !here.holders.is_empty();
     let shares = here.mode.clone().filter(|mode| *mode != ModeWord::Exclusive);
     let others = other.holders.into_iter().filter(|holder| !is_held_here || shares.as_ref() == Some(&holder.mode));
     LockView {
         holders: here.holders.into_iter().chain(others).collect(),
+        holders_total,
         waiters: here.waiters.into_iter().chain(other.waiters).collect(),
         waiters_total: (waiting > listed).then_some(waiting),
         waiters_on_other_hosts: other.waiters_on_other_hosts,

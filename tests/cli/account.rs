@@ -63,10 +63,14 @@ impl World {
             }
             Kind::Plain => (json!({"mode": "shared"}), "--shared".to_owned()),
             Kind::Slots => (json!({"slots": 2}), "--slots 2".to_owned()),
-            Kind::Members if self.one_in(2) => (
-                json!({"mode": "pool", "take": take, "where": {"board": board}}),
-                format!("--take {take} --where board={board}"),
-            ),
+            Kind::Members if self.one_in(2) => {
+                let (conditions, option) = match name.name.bytes().last().unwrap_or_default() % 4 {
+                    0 => (json!({"@except": format!("{board}1")}), format!("--except {board}1")),
+                    1 => (json!({"@member": format!("a1,b1,{board}2")}), format!("--member a1,b1,{board}2")),
+                    _ => (json!({"board": board}), format!("--where board={board}")),
+                };
+                (json!({"mode": "pool", "take": take, "where": conditions}), format!("--take {take} {option}"))
+            }
             Kind::Size | Kind::Members => (json!({"mode": "pool", "take": take}), format!("--take {take}")),
         };
         (request["op"], request["lock"]) = (json!("acquire"), json!(name.name));
@@ -98,6 +102,9 @@ impl World {
             let (mut session, (mut request, _)) = (V1::connect(&self.server()), self.request(name));
             if self.one_in(6) {
                 request = json!({"op": "acquire", "lock": lock});
+            }
+            if name.kind == Kind::Members && request["take"] == 3 && request["where"].is_null() {
+                request["where"] = json!({"1/@take": "2", "1/@except": "b2", "2/@take": "1", "2/board": "a"});
             }
             request["wait_ms"] = Value::Null;
             session.send(&request);

@@ -1,6 +1,7 @@
 //! What a session wants of a pool, or has of it. A pool is a lock whose size or members come from
 //! the settings of its name, and not from the requests.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub type Labels = BTreeMap<String, String>;
 
 /// A member of a pool, as it was when it was granted.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Member {
     /// Its name.
@@ -33,6 +34,19 @@ impl Member {
     pub fn matches(&self, wanted: &Labels) -> bool {
         wanted.iter().all(|(key, value)| self.labels.get(key) == Some(value))
     }
+}
+
+/// Compares names as people do, with `rig2` before `rig10`.
+#[must_use]
+pub fn natural_order(one: &str, other: &str) -> Ordering {
+    /// Each byte alone, except that a number is its length and then its digits.
+    fn parts(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
+        name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|part| {
+            let digits = &part[part.iter().take_while(|byte| **byte == b'0').count()..];
+            (if part[0].is_ascii_digit() { b'0' } else { part[0] }, digits.len(), digits)
+        })
+    }
+    parts(one).cmp(parts(other)).then_with(|| one.cmp(other))
 }
 
 /// A request's `where` for people: `board=rpi4 and ram=8`.
@@ -63,7 +77,7 @@ impl Take {
 }
 
 /// A session's part of a pool. Until it is granted, it has neither ranges nor members.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Share {
     /// How many slots or members.
@@ -103,16 +117,20 @@ pub struct PoolUse {
     /// has shrunk.
     #[serde(default)]
     pub in_use: u32,
-    /// The names of the members that are held.
+    /// The names of the members that are held. If it has fewer than `in_use`, others may be held.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members_in_use: Vec<String>,
 }
 
 impl PoolUse {
+    /// How many of its members in use one daemon names: it copies them while others wait.
+    pub const NAMED_MAX: usize = 1024;
+
     /// Counts a holder.
     pub fn add_share(&mut self, share: &Share) {
         self.in_use = self.in_use.saturating_add(share.take);
-        self.members_in_use.extend(share.members.iter().map(|member| member.name.clone()));
+        let room = Self::NAMED_MAX.saturating_sub(self.members_in_use.len());
+        self.members_in_use.extend(share.members.iter().take(room).map(|member| member.name.clone()));
     }
 
     /// Counts the holders at another daemon.

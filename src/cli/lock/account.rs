@@ -176,7 +176,8 @@ impl Membership {
             None => (pool.unnamed_in_use() > 0 || pool.is_locked() && pool.holders.is_empty())
                 .then(|| "possibly in use".into()),
         };
-        let states: Vec<String> = held.into_iter().chain(pauses.map(pause::describe)).collect();
+        let describe = |it| if pool.is_stopped_by(it) { pause::describe(it) } else { pause::describe_to_allowed(it) };
+        let states: Vec<String> = held.into_iter().chain(pauses.map(describe)).collect();
         let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };
         format!("{member} is a member of the pool {}, and is {state}", shown(&pool.lock))
     }

@@ -13,6 +13,12 @@ pub(crate) fn describe(pause: &Pause) -> String {
     format!("{pause} ({pattern}{} ago{})", age(pause), until(pause))
 }
 
+/// A reservation, for somebody who may pass it.
+pub(crate) fn describe_to_allowed(pause: &Pause) -> String {
+    let Pause { by, reason, allow, .. } = pause;
+    format!("reserved for you ({}) by {by}: {reason} ({} ago{})", allow.join(", "), age(pause), until(pause))
+}
+
 /// How long ago it began.
 pub(crate) fn age(pause: &Pause) -> String {
     duration(unix_ms().saturating_sub(pause.since_unix_ms))

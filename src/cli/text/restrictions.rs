@@ -4,12 +4,24 @@ use super::pause;
 use crate::account::{LockView, paused_members};
 use distrilock_client::CauseWord;
 
+/// How many paused members a summary names.
+const NAMED_MAX: usize = 3;
+
+/// How many pauses of a lock get a line each.
+const PAUSES_SHOWN_MAX: usize = 128;
+
 /// Each restriction, as the end of a sentence that begins with the lock's name.
 pub(crate) fn each(lock: &LockView) -> Vec<String> {
-    let pauses = lock.settings.pauses.iter().map(|paused| match &paused.member {
-        Some(member) => format!("has its member {member} {}", pause::describe(paused)),
-        None => format!("is {}", pause::describe(paused)),
+    let pauses = lock.settings.pauses.iter().take(PAUSES_SHOWN_MAX).map(|paused| {
+        let state =
+            if lock.is_stopped_by(paused) { pause::describe(paused) } else { pause::describe_to_allowed(paused) };
+        paused
+            .member
+            .as_ref()
+            .map_or_else(|| format!("is {state}"), |member| format!("has its member {member} {state}"))
     });
+    let more = lock.settings.pauses.len().saturating_sub(PAUSES_SHOWN_MAX);
+    let pauses = pauses.chain((more > 0).then(|| format!("has {more} more pauses; see: distrilock pool ls")));
     let refusal = lock.refusal.iter().map(|refusal| match refusal.cause {
         CauseWord::WrongHost => format!("is not granted to this host: {}", refusal.why),
         _ => format!("is not granted now: {}", refusal.why),
@@ -21,7 +33,13 @@ pub(crate) fn each(lock: &LockView) -> Vec<String> {
 pub(crate) fn briefly(lock: &LockView) -> String {
     let hosts = hosts(lock).map(|hosts| format!("; only for the hosts {hosts}")).unwrap_or_default();
     let refusal = lock.refusal.as_ref().map(|refusal| format!("; {}", refusal.why)).unwrap_or_default();
-    paused_members(lock.settings.pauses.iter(), 3) + &hosts + &refusal
+    let pauses = lock.settings.pauses.iter().filter(|pause| pause.member.is_some() && lock.is_stopped_by(pause));
+    // A list that is cut short does not say how many there are.
+    let paused = match lock.settings.more && pauses.clone().count() > NAMED_MAX {
+        true => paused_members(pauses.take(NAMED_MAX), NAMED_MAX) + " (and more pauses)",
+        false => paused_members(pauses, NAMED_MAX),
+    };
+    paused + &hosts + &refusal
 }
 
 /// Its list of hosts, if it has one.

@@ -13,7 +13,7 @@ use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::{delay, pools, restrictions};
-use distrilock_client::{CauseWord, Client, LockName, NameSettings, RequestError, SessionInfo};
+use distrilock_client::{CauseWord, Client, Labels, LockName, NameSettings, RequestError, SessionInfo};
 use distrilock_protocol::want::Mode;
 
 /// How many free members `who` names.
@@ -83,17 +83,17 @@ fn request(options: &PeekOptions, lock: &LockView) -> LockRequest {
     let mode = match options.slots {
         Some(slots) => Mode::Slots(slots),
         None if options.shared => Mode::Shared,
-        None if options.take.is_some() || !options.labels.is_empty() => Mode::POOL,
+        None if options.selection().is_some() => Mode::POOL,
         None => lock.usual_request().mode,
     };
-    let labels = options.labels.iter().cloned().collect();
-    LockRequest { mode, take: options.take.unwrap_or(1), labels, sequence: options.sequence }
+    let (take, labels) = options.selection().unwrap_or((1, Labels::new()));
+    LockRequest { mode, take, labels, sequence: options.sequence }
 }
 
 /// Whether the status says busy.
 fn is_taken(options: &PeekOptions, Account { lock, own }: &Account) -> bool {
     let request = request(options, lock);
-    if options.take.is_some() || !options.labels.is_empty() || options.sequence.is_some() {
+    if options.selection().is_some() || options.sequence.is_some() {
         return lock.obstacle_for(&request, own.as_ref()).is_some();
     }
     // Scripts ask about the lock itself, from any host and through any daemon.
@@ -171,6 +171,8 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
     {
         lines.push(format!("a request would not be granted now: {}", obstacle.why));
     }
+    let doubt = lock.obstacle.as_ref().filter(|it| it.cause == CauseWord::Elsewhere && !lock.has_unknown_holder());
+    lines.extend(doubt.map(|doubt| format!("a request may not be granted now: {}", doubt.why)));
     lines
 }
 
@@ -178,7 +180,8 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
 fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let used = lock.pool.as_ref()?;
     let is_known = lock.unnamed_in_use() == 0 && (used.in_use > 0 || !lock.is_locked());
-    let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && own.member_pause(name).is_none();
+    let is_paused = |name: &str| own.pauses_of(Some(name)).iter().any(|pause| lock.is_stopped_by(pause));
+    let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && !is_paused(name);
     let free: Vec<&str> = own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
     let (named, others) = free.split_at(free.len().min(MEMBERS_NAMED_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
@@ -228,6 +231,8 @@ mod tests {
             slots: None,
             take: None,
             labels: Vec::new(),
+            members: Vec::new(),
+            except: Vec::new(),
             sequence: None,
             json: false,
             names,

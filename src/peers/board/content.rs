@@ -3,16 +3,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::account::{Claimant, LockView, PoolShare};
-use crate::limits::{BOARD_BYTES_MAX, BOARD_LATE_MS, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX};
+use crate::limits::{BOARD_BYTES_MAX, BOARD_LATE_MS, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX, LIST_BYTES_ENOUGH};
 use crate::storage::board_file::BoardContent;
 use crate::views::listing::shortened;
 use crate::views::shard_cache::CachedLock;
 use crate::views::waits::Waits;
 use distrilock_protocol::limits::{
     ENCLOSING_MAX, HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_NAME_BYTES_MAX, HELLO_NOTE_BYTES_MAX,
-    HELLO_USER_BYTES_MAX, LIST_SESSIONS_MAX, SLOTS_MAX, WHERE_BYTES_MAX,
+    HELLO_USER_BYTES_MAX, LIST_SESSIONS_MAX, MEMBER_BYTES_MAX, SLOTS_MAX, WHERE_BYTES_MAX,
 };
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::PoolUse;
 use distrilock_protocol::v1::{DelayWord, LockSettings, ModeWord};
 
 /// The longest text of a session's number.
@@ -79,7 +80,7 @@ pub(super) struct Board {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LockText {
     whole: Box<[u8]>,
-    /// With only the first waiters, if its queue is long.
+    /// With only the first waiters and members, if it has many.
     cut: Option<Box<[u8]>>,
     pub(super) has_waiters: bool,
 }
@@ -88,14 +89,16 @@ impl CachedLock for LockText {
     fn cached(lock: LockView, _: &[Self]) -> Self {
         let mut lock = LockView { obstacle: None, ..lock }.into_wire();
         let text = |lock: &_| Box::from(&json_of(lock)[..]);
-        if lock.waiters.len() <= BOARD_SESSIONS_MAX {
-            return Self { whole: text(&lock), cut: None, has_waiters: !lock.waiters.is_empty() };
-        }
+        let (has_waiters, is_long) = (!lock.waiters.is_empty(), lock.waiters.len() > BOARD_SESSIONS_MAX);
         // Readers that keep only the first waiters count the others by this.
-        lock.waiters_total = lock.waiters_total.or(Some(lock.waiters.len()));
-        let whole = text(&lock);
-        lock.waiters.truncate(BOARD_SESSIONS_MAX);
-        Self { whole, cut: Some(text(&lock)), has_waiters: true }
+        lock.waiters_total = lock.waiters_total.or(is_long.then_some(lock.waiters.len()));
+        let whole: Box<[u8]> = text(&lock);
+        let cut = (is_long || whole.len() > LIST_BYTES_ENOUGH).then(|| {
+            let mut lock = LockView { obstacle: None, ..LockView::from(lock) };
+            lock.waiters.truncate(BOARD_SESSIONS_MAX);
+            json_of(&lock.into_reply()).into()
+        });
+        Self { whole, cut, has_waiters }
     }
 }
 
@@ -201,8 +204,8 @@ fn is_known(mode: &ModeWord) -> bool {
 }
 
 fn tidy_members(members: &mut Vec<String>) {
-    members.retain(|name| LockName::parse(name.as_bytes()).is_ok());
-    members.truncate(SLOTS_MAX.into());
+    members.retain(|name| (1..=MEMBER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control));
+    members.truncate(PoolUse::NAMED_MAX);
 }
 
 fn tidy_share(share: &mut PoolShare) {

@@ -15,7 +15,7 @@ use crate::views::remote::RemoteLocks;
 use crate::views::waits::RemoteWaits;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{DelayWord, LockDelay};
+use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord};
 use distrilock_protocol::want::rank;
 
 impl RemoteLocks {
@@ -114,8 +114,7 @@ impl ReadContext<'_> {
 
     fn waits(&self, found: &FoundBoard<Board>) -> Option<RemoteWaits> {
         let Board { node, now_ms, waits, .. } = &*found.board;
-        let behind_ms = 0_i64.saturating_add_unsigned(self.begun_ms).saturating_sub_unsigned(found.age_ms);
-        let behind_ms = behind_ms.saturating_sub_unsigned(*now_ms);
+        let behind_ms = self.written_ms(found).saturating_sub_unsigned(*now_ms);
         let shown = || RemoteWaits { node: node.clone(), written_ms: *now_ms, behind_ms, waits: waits.clone() };
         (found.runs && !waits.is_empty()).then(shown)
     }
@@ -138,6 +137,9 @@ impl ReadContext<'_> {
             list.extend(holders.take(most - list.len()).map(|holder| self.seen(found, holder)));
         }
         all.mode = all.holders.first().map(|holder| holder.mode.clone());
+        let of_pool = shown.iter().filter(|(found, lock)| found.runs && lock.pool.is_some());
+        let total = of_pool.map(|(_, lock)| lock.holder_count()).fold(0, usize::saturating_add);
+        all.holders_total = (all.mode == Some(ModeWord::POOL.into()) && total > all.holders.len()).then_some(total);
     }
 
     /// When a board was written, on this process's clock: as the queue converts times, so that both

@@ -217,13 +217,14 @@ async fn pools(shared: &Shared) -> Vec<Family> {
 /// When pauses began and end. Stacked pauses of one name or member are one series, from the first
 /// start to the last end. The oldest are those that may have been forgotten.
 fn pauses(shared: &Shared) -> Vec<Family> {
-    let (table, mut spans) = (shared.locks.name_settings.current(), BTreeMap::new());
-    for (name, pause) in table.iter().flat_map(|name| name.pauses.iter().map(|pause| (&name.name, pause))) {
-        let (start_ms, end_ms) = spans.entry((name, &pause.member)).or_insert((u64::MAX, Some(0)));
-        *start_ms = pause.since_unix_ms.min(*start_ms);
-        *end_ms = pause.until_unix_ms.zip(*end_ms).map(|(one, other)| one.max(other));
+    let (table, mut spans) = (shared.locks.name_settings.current(), Vec::new());
+    for own in table.iter() {
+        for stacked in own.pauses.chunk_by(|one, other| one.member == other.member) {
+            let start_ms = stacked.iter().map(|pause| pause.since_unix_ms).fold(u64::MAX, u64::min);
+            // The one that ends last comes first.
+            spans.push(((&own.name, &stacked[0].member), (start_ms, stacked[0].until_unix_ms)));
+        }
     }
-    let mut spans: Vec<_> = spans.into_iter().collect();
     spans.sort_by_key(|(_, (start_ms, _))| *start_ms);
     let (mut starts, mut ends) = (Vec::new(), Vec::new());
     for ((name, member), (start_ms, end_ms)) in spans.into_iter().take(METRIC_NAMES_MAX) {

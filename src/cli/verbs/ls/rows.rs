@@ -79,6 +79,8 @@ fn add_settings(lock: &LockView, name: &str, rows: &mut Vec<Row>) {
     };
     for paused in &lock.settings.pauses {
         let state = paused.member.as_ref().map_or_else(|| "paused".to_owned(), |member| format!("{member} paused"));
+        let state =
+            if paused.allow.is_empty() { state } else { format!("{state} except for {}", paused.allow.join(",")) };
         add(&state, &pause::age(paused), &paused.by, &format!("{}{}", paused.reason, pause::until(paused)));
     }
     restrictions::hosts(lock).into_iter().for_each(|hosts| add("only on hosts", "", "", &hosts));

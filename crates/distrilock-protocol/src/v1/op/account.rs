@@ -34,6 +34,9 @@ pub struct LockSettings {
     /// The pauses of the whole lock, the one that ends last first; then those of its members.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<Pause>,
+    /// The identity of the session that asks about this one lock, if one of its pauses allows that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed_as: Option<String>,
     /// The hosts that may hold it; none means all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,

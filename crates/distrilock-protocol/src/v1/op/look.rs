@@ -22,7 +22,8 @@ pub struct Peeked {
     /// [`SessionInfo::node`].
     #[serde(default)]
     pub holders: Vec<SessionInfo>,
-    /// How many hold it through this daemon, if more do than are listed.
+    /// How many hold it through this daemon, if more do than are listed. Of a pool, the holders
+    /// that other daemons show count as well, if these were asked about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders_total: Option<usize>,
     /// How many wait for it at this daemon.
