@@ -70,6 +70,7 @@ pub(super) fn change(
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
     log(&changed, &old, &new, by);
+    changed.iter().for_each(|name| locks.telemetry.history.backlog.add_edit(old.get(name), new.get(*name), by));
     Ok((revision, changed.len()))
 }
 
