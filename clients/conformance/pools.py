@@ -110,8 +110,10 @@ def members_of_a_pool_are_selected(stage: Stage) -> None:
 def the_outcome_of_a_job_is_reported(stage: Stage) -> None:
     """A daemon takes the report, an older one does not know the request, and a third cannot write
     the resulting pause. Only the last is an error, and the lock stays held."""
-    stage.client.needs("report")
-    stage.hold()
+    stage.client.needs("report", "pool")
+    stage.begin()
+    stage.peer.yes(stage.acquire(mode="pool"), lock="a", mode="pool", take=1, members=[RIG1])
+    stage.client.answer("held")
     for status, error, result in (0, "", "reported"), (3, "unknown_op", "reported"), (255, "storage", "refused"):
         stage.client.tell("report", status=status)
         request = stage.peer.expect("report")

@@ -74,6 +74,9 @@ def a_large_pool_is_read_in_pieces(stage: Stage) -> None:
 
     def piece(part: int, revision: int, **fields: object) -> None:
         request = stage.peer.expect("settings")
+        if "part" not in request:  # It may begin again without.
+            stage.peer.no(request, "limit")
+            request = stage.peer.expect("settings")
         asked = [request.get(name) for name in ("lock", "part", "after")]
         assert asked == ["rig" if part else None, part, None], f"the client asks {request}"
         stage.peer.yes(request, revision=revision, names=[{"name": "rig", **fields}], parts=3, more=part == 0)
@@ -112,7 +115,8 @@ def a_large_pool_is_set_in_parts(stage: Stage) -> None:
                 break
             stage.peer.yes(request)
         assert len({change["name"] for change in changes}) == 1, "the parts of two calls are mixed"
-        assert [each["name"] for change in changes for each in change["members"]] == names, "members are missing"
+        sent = [each["name"] for change in changes for each in change.get("members", [])]
+        assert sent == names, "members are missing"
         stage.peer.yes(request, revision=1, changed=1)
     stage.client.answer("configured")
     stage.client.tell("set_members", locks=["a"], names=names)

@@ -7,7 +7,7 @@ use std::{io, thread};
 
 use distrilock_client::{Acquire, AcquireError, Client, ConnectError, Held, Replace, RequestError, ServerError, Token};
 use distrilock_client::{
-    Builder, Change, FirstAcquire, HistoryQuery, Labels, Server, Wanted, name_of_text, shown_name,
+    Builder, Change, FirstAcquire, HistoryQuery, Labels, PoolMember, Server, Wanted, name_of_text, shown_name,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -15,7 +15,8 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 const CAN: &str = "cancel close exit fence job limit many names priority replace roles run sequence several shared \
-                   slots spawn token verify watch history pool settings tasks cycles detached pipeline";
+                   slots spawn token verify watch history pool settings tasks cycles detached pipeline \
+                   changes pieces report select";
 
 /// Carries out commands until the input ends.
 #[tokio::main(flavor = "current_thread")]
@@ -93,6 +94,8 @@ impl Program {
             "settings" | "pause" | "history" => {
                 manage(self.client(), command).await.unwrap_or_else(|error| answered(Err(error), ""))
             }
+            "set_members" => answered(set_members(self.client(), command).await, "configured"),
+            "report" => answered(self.held().report(member(command, "status").expect("a status")).await, "reported"),
             "release" => answered(self.held.take().expect("a scenario acquires first").release().await, "released"),
             "close" => answered(self.client().bye().await, "closed"),
             "verify" => answered(self.held().verify().await, "held"),
@@ -178,12 +181,27 @@ fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {
     command.get(name).map(|value| T::deserialize(value).expect("a member has the protocol's type"))
 }
 
+async fn set_members(client: &Client, command: &Value) -> Result<(), RequestError> {
+    let list = |name: &str| member::<Vec<String>>(command, name).expect("names");
+    let mut calls = JoinSet::new();
+    for pool in list("locks") {
+        let (client, change) = (client.clone(), Change::members(&pool, list("names").into_iter().map(PoolMember::new)));
+        calls.spawn(async move { client.configure([change]).await.map(drop) });
+    }
+    calls.join_all().await.into_iter().collect()
+}
+
 /// Carries out a command about the settings or the history.
 async fn manage(client: &Client, command: &Value) -> Result<Value, RequestError> {
     let text = |name: &str| command[name].as_str().unwrap_or_default();
     if command["do"] == "settings" {
-        let names: Vec<_> = client.settings().await?.into_iter().map(|settings| settings.name).collect();
-        return Ok(json!({"result": "listed", "names": names}));
+        let (mut names, mut members) = (Vec::new(), Vec::new());
+        for settings in client.settings().await? {
+            names.push(settings.name);
+            members.extend(settings.members.into_iter().map(|member| member.name));
+            members.extend(settings.pauses.into_iter().filter_map(|pause| pause.member));
+        }
+        return Ok(json!({"result": "listed", "names": names, "members": members}));
     }
     if command["do"] == "pause" {
         let done = client.configure([Change::pause(text("lock"), Some(text("member")), text("reason"), None)]).await?;
@@ -192,16 +210,21 @@ async fn manage(client: &Client, command: &Value) -> Result<Value, RequestError>
     }
     let mut query = HistoryQuery::default();
     (query.age_ms, query.summary) = (member(command, "age_ms"), command["summary"] == true);
-    let (mut names, mut word) = (Vec::new(), "listed");
+    (query.by_member, query.settings) = (command["by_member"] == true, command["changes"] == true);
+    let (mut names, mut members, mut word) = (Vec::new(), Vec::new(), "listed");
     loop {
         let page = client.history(&query).await?;
         names.extend(page.events.into_iter().map(|event| event.lock));
-        names.extend(page.summaries.into_iter().map(|summary| summary.lock));
+        let summaries = page.summaries.into_iter().map(|summary| (summary.lock, summary.member));
+        for (lock, member) in summaries.chain(page.changes.into_iter().map(|change| (change.lock, change.member))) {
+            names.push(lock);
+            members.push(member);
+        }
         if !page.incomplete.is_empty() {
             word = "incomplete";
         }
         if page.next.is_none() {
-            return Ok(json!({"result": word, "names": names}));
+            return Ok(json!({"result": word, "names": names, "members": members}));
         }
         (query.age_ms, query.since_ms, query.until_ms) = (None, Some(page.since_ms), Some(page.until_ms));
         query.after = page.next;
@@ -213,10 +236,19 @@ fn granted(held: &Held) -> Value {
     json!({"result": "held", "fence": held.fence(), "slots": held.slots(), "members": held.members(), "ranges": ranges})
 }
 
-fn as_pool(wanted: Wanted, command: &Value) -> Wanted {
-    let labels: Labels = member(command, "where").unwrap_or_default();
-    let wanted = wanted.pool(member(command, "take").unwrap_or(1));
-    labels.into_iter().fold(wanted, |wanted, (key, value)| wanted.matching(key, value))
+fn as_pool(mut wanted: Wanted, command: &Value) -> Wanted {
+    let kinds: Vec<Value> = member(command, "kinds").unwrap_or_else(|| vec![command.clone()]);
+    for (index, kind) in kinds.iter().enumerate() {
+        let take = member(kind, "take").unwrap_or(1);
+        wanted = if index == 0 { wanted.pool(take) } else { wanted.plus(take) };
+        if let Some(names) = member::<Vec<String>>(kind, "members") {
+            wanted = wanted.among(names);
+        }
+        wanted = wanted.except(member::<Vec<String>>(kind, "except").unwrap_or_default());
+        let labels: Labels = member(kind, "where").unwrap_or_default();
+        wanted = labels.into_iter().fold(wanted, |wanted, (key, value)| wanted.matching(key, value));
+    }
+    wanted
 }
 
 fn with_role(name: &str, command: &Value) -> Wanted {
