@@ -426,7 +426,8 @@ impl Session {
     }
 
     fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
-        if matches!(input, Input::Advance { .. }) {
+        // Without a consent, a batch that starts over only returns to its own place.
+        if matches!(input, Input::Advance { .. }) && !self.consents.is_empty() {
             self.shared.telemetry.history.marks.inherits(name, self.id);
         }
         self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
