@@ -70,7 +70,7 @@ fn pictures() {
 
     let browser = Browser::start();
     browser.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": format!("{QUICKLY}{EARLIER}")}));
-    browser.resize(1280, 880);
+    browser.resize(1400, 900);
     browser.visit(&format!("http://{}/#open=rig", daemon.ws()));
     counts(&browser, "6 locks");
     shows(&browser, "detail", "1 request waiting");

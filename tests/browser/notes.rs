@@ -36,8 +36,9 @@ fn only_web_addresses_are_links() {
     assert_eq!(browser.value("[...document.links].map((link) => link.href).sort()"), json!(["http://ci:8080/", BUILD]));
     go(&browser, "open=lock0");
     shows(&browser, "detail .claims a", BUILD);
+    assert_eq!(browser.value("document.querySelector('.follow').href"), BUILD);
     assert!(browser.is("[...document.links].every((link) => link.rel === 'noopener noreferrer')"));
-    let ends_in_sight = "[...document.querySelectorAll('#window a, .line a')].every((link) =>
+    let ends_in_sight = "[...document.querySelectorAll('#window a, .line .short')].every((link) =>
         link.firstChild.getBoundingClientRect().right <= link.parentNode.getBoundingClientRect().right + 1)";
     eventually("the build's number is not cut off", || browser.is(ends_in_sight));
     is_content(&browser);

@@ -86,7 +86,8 @@ function aboutHolders(lock) {
   const lead = (session) => (session.mode === "pool" && lock.pool?.size > LANES_MAX ? number(session.take ?? 1) : undefined);
   const holder = (session) => () => holderLine(session, { lead: lead(session), above: holding > 1 ? [sessionActions(session)] : [], below: kickCommand(session, whom), isOpen });
   if (named?.members.length) {
-    const all = [...holders.filter(({ members }) => !members).map(holder), ...memberLines(key)];
+    const [ofAll, ofUnnamed] = [holders.filter(({ mode }) => mode !== "pool"), holders.filter(({ mode, members }) => mode === "pool" && !members)];
+    const all = [...ofAll.map(holder), ...memberLines(key), ...ofUnnamed.map(holder)];
     return part(`Members, ${inUse}`, ...lines("holders", all), ...(all.length > LINES_MAX ? [leadsToMembers(lock)] : []));
   }
   const title = holders.length && holders.every(({ reserved }) => reserved) ? "Reserved by"

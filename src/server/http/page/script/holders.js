@@ -18,8 +18,10 @@ function line(id, { lead, session, who = make("bdi", "", nameOf(session)), time,
   if (why) summary.append(make("bdi", "why", why));
   const details = make("details", "", summary, ...content);
   details.open = opened.get(id) ?? isOpen;
-  summary.onclick = ({ target }) => void (target.closest("a") || opened.set(id, !details.open));
-  return make("li", "", details);
+  summary.onclick = () => void opened.set(id, !details.open);
+  // Screen readers do not find a link inside a summary, so it stands beside it.
+  const url = addressIn(session?.note);
+  return make("li", "", details, url && Object.assign(linkTo(url, "follow", "↗"), { ariaLabel: `Open ${url.href}` }));
 }
 
 /** The slots of a holder, with those that follow each other as a range. */
@@ -48,8 +50,8 @@ function holderLine(session, { lead = slotsText(session), more = [], above = [],
   ];
   const time = seen ? make("time", "", `for ${duration(session.since_ms)}`) : since(session.since);
   const content = [...above, card(session, certain), ...below];
-  // Labels must not push a link out of sight.
-  const parts = addressIn(session.note) ? activityOf(session).toSpliced(1, 0, ...more) : [...more, ...activityOf(session)];
+  // Labels must not push an address out of sight.
+  const parts = addressIn(session.note) ? activityOf(session, shortAddress).toSpliced(1, 0, ...more) : [...more, ...activityOf(session)];
   return line(`holder ${lead} ${sessionKey(session)}`, { lead, session, time, more: [state, ...parts], content, isOpen });
 }
 
@@ -57,7 +59,7 @@ function waiterLine(session) {
   const lead = [session.place ?? "?", session.place_max].filter(Boolean).join("–");
   const take = session.take ?? 1;
   const wants = { shared: "it shared", slots: many(take, "slot"), pool: selectionText(session) }[session.mode];
-  const more = [wants && `wants ${wants}`, session.priority && `priority ${session.priority}`, ...activityOf(session)];
+  const more = [wants && `wants ${wants}`, session.priority && `priority ${session.priority}`, ...activityOf(session, shortAddress)];
   const certain = [["Session", session.session], ["Daemon", daemonName(daemonOf(session))], ["Since", clock(session.since)]];
   return line(`waiter ${sessionKey(session)}`, { lead, session, time: since(session.since), more, why: session.why ?? "the reason is not known", content: [sessionActions(session), card(session, certain)] });
 }

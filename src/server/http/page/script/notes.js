@@ -10,16 +10,24 @@ function addressIn(text) {
   }
 }
 
-/** A note as a link or as text. A `short` link is cut at the front, since a build's number is at the end. */
-function noteOf(text, kind = "") {
-  const url = addressIn(text);
-  if (!url) return text;
-  const anchor = make("a", kind, make("bdi", "", kind === "short" ? url.href.replace(/^https?:\/\/|\/$/g, "") : url.href));
-  return Object.assign(anchor, { href: url.href, title: url.href, target: "_blank", rel: "noopener noreferrer" });
+const linkTo = ({ href }, kind, text) => Object.assign(make("a", kind, make("bdi", "", text)), { href, title: href, target: "_blank", rel: "noopener noreferrer" });
+
+/** The end of an address, where a build's number is. */
+function endOfAddress({ host, pathname, search }) {
+  const parts = [host, ...(pathname + search).split("/").filter(Boolean)];
+  return (parts.length > 2 ? ["…", ...parts.slice(-2)] : parts).join("/");
 }
 
-/** What a session does, in parts for `dotted`. */
-const activityOf = (session) => [noteOf(session.note, "short"), session.command].filter((part) => part && part !== nameOf(session));
+/** A note as a link or as text. */
+const noteOf = (text, url = addressIn(text)) => (url ? linkTo(url, "", url.href) : text);
+const shortLink = (url) => linkTo(url, "short", endOfAddress(url));
+const shortAddress = (url) => make("span", "short", make("bdi", "", endOfAddress(url)));
+
+/** What a session does, in parts for `dotted`. `shorten` draws a note that is an address. */
+function activityOf(session, shorten = shortLink) {
+  const url = addressIn(session.note);
+  return [url ? shorten(url) : session.note, session.command].filter((part) => part && part !== nameOf(session));
+}
 
 /** What a session does, for a cell of the list, which has room for a link or for text. */
 const doing = (session) => (addressIn(session.note) ? { note: session.note } : activityOf(session).join(" · "));
@@ -28,7 +36,7 @@ const doing = (session) => (addressIn(session.note) ? { note: session.note } : a
 function putInCell(element, content) {
   if (element.dataset.note !== (content?.note ?? "")) {
     element.dataset.note = content?.note ?? "";
-    element.replaceChildren(...(content?.note ? [noteOf(content.note, "short")] : []));
+    element.replaceChildren(...(content?.note ? [shortLink(addressIn(content.note))] : []));
   }
   if (!content?.note) put(element, content);
 }

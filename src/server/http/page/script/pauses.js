@@ -40,8 +40,8 @@ const stackWord = (pauses) => (pauses.every(({ allow }) => allow) ? "reserved" :
 /** The words in a row for the pauses of a name or of its members. */
 function pauseFlag(key) {
   if (pausesOf(key).length) return stackWord(pausesOf(key));
-  const counts = Object.entries(settings.byName.get(key)?.memberCounts ?? {});
-  return counts.filter(([, count]) => count).map(([word, count]) => `${number(count)} ${word}`).join(", ");
+  const { paused = 0, reserved = 0 } = settings.byName.get(key)?.memberCounts ?? {};
+  return paused + reserved ? `${number(paused + reserved)} ${paused ? "paused" : "reserved"}` : "";
 }
 
 /** Shows at the top how many names, patterns and members are paused. */
