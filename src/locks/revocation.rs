@@ -52,6 +52,7 @@ impl Locks {
         let (notices, place_ms) = self.replacements.replace_by(session, request, waiting.is_some(), locks);
         // Before the older ones leave, so that nobody gets in between.
         if let Some((asked, since_ms)) = waiting.zip(place_ms) {
+            self.telemetry.history.marks.inherits(&asked.name, session);
             self.submit(&asked.name.clone(), Input::Advance { asked, since_ms }, Source::Daemon);
         }
         self.post_all(notices);

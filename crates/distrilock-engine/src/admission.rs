@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use distrilock_protocol::limits::PRIORITY_MAX;
 
-use crate::waiter::Waiter;
-
 /// What the settings of a name allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Admission {
@@ -40,7 +38,7 @@ impl Admission {
 
     /// Whether a request has to stay out. One that joins the hold of an enclosing session does not:
     /// that holder could not finish without it.
-    pub(crate) fn stops(self, waiter: &Waiter) -> bool {
-        (self == Self::Closed || self == Self::Reserved && !waiter.passes) && waiter.priority <= PRIORITY_MAX
+    pub(crate) fn stops(self, priority: i8, passes: bool) -> bool {
+        (self == Self::Closed || self == Self::Reserved && !passes) && priority <= PRIORITY_MAX
     }
 }

@@ -43,7 +43,8 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn stops(self, waiter: &Waiter) -> bool {
-        self.admission.stops(waiter) || waiter.waits && (self.yields || waiter.fence && self.fence_is_busy)
+        self.admission.stops(waiter.priority, waiter.passes)
+            || waiter.waits && (self.yields || waiter.fence && self.fence_is_busy)
     }
 }
 

@@ -27,7 +27,7 @@ impl<F> Record<F> {
         self.answer_queries(cx);
         let admission = self.admission;
         if admission.is_paused() {
-            self.refuse_tries(cx, |waiter, _| admission.stops(waiter), &Answer::BusyHere(None));
+            self.refuse_tries(cx, |waiter, _| admission.stops(waiter.priority, waiter.passes), &Answer::BusyHere(None));
         }
         if self.defers(cx.now_ms) {
             // Nothing is polled meanwhile, and the try comes at once when it is over.

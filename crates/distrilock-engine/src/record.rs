@@ -336,7 +336,8 @@ impl<F> Record<F> {
 
     /// Whether the first waiter waits for the end of a pause.
     pub(crate) fn is_paused(&self) -> bool {
-        self.admission.is_paused() && self.waiters.front().is_some_and(|head| self.admission.stops(head))
+        self.admission.is_paused()
+            && self.waiters.front().is_some_and(|head| self.admission.stops(head.priority, head.passes))
     }
 
     /// Whether the first waiter has been the first of all for long. A poll of a large pool costs

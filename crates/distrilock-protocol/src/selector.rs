@@ -12,9 +12,10 @@
 //! | `1/KEY` to `8/KEY` | one of the above, for one kind of member in a request for several kinds |
 //! | `1/@take` to `8/@take` | how many of that kind; `take` is their sum |
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::pool::Labels;
+type Labels = BTreeMap<String, String>;
 
 /// How many kinds of member one request can ask of a pool.
 pub const KINDS_MAX: usize = 8;
