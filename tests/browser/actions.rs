@@ -154,7 +154,7 @@ fn a_kick_ends_only_whom_it_names() {
     first.acquire("deploy");
     let browser = open(&daemon);
     go(&browser, "open=rig");
-    ["hung", "far"].iter().for_each(|name| shows(&browser, "detail-body", name));
+    ["hung", "far"].iter().for_each(|name| shows(&browser, "detail-body .holders", name));
     begin(&browser, "Kick the holder of c", &[]);
     shows(&browser, "act-effect", "Only the daemon on");
     assert!(browser.is("document.getElementById('act-confirm').hidden"));
