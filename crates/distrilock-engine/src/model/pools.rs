@@ -23,7 +23,7 @@ use crate::*;
 const POOL_NUMBER: u16 = 3;
 
 /// Settings in short: a size, or members separated by spaces. A member's first letter is its kind,
-/// and `-` pauses it.
+/// and `-` pauses it. They are granted in this order, or in turn after a `~`.
 type Settings = &'static str;
 
 /// What a session asks for, with the kind of member.
@@ -41,7 +41,8 @@ fn pools(settings: Settings) -> Input<FileId> {
             if text.ends_with('-') { Service::Paused(Vec::new()) } else { Service::Open },
         )
     };
-    let pool = settings.parse().map_or_else(|_| Pool::of_members(settings.split(' ').map(member), false), Pool::Size);
+    let members = settings.trim_start_matches("~ ").split(' ').map(member);
+    let pool = settings.parse().map_or_else(|_| Pool::of_members(members, !settings.starts_with('~')), Pool::Size);
     Input::Pools(Arc::new([(name(), Arc::new(pool))].into()))
 }
 
@@ -259,6 +260,8 @@ impl World {
         let elsewhere = self.daemons[1 - at].places.iter().filter(|_| is_same_file).map(|place| *place..place + 1);
         let (elsewhere, mut busy) = (elsewhere.collect::<Spans>(), Vec::new());
         let taken = plan.choose(&elsewhere, &mut |place| elsewhere.contains(place).then(|| busy.push(place)).is_none());
+        // Only the plans of waiters depend on it.
+        busy.retain(|_| plan.attempt().is_none());
         self.daemons[at].engine.input(Input::HeldElsewhere(name(), busy), &mut Vec::new());
         let Some(taken) = taken else { return CallResult::No };
         self.daemons[at].places.extend(places_of(&taken).iter().flatten());
@@ -337,7 +340,7 @@ fn pools_and_all_else() {
 /// change.
 #[test]
 fn a_queue_for_members() {
-    let daemons: Daemons = [("a b", &[&[AN_A, TWO], &[A_B, (Extent::Exclusive, None)]]), ("1", &[])];
+    let daemons: Daemons = [("~ a b", &[&[AN_A, TWO], &[A_B, (Extent::Exclusive, None)]]), ("1", &[])];
     explored(&Scope { daemons, later: (&["a- b", "b", "2"], 1), waits: true, ends: true });
 }
 
