@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::want::Mode;
 
+use super::queue::{Holder, Kept, Queue};
 use super::selections::{Kinds, Selections, size};
-use super::{Holder, Kept, Queue};
 use crate::pool::{Pool, assign};
 
 /// Pairs of a place and an index.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use distrilock_protocol::pool::{Labels, Share};
 
-use super::Holder;
+use super::queue::Holder;
 use crate::pool::{Pool, Service, assign};
 
 /// How many places of one pool a search visits: a few tenths of a second. Only a crowd of different

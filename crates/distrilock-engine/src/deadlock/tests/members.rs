@@ -1,12 +1,13 @@
 //! The search in pools with members.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use distrilock_protocol::pool::Member;
+use distrilock_protocol::pool::{Labels, Member, Share};
 use distrilock_protocol::selector::Selector;
 use proptest::collection::vec;
 
 use super::*;
+use crate::pool::{Pool, Service, assign};
 
 fn member(number: u64) -> Member {
     Member::new(number.to_string(), Labels::new())

@@ -2,10 +2,10 @@
 
 mod members;
 
+use distrilock_protocol::ids::RequestId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::pool::{Service, assign};
 
 static NO_POOLS: Pools = Pools::new();
 
