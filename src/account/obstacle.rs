@@ -337,8 +337,15 @@ impl<'a> Queue<'a> {
             return Some(Obstacle::new(CauseWord::Full, why));
         }
         let (size, unnamed, take) = (self.members.count(), self.lock.unnamed_in_use(), applicant.request.take);
-        if count((size - self.in_use.count()).saturating_sub(unnamed)) < take {
-            let why = format!("the pool has {size} members, with {} in use, and it needs {take}", self.pool_in_use());
+        let unheld = size - self.in_use.count();
+        if count(unheld.saturating_sub(unnamed)) < take {
+            let can_use_all = demand.matching.and(&free).count() == unheld;
+            let why = match unheld.saturating_sub(unnamed) {
+                0 => "no member is free".to_owned(),
+                1 if can_use_all => format!("1 member is free, but it needs {take}"),
+                found if can_use_all => format!("{found} members are free, but it needs {take}"),
+                _ => format!("the pool has {size} members, with {} in use, and it needs {take}", self.pool_in_use()),
+            };
             return Some(Obstacle::new(CauseWord::Full, why));
         }
         let left = self.awaited.last().map_or_else(|| free.clone(), |awaited| free.without(awaited));
