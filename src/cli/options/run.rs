@@ -57,6 +57,12 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "SIG", value_parser = values::signal, help_heading = OF_COMMAND)]
     pub(crate) term_signal: Option<Signal>,
 
+    /// Run as a step of Jenkins, GitLab CI or GitHub Actions. If the job is cancelled, CMD does not
+    /// start, or gets one signal and keeps the lock until it has stopped. The default note is the
+    /// build's address
+    #[arg(long, conflicts_with = "no_fork", help_heading = OF_COMMAND)]
+    pub(crate) ci: bool,
+
     /// Pass on only the first INT or TERM, for CI runners that send several. With --kill-after,
     /// kill CMD that long after the second one
     #[arg(long, help_heading = OF_COMMAND)]
@@ -182,6 +188,7 @@ impl RunOptions {
             ("--join", self.join),
             ("--skip-if-busy", self.skip_if_busy),
             ("--reenter", self.reenter),
+            ("--ci", self.ci),
         ];
         let given = senseless.into_iter().find(|(_, is_given)| *is_given);
         given.map_or(Ok(()), |(option, _)| Err(UsageError::NotInElect(option)))
