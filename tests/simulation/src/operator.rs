@@ -1,5 +1,7 @@
 //! The operator: changes pools, pauses and hosts, kicks and drains, each time at any daemon.
 
+use std::cell::Cell;
+
 use kernel::host::USERS;
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{SECOND, now_us, sleep};
@@ -143,7 +145,14 @@ fn call(node: Node, request: Value) -> Option<Value> {
 
 /// If the request succeeds, returns from when all daemons follow it.
 fn submit(node: Node, request: Value) -> Option<u64> {
+    thread_local!(static UNDER_WAY: Cell<u32> = const { Cell::new(0) });
+    UNDER_WAY.set(UNDER_WAY.get() + 1);
     let (sent_us, reply) = (now_us(), call(node, request).unwrap_or_default());
+    UNDER_WAY.set(UNDER_WAY.get() - 1);
+    if reply["error"] == "mismatch" && UNDER_WAY.get() > 0 {
+        // The other operator may have made this change, and a refusal waits for no daemon.
+        sleep(3 * SECOND);
+    }
     let is_calm = is_calm_since(sent_us);
     // `mismatch` means that there was nothing to remove or to resume.
     let is_done = reply["ok"] == true || reply["error"] == "mismatch" && is_calm;

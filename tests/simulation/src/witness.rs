@@ -276,7 +276,10 @@ impl Record {
     fn check_order(&self, other: &Self) {
         let known_after_us = if self.node != other.node && plan().is_nfs { 2 * SECOND } else { 100 * MS };
         let waited_in_line = self.request.parts.len() == 1 && self.arrived_us != NEVER;
+        // Daemons learn of a reservation at different times, and then let its owner go first.
+        let is_changing = |key| may_be(key, 0, self.asked_us) && may_be(key, 1, self.asked_us);
         let may_jump = other.context.is_nested
+            || self.node != other.node && is_changing(Key::Reserved(self.part.name, other.user))
             || other.request.replace.is_some()
             || other.request.tries()
             || other.request.priority > self.request.priority;
