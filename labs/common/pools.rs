@@ -38,7 +38,7 @@ const PROMISES: [(&str, &str, usize); 12] = [
     ("another host does not", "host1 backs up", 0),
     ("a job gets two kinds of member", "flashing PLC 1 through /dev/ttyACM0", 1),
     ("members take turns", "flashing PLC 2 through /dev/ttyACM0", 1),
-    ("the other host sees that a failing member is paused", "paused by distrilockd", 1),
+    ("the other host sees that a failing member is paused", "  paused by distrilockd: 2 jobs", 1),
     ("no lock is lost", "was lost", 0),
 ];
 
