@@ -182,8 +182,13 @@ pub(crate) struct NameOrPattern {
     pub(crate) keys: Vec<String>,
 }
 
+/// Why the first argument of `pause` or `resume` is not valid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; for a member, write its pool first")]
+struct TargetError(#[from] ValueError);
+
 /// The daemon matches a pattern with the texts and paths that names stand for, too.
-fn name_or_pattern(text: &str) -> Result<NameOrPattern, ValueError> {
+fn name_or_pattern(text: &str) -> Result<NameOrPattern, TargetError> {
     let keys = match text.strip_prefix(TEXT_PREFIX) {
         _ if !is_pattern(text) => vec![one_name(text)?],
         Some(pattern) => vec![pattern.to_owned()],

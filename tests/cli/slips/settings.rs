@@ -154,19 +154,22 @@ fn files() {
 /// Members with any name act as plain ones do, and advice quotes them.
 #[test]
 fn members_as_labs_name_them() {
-    check(["'Pixel 7'", "/dev/nvidia0"].map(|member| {
-        typed(&format!("distrilock pause {member} --reason broken"))
+    check([("'Pixel 7'", "rig ", "name:"), ("/dev/nvidia0", "", "")].map(|(member, pool, prefix)| {
+        typed(&format!("distrilock pause {pool}{member} --reason broken"))
             .given(&format!("distrilock pool set rig {member}"))
             .prints(" of rig is paused")
             .then(typed("distrilock resume rig").says("stays paused"))
             .then(advice("distrilock resume"))
             .then(typed("distrilock pool ls").never("paused"))
-            .then(typed(&format!("distrilock pool rm {member}")).says("stays in it"))
+            .then(typed(&format!("distrilock pool rm {prefix}{member}")).says("stays in it"))
             .then(advice("distrilock pool rm").prints("no size"))
     }));
     check([typed("distrilock pool set rig 'rig1 rig2'")
         .says("the name of one member")
         .then(typed("distrilock pool set rig rig3 plc:S7").says("plc:S7=true"))
+        .then(typed("distrilock pause plc:S7 --reason a").status(64).says("write its pool first"))
+        .then(typed("distrilock pause name:plc:S7 --reason a").says("only the lock"))
+        .then(advice("distrilock pause").prints("plc:S7 of rig is paused"))
         .then(typed("distrilock pool set rgi --order fixed").says("did you mean rig?"))]);
 }
 

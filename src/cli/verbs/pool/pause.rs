@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::advice::{pools_of, suggestion, warn};
+use super::advice::{member_named, pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
 use super::target::{Target, bare_name};
 use crate::base::name_pattern;
@@ -162,6 +162,11 @@ fn warn_of_name(typed: &str, all: &[NameSettings]) {
 
 /// Warns if a pattern, or a name like `rig.rig2`, seems to mean members, which it does not pause.
 fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &[NameSettings]) {
+    let text = member_named(name);
+    if let Some(pool) = pools_of(all, &text).first().filter(|_| member.is_none() && text != name) {
+        let command = Target::new(&pool.name, Some(&text)).command("pause", Some(reason));
+        return warn(&format!("only the lock {text} is paused; to pause the member: {command}"));
+    }
     for pool in all.iter().filter(|pool| member.is_none() && !matches(name, &pool.name)) {
         let after_pool = name.strip_prefix(pool.name.as_str()).and_then(|rest| rest.strip_prefix('.'));
         let Some(pattern) = after_pool.or(is_pattern(name).then_some(name)) else { continue };
