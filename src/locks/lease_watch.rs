@@ -1,6 +1,6 @@
 //! The watch over a network file system. It listens to the server, proves held locks in turn, and
-//! tells sessions when their locks are in doubt or lost. docs/concepts/safety.md explains what it
-//! concludes from silence, and why that is soon enough.
+//! tells sessions when their locks are in doubt or lost. docs/internals/mechanisms.md explains what
+//! it concludes from silence, and why that is soon enough.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

@@ -241,7 +241,8 @@ impl Locks {
         }
         if let Input::Done { name, .. } = &input
             && let Some(peers) = self.consulted_peers()
-            && let Some(remote_waiter) = peers.remote_waiter(name, &|| engine.is_wanted(name))
+            && let Some(remote_waiter) =
+                peers.remote_waiter(name, &|| engine.is_wanted(name) || engine.plan(name).is_some())
         {
             engine.input(Input::RemoteWaiter(name.clone(), Some(remote_waiter)), effects);
         }

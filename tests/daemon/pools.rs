@@ -374,7 +374,7 @@ fn waiters_outlast_changes_and_other_modes() {
     assert_eq!(granted, ["a2", "a3"]);
 }
 
-/// Tries at one daemon leave what is free to a large request at the other, and get it afterwards.
+/// Tries at one daemon leave what is free to a large request at the other, until that is killed.
 #[test]
 fn tries_do_not_starve_a_large_request() {
     for settings in [json!({"do": "set", "size": 2}), json!({"do": "set", "members": [{"name": "a"}, {"name": "b"}]})] {
@@ -393,6 +393,10 @@ fn tries_do_not_starve_a_large_request() {
         holder.release(POOL);
         assert_eq!(large.receive()["take"], 2);
         large.release(POOL);
+        assert_eq!(holder.request(want(1, ""))["ok"], true);
+        let _large = waits(&other, want(2, ""));
+        eventually("tries are refused again", &mut is_busy);
+        daemons[1].signal(nix::sys::signal::Signal::SIGKILL);
         eventually("tries are granted", || !is_busy());
     }
 }

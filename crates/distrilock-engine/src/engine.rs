@@ -211,6 +211,7 @@ impl<F> Engine<F> {
                     by_member: false,
                     is_parked: false,
                     passes: pass.whole,
+                    is_deferred_try: false,
                 };
                 if let Some(pools) =
                     self.pools.as_ref().filter(|_| waiter.wanted.is_some() && record.waiters.pool.is_none())
@@ -403,6 +404,9 @@ impl<F> Engine<F> {
                 self.settle(cx);
             }
             Timer::Pool(name) | Timer::Misfit(name) => self.pool_timer(&mut self.about(name, effects), timer),
+            &Timer::DeferredTry(ref name, session, request) => {
+                self.end_try(&mut self.about(name, effects), Asker { session, request })
+            }
             Timer::Quantum(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
                 record.turn.elapsed();

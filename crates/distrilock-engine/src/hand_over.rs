@@ -147,7 +147,12 @@ impl<F> Engine<F> {
 
 impl Waiter {
     fn hand_over(self) -> HandedWaiter {
-        HandedWaiter { claim: self.claim(), request: self.request, waits: self.waits, fence: self.fence }
+        HandedWaiter {
+            claim: self.claim(),
+            request: self.request,
+            waits: self.waits && !self.is_deferred_try,
+            fence: self.fence,
+        }
     }
 
     fn taken_over(handed: HandedWaiter) -> Self {
@@ -170,6 +175,7 @@ impl Waiter {
             by_member: false,
             is_parked: false,
             passes: false,
+            is_deferred_try: false,
         }
     }
 }

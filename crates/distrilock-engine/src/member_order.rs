@@ -1,9 +1,6 @@
 //! [`MemberOrder`]: where the waiters of this daemon stand among those of all daemons, in each
 //! queue of a pool. It is to a member what `queue_order` is to a name. Under the pool's own name,
 //! these waiters do not defer to each other: one for a busy kind would hold up all other kinds.
-//!
-//! In these queues, [`Ranks::unshared`] is that of a request for more than one. It needs several to
-//! be free at once, which a stream of tries would never allow, so tries defer to it as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +22,10 @@ pub(crate) struct MemberOrder {
 }
 
 impl MemberOrder {
-    /// Whether no request at another daemon is known to go before this one.
+    /// Whether no request at another daemon is known to go before this one. As for a name, a
+    /// request that does not wait is only behind waiters here.
     pub(crate) fn is_first(&self, queue: u32, waiter: &Waiter) -> bool {
-        let rank = self.remote.get(&queue).and_then(|remote| remote.ranks.in_the_way(!waiter.waits));
-        rank.is_none_or(|rank| rank >= waiter.rank())
+        !waiter.waits || self.remote.get(&queue).is_none_or(|remote| remote.ranks.first >= waiter.rank())
     }
 
     /// The queues in which other daemons know of a waiter here.
@@ -77,7 +74,7 @@ impl MemberOrder {
     /// Says who is first here in a queue, if that has changed.
     pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
         let head = first.map(|first| QueueHead {
-            ranks: Ranks { first: first.rank(), unshared: (first.extent.slots() > 1).then(|| first.rank()) },
+            ranks: Ranks { first: first.rank(), unshared: Some(first.rank()) },
             shares: false,
             since_ms: first.since_ms,
         });

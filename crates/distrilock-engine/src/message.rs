@@ -422,6 +422,8 @@ pub enum Timer {
     Pool(LockName),
     /// Waiters that a pool cannot serve may have had their time.
     Misfit(LockName),
+    /// This try for a pool has waited long enough for a waiter at another daemon.
+    DeferredTry(LockName, SessionId, RequestId),
     /// The daemon's turn with this name ends, or it has left the name alone for long enough.
     Quantum(LockName),
     /// Another process was in the way of a fence for this name: it is time to try again.

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::engine::Engine;
 use crate::member_queue::MemberQueue;
 use crate::member_states::MemberStates;
-use crate::message::{Effect, RemoteWaiter, Timer};
+use crate::message::{Answer, Asker, Effect, RemoteWaiter, Timer};
 use crate::pool::{Plan, Pools};
 use crate::spans::Spans;
 use crate::state::Contention;
@@ -86,6 +86,16 @@ impl<F> Engine<F> {
             record.tell_pool_heads(cx, true);
         }
         self.settle(cx);
+    }
+
+    /// Refuses a deferred try, unless it has had its answer.
+    pub(crate) fn end_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        if record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try) {
+            record.waiters.remove(asker);
+            cx.answer(asker, Answer::BusyHere(record.holders.front().cloned()));
+            self.settle(cx);
+        }
     }
 
     /// Whether the settings have pools, or one that they have lost is still held.

@@ -7,10 +7,10 @@ use distrilock_protocol::want::Mode;
 
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::limits::{POOL_STEP_MAX, POOL_TELL_MS};
+use crate::limits::{DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
 use crate::member_queue::{Gate, MemberQueue};
-use crate::message::{Answer, FileOp, Outcome};
-use crate::pool::{Candidate, Plan, Pool, SLOTS_QUEUE, Supply, places_of};
+use crate::message::{Answer, FileOp, Outcome, Timer};
+use crate::pool::{Candidate, Plan, Pool, Supply, places_of};
 use crate::record::{File, Record};
 use crate::state::{Contention, Quantum};
 use crate::waiter::Waiter;
@@ -44,9 +44,7 @@ impl<F> Record<F> {
         let pool = self.waiters.pool.as_ref()?;
         let supply = Supply::Slots { size: pool.settings.as_ref()?.size(), own: pool.held().clone() };
         for waiter in self.waiters.iter().take_while(|waiter| !waiter.is_parked && !gate.stops(waiter)) {
-            if let Some(wanted) =
-                waiter.wanted.as_ref().filter(|_| waiter.waits || pool.order.is_first(SLOTS_QUEUE, waiter))
-            {
+            if let Some(wanted) = &waiter.wanted {
                 let wanted = Arc::clone(&wanted.share);
                 let candidate = Candidate { asker: waiter.asker(), waits: waiter.waits, wanted, offers: Vec::new() };
                 if candidate.fits(&supply) {
@@ -67,22 +65,18 @@ impl<F> Record<F> {
 
     /// Says who is first here in each queue of a pool. A large one waits until that `is_due`.
     pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
-        let front = self.waiters.pool.as_ref().and_then(|_| self.waiters.front()).cloned();
+        let is_due = is_due || self.waiters.is_empty();
         let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
         // A request whose first take is under way does not wait yet.
         let is_trying = self.file.is_in_flight() && pool.order.told().next().is_none();
         match &mut pool.members {
             Some(members) if members.states.members().is_large() => match members.untold() {
                 0 => {}
-                1..POOL_STEP_MAX if !is_due && front.is_some() => pool.arm(cx, POOL_TELL_MS),
+                1..POOL_STEP_MAX if !is_due => pool.arm(cx, POOL_TELL_MS),
                 _ => members.tell(cx, &mut pool.order),
             },
-            _ if is_trying => {}
-            Some(members) => members.tell(cx, &mut pool.order),
-            None => {
-                let is_large = |it: &&Waiter| it.wanted.is_some() && it.waits && !it.is_parked && it.extent.slots() > 1;
-                pool.order.tell(cx, SLOTS_QUEUE, front.as_ref().filter(is_large));
-            }
+            Some(members) if !is_trying => members.tell(cx, &mut pool.order),
+            _ => {}
         }
     }
 
@@ -164,10 +158,27 @@ impl<F> Record<F> {
         may_have.then_some(waiter)
     }
 
+    /// Makes a try wait for a moment if it would overtake a waiter at another daemon, and returns
+    /// whether it does. A large request needs much to be free at once, which a stream of tries
+    /// would never allow. Refusing the try would be wrong if that waiter is gone, and only a daemon
+    /// that queues behind it finds that out.
+    fn defer_try(&mut self, cx: &mut Context<'_, F>, request: &Waiter, plan: &Plan, taken: &Taken) -> bool {
+        let Some(pool) = self.waiters.pool.as_ref().filter(|_| !request.waits) else { return false };
+        let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
+        let is_behind = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms))
+            || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
+        if is_behind {
+            cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), DEFERRED_TRY_MS);
+            self.waiters.remove(waiter.asker());
+            self.enqueue(waiter);
+        }
+        is_behind
+    }
+
     /// Grants what was taken, or gives it back.
     fn took_share(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken, fence: Option<&Result<u64, Fault>>) {
         let share = taken.share().expect("a take of a pool chooses a share");
-        let waiter = self.recipient(cx.now_ms, plan, share);
+        let waiter = self.recipient(cx.now_ms, plan, share).filter(|waiter| !self.defer_try(cx, waiter, plan, taken));
         let Some((asker, wants_fence)) = waiter.map(|waiter| (waiter.asker(), waiter.fence)) else {
             return self.free(taken);
         };

@@ -24,6 +24,8 @@ pub(crate) struct Waiter {
     pub(crate) fence: bool,
     /// Whether it queues; otherwise it is refused as soon as it cannot enter.
     pub(crate) waits: bool,
+    /// Whether it is a try that queues for a moment behind a waiter at another daemon.
+    pub(crate) is_deferred_try: bool,
     pub(crate) priority: i8,
     /// Whether the grant only reserves the lock.
     pub(crate) reserves: bool,
@@ -86,7 +88,7 @@ impl Waiter {
 
     /// The request, if it queues.
     pub(crate) fn waiting(&self, pool: Option<&Pool>) -> Option<Waiting> {
-        self.waits.then(|| Waiting::of(&self.claim(), self.request, self.rank(), pool))
+        (self.waits && !self.is_deferred_try).then(|| Waiting::of(&self.claim(), self.request, self.rank(), pool))
     }
 }
 

@@ -68,7 +68,9 @@ impl Session {
             Some(sequence) => (own, Age::Number(*sequence)),
             None => (replaced, Age::Arrival { since_ms, keys, ignored: Vec::new() }),
         };
-        let modes = acquire.parts.iter().map(|part| (part.lock.clone(), part.want.mode()));
+        // A waiter for a pool outlasts holders in other modes.
+        let parts = acquire.parts.iter().filter(|part| part.want.mode() != Mode::POOL || !acquire.waits_for(part));
+        let modes = parts.map(|part| (part.lock.clone(), part.want.mode()));
         let modes = modes.filter(|(_, mode)| is_due_to_replace && *mode != Mode::Exclusive).collect();
         let candidate = (!own.is_empty()).then_some(Candidate { own, age, by, modes })?;
         Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place_ms: None }))

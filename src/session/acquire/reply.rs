@@ -123,7 +123,9 @@ impl Session {
     /// Words a `busy` or a `timeout` from the account of the name. Clients may try thousands of
     /// times a second, so the view has one holder and no waiters.
     fn refusal_of_busy(&self, name: &LockName, answer: &Answer) -> (ErrorWord, String) {
-        let (mut lock, conditions) = (self.in_the_way(name, answer), Conditions::now(&self.shared.locks));
+        let locks = &self.shared.locks;
+        let asker = locks.name_settings.any().then(|| self.shared.access.verified_name(&self.mailbox.identity()));
+        let (mut lock, conditions) = (self.in_the_way(name, answer), Conditions::now(locks).asked_by(asker.flatten()));
         conditions.apply(&mut lock, name);
         let settings = &self.shared.locks.name_settings;
         // Settings that are merely stale do not explain a holder or a timeout.
@@ -142,7 +144,8 @@ impl Session {
             _ => "others wait for the lock".to_owned(),
         };
         let delay = lock.delay.as_ref().map(describe_delay).unwrap_or_default();
-        (word, why + &delay + &paused_members(own.into_iter().flat_map(|own| &own.pauses), NAMED_MAX))
+        let pauses = own.into_iter().flat_map(|own| &own.pauses).filter(|pause| lock.is_stopped_by(pause));
+        (word, why + &delay + &paused_members(pauses, NAMED_MAX))
     }
 
     /// The holder and the delay behind such an answer.

@@ -37,7 +37,7 @@ pub use members::{Members, Placed, Service};
 use places::count;
 pub use places::{MEMBERS, PLACES, SLOTS, places_of};
 pub use plan::Plan;
-pub(crate) use plan::{Candidate, SLOTS_QUEUE, Supply};
+pub(crate) use plan::{Candidate, Supply};
 
 /// The pools that the settings have.
 pub type Pools = BTreeMap<LockName, Arc<Pool>>;

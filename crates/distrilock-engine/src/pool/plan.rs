@@ -15,10 +15,6 @@ use crate::asker::Asker;
 use crate::limits::BLOCK_MEMBERS;
 use crate::spans::Spans;
 
-/// The queue between daemons in which a request for several slots shows that tries must not pass
-/// it. No member or block has this number.
-pub(crate) const SLOTS_QUEUE: u32 = 0;
-
 /// What a take may grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
@@ -63,7 +59,7 @@ impl Plan {
     #[must_use]
     pub fn queues_of(&self, taken: &Taken) -> BTreeSet<u32> {
         match &self.supply {
-            Supply::Slots { .. } => self.attempt().map(|_| SLOTS_QUEUE).into_iter().collect(),
+            Supply::Slots { .. } => BTreeSet::new(),
             Supply::Members { members, .. } => {
                 places_of(taken).iter().flatten().flat_map(|it| members.queues_at(it)).collect()
             }

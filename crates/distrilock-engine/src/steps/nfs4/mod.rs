@@ -1,6 +1,6 @@
 //! The steps of each file operation on NFSv4, without taking them: the counterpart of
-//! [`local`](super::local) for a directory that several hosts mount. docs/concepts/safety.md has
-//! what was measured, and what the steps protect from.
+//! [`local`](super::local) for a directory that several hosts mount. docs/internals/mechanisms.md
+//! says what the steps protect from.
 //!
 //! A name is held when **byte 0 of its file** is locked. A holder locks [0, 2^61). Every process
 //! that has the file open keeps an **anchor** on it, a shared lock on byte 2^61. The anchor keeps

@@ -3,7 +3,7 @@
 //!
 //! - **N1** No two hosts hold the name at once, unless both share it. A host that has been silent
 //!   for so long that the server may give its locks away does not hold the name (the watch has told
-//!   its sessions, docs/concepts/safety.md).
+//!   its sessions, docs/internals/mechanisms.md).
 //! - **N2** A refusal is true: another host locked byte 0 of the name's file at some time since the
 //!   try began.
 //! - **N3** Whatever a killed process left behind, the next host that tries alone gets the lock.
@@ -14,7 +14,7 @@
 //!   only when those that were in the way of the last one are over.
 //!
 //! The model takes for granted that a deletion has no effect once the lease has run out, because
-//! its process is killed before that (measured, docs/concepts/safety.md), and that a lease does not
+//! its process is killed before that (measured, labs/nfs/README.md), and that a lease does not
 //! run out while it is relied on. That process outlives a host's daemon that is killed, and keeps
 //! the gate locked.
 
