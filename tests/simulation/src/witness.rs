@@ -338,8 +338,9 @@ impl Record {
             }
             "mismatch" => {
                 // A request for several names comes to each one at a time of its own.
-                let is_in_grace =
-                    request.parts.len() == 1 && (SECOND..MISFIT_GRACE_US).contains(&(now_us() - self.asked_us));
+                let is_in_grace = request.parts.len() == 1
+                    && request.wait_ms != Some(0)
+                    && (SECOND..MISFIT_GRACE_US).contains(&(now_us() - self.asked_us));
                 let cannot_serve = Part::plain(name).mode != Mode::Pool || self.may_not_fit() && !is_in_grace;
                 let is_pool = self.part.mode == Mode::Pool;
                 let disagrees = rivals.any(|other| !self.excludes(other) && other.part.mode != self.part.mode);
