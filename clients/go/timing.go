@@ -16,7 +16,7 @@ const (
 )
 
 // timing says how long a client relies on its locks without hearing from the daemon. The
-// inequalities are in docs/concepts/safety.md.
+// inequalities are in docs/internals/mechanisms.md.
 type timing struct {
 	silenceMax    time.Duration
 	stopWithin    time.Duration

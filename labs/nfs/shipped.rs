@@ -1,6 +1,6 @@
 //! Three booted hosts, each with systemd as its first process, on which somebody follows
-//! docs/operating/nfs.md: its commands, the files of systemd/examples/nfs and the package's units,
-//! all unchanged. Only the names on that page are replaced by addresses of the lab.
+//! docs/three-hosts.md and docs/operating/nfs.md: their commands, the files of systemd/examples/nfs
+//! and the package's units. Only addresses and the two restarts in `STAND_INS` are replaced.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,17 @@ use crate::partition::Rival;
 use crate::report::Report;
 use crate::singleton;
 
-const MANUAL: [&str; 2] =
-    ["/usr/share/doc/distrilock/docs/operating/nfs.md", "/usr/share/doc/distrilock/docs/concepts/queue.md"];
+const MANUAL: [&str; 3] = [
+    "/usr/share/doc/distrilock/docs/three-hosts.md",
+    "/usr/share/doc/distrilock/docs/operating/nfs.md",
+    "/usr/share/doc/distrilock/docs/concepts/queue.md",
+];
+
+/// The server keeps the lab's lease, and the doctor's connection has to start the daemon.
+const STAND_INS: [(&str, &str); 2] = [
+    ("systemctl restart nfs-server\n", ""),
+    ("systemctl restart distrilock.service\n", "systemctl try-restart distrilock.service\n"),
+];
 
 /// All units in use, for systemd-analyze(1).
 const UNITS: &[&str] = &[
@@ -75,12 +84,12 @@ pub(crate) fn three_hosts(server: &Server, report: &Report) {
     sh("rm /etc/exports.d/distrilock.exports && exportfs -ra");
 }
 
-/// The commands of a chapter of the manual.
+/// The last block of commands in a chapter of the manual. The lab has done what earlier ones do.
 fn commands(heading: &str) -> String {
     let page = MANUAL.map(|page| fs::read_to_string(page).expect("it is installed")).concat();
     let chapter = page.split("\n## ").find(|chapter| chapter.starts_with(heading)).expect("the page has the chapter");
-    let blocks = chapter.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    let commands: String = blocks.collect();
+    let block = chapter.rsplit_once("```sh\n").and_then(|(_, rest)| rest.split("```").next()).unwrap_or_default();
+    let commands = STAND_INS.iter().fold(block.to_owned(), |block, (old, new)| block.replace(old, new));
     assert!(!commands.is_empty(), "{heading} has no commands");
     format!("set -ex\n{commands}")
 }
@@ -107,7 +116,7 @@ fn doctor(booted: &Booted, report: &Report, what: &str, arguments: &[&str]) {
 /// The package and the server's part.
 fn serve(report: &Report) {
     sh("cp -a /lab/package/. / && modprobe overlay && mount -t cgroup2 cgroup2 /sys/fs/cgroup");
-    let heading = "On the file server";
+    let heading = "1. Export a directory";
     let (status, text) = said(Command::new("sh").args(["-c", &commands(heading)]).output().expect("sh is there"));
     succeeds(report, heading, status, &text);
 }
@@ -134,7 +143,8 @@ fn boot(server: &Server, report: &Report) -> [Booted; 3] {
 /// for more.
 fn administer(hosts: &[Booted; 3], report: &Report) -> bool {
     let well = thread::scope(|scope| {
-        let follows = hosts.each_ref().map(|booted| scope.spawn(move || follow(booted, "On each host", report)));
+        let follows =
+            hosts.each_ref().map(|booted| scope.spawn(move || follow(booted, "2. Install distrilock", report)));
         follows.map(|host| host.join().expect("it ends")).iter().all(|well| *well)
     });
     let (status, text) = hosts[0].run("systemd-analyze", &[&["verify", "--man=no"], UNITS].concat());

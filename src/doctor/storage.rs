@@ -72,8 +72,8 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
     findings.push(owners(path, mount));
 }
 
-/// Which file server people rent here, and what follows (docs/operating/nfs.md), if its name says
-/// so.
+/// Which file server people rent here, and what follows (docs/reference/file-systems.md), if its
+/// name says so.
 fn rented(source: &str) -> Option<&'static str> {
     let server = source.split(":/").next()?;
     let known = [

@@ -26,7 +26,7 @@ pub(crate) struct ClientTiming {
 
 impl ClientTiming {
     /// How long its work may go on after the daemon last heard it, if it takes `stop_ms` to stop.
-    /// The rate of each clock may be off by 0.1 % (docs/concepts/safety.md, "Timing").
+    /// The rate of each clock may be off by 0.1 % (docs/internals/mechanisms.md, "Timing").
     #[must_use]
     pub(crate) fn delay_ms(&self, stop_ms: u64) -> u64 {
         let ms = u64::from(self.silence_ms) + stop_ms;

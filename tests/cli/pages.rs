@@ -178,7 +178,7 @@ fn coming_from() {
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut said = String::new();
     let blocks = blocks(&page("guides/coming-from.md"));
-    assert_eq!(blocks.len(), 10);
+    assert_eq!(blocks.len(), 11);
     for block in blocks {
         let mut shell = Command::new("bash");
         shell.args(["-e", "-c", &block]).current_dir(folder.path()).env("PATH", &path).stdin(Stdio::null());
@@ -191,7 +191,7 @@ fn coming_from() {
         ("x", 2),
         ("y", 1),
         ("the config", 1),
-        ("backup.sh ran", 10),
+        ("backup.sh ran", 11),
         ("job.sh ran", 1),
         ("train.sh ran", 2),
         ("make ran", 2),

@@ -1,5 +1,5 @@
 // How long a client relies on its locks without hearing from the daemon. The inequalities are in
-// docs/concepts/safety.md. All times are in milliseconds.
+// docs/internals/mechanisms.md. All times are in milliseconds.
 
 import { type Message, unsigned } from "./wire.js";
 

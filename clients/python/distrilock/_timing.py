@@ -1,7 +1,7 @@
 """How long a client relies on its locks without hearing from the daemon.
 
 The decision and its reasons are in docs/internals/decisions/0013 of the project, the inequalities
-in docs/concepts/safety.md. Times are in seconds."""
+in docs/internals/mechanisms.md. Times are in seconds."""
 
 from __future__ import annotations
 

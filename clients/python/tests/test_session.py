@@ -190,7 +190,7 @@ def any_line(chance: random.Random) -> bytes:
 
 class TimingTest(unittest.TestCase):
     def test_the_silence_fits_the_daemon(self) -> None:
-        """The inequality of docs/concepts/safety.md holds for every daemon, the defaults need no fitting,
+        """The inequality of docs/internals/mechanisms.md holds for every daemon, the defaults need no fitting,
         and None is returned where nothing fits."""
         fitted = Timing().fit(45.0, None, None)
         self.assertEqual(fitted, Timing(stop_min=10.0))

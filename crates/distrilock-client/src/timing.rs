@@ -156,8 +156,8 @@ mod tests {
         DaemonTimes { dead_after, stop, valid_min: None }
     }
 
-    /// What a daemon derives from a lease (docs/concepts/safety.md, "Timing"): the longest silence
-    /// of the server that it tolerates, and the times that it reports.
+    /// What a daemon derives from a lease (docs/internals/mechanisms.md, "Timing"): the longest
+    /// silence of the server that it tolerates, and the times that it reports.
     fn on_lease(lease: Duration) -> (Duration, DaemonTimes) {
         let silence = lease * 2 / 3;
         let stop = (lease / 6).min(Duration::from_secs(10));

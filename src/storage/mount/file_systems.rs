@@ -1,5 +1,5 @@
 //! Which file systems keep locks: one table, from which the daemon, the doctor and
-//! docs/operating/nfs.md speak.
+//! docs/reference/file-systems.md speak.
 //!
 //! The kernel itself keeps the locks of a file system that has no `lock` operation
 //! (`vfs_lock_file` in fs/locks.c), and of FUSE if the program behind it answers none
@@ -404,7 +404,7 @@ mod tests {
     use super::super::entry::entries;
     use super::*;
 
-    const MANUAL: &str = include_str!("../../../docs/operating/nfs.md");
+    const MANUAL: &str = include_str!("../../../docs/reference/file-systems.md");
 
     /// Lines of /proc/self/mountinfo as the kernel writes them, after the dash.
     #[test]
@@ -495,6 +495,6 @@ mod tests {
             table += &row(&what, known);
         }
         table += &row("any other", &UNTESTED);
-        assert!(MANUAL.contains(&table), "docs/operating/nfs.md, \"File systems\", should have these rows:\n{table}");
+        assert!(MANUAL.contains(&table), "docs/reference/file-systems.md should have these rows:\n{table}");
     }
 }

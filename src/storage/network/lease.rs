@@ -49,7 +49,7 @@ impl From<HandedLease> for (u64, u64) {
 
 impl Lease {
     /// Begins now: the server has just been heard. `silence_ms` has to be less than the server's
-    /// lease time, by a margin that docs/concepts/safety.md gives.
+    /// lease time, by a margin that docs/internals/mechanisms.md gives.
     #[must_use]
     pub(crate) fn new(now_ms: u64, silence_ms: u64) -> Self {
         Self {

@@ -43,7 +43,7 @@ use unlink_guard::{UnlinkGuard, gate_failed};
 #[derive(Debug)]
 pub(crate) struct Network {
     /// `None` where a read through a locked descriptor would prove nothing
-    /// (docs/concepts/safety.md).
+    /// (docs/internals/mechanisms.md).
     lease: Option<Lease>,
     /// Where there is a lease.
     lease_time: Option<LeaseTime>,

@@ -3,8 +3,9 @@
 //! When a server has restarted, hosts open their files there again, and Linux's server may then
 //! grant one of them a delegation, although others have the same file open and a lock on it. The
 //! host with the delegation locks the file without a call. The others cannot reclaim their locks
-//! until the server has revoked the delegation, and that is too late (docs/concepts/safety.md). So
-//! no lock from before such a restart is believed, and none is granted for a lease time after it.
+//! until the server has revoked the delegation, and that is too late
+//! (docs/internals/mechanisms.md). So no lock from before such a restart is believed, and none is
+//! granted for a lease time after it.
 //!
 //! A daemon that starts after a restart need not know of it: it creates a file before it grants
 //! anything, and the server answers that only after its grace period.

@@ -1,5 +1,5 @@
 //! The times on which exclusion over NFS rests, and the inequalities that they have to satisfy
-//! (docs/concepts/safety.md, "Timing").
+//! (docs/internals/mechanisms.md, "Timing").
 
 use std::time::Duration;
 

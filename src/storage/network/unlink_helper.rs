@@ -4,7 +4,7 @@
 //! 8881, section 18.25). If it is delayed on its way for longer than the lease, it could take
 //! effect while somebody else holds a lock on the new file of that name. The kernel repeats a
 //! request for as long as the process that made it lives, so the process that makes this request is
-//! killed in time (docs/concepts/safety.md has the measurements). It also ends by itself: if the
+//! killed in time (labs/nfs/README.md has the measurements). It also ends by itself: if the
 //! daemon is stopped or killed meanwhile, an alarm kills it. Its input is the gate, which stays
 //! locked for as long as the process lives: if the gate went with a killed daemon, another host
 //! could delete the file first, and this deletion would remove the file that comes after it.

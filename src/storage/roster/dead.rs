@@ -75,7 +75,7 @@ impl Files {
     }
 
     /// When a dead daemon's holders have stopped. If it had been silent for long, it was cut off,
-    /// and they stop within the lease by (B) and (C) of docs/concepts/safety.md.
+    /// and they stop within the lease by (B) and (C) of docs/internals/mechanisms.md.
     fn holders_stop_by(&self, index: usize, record: Record) -> u64 {
         let (now_ms, seen) = (now_ms(), locked(&self.roster.seen).get(&index).copied());
         match seen
