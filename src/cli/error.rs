@@ -22,9 +22,9 @@ pub(super) enum CommandError {
     Usage(#[from] UsageError),
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("{error}{}", connect_remedy(.error))]
+    #[error("{}{}", describe_connect(.error), connect_remedy(.error))]
     Connect { error: ConnectError },
-    #[error("{server}: {}{}", said(.error), acquire_remedy(.error))]
+    #[error("{}; server: {server}{}", said(.error), acquire_remedy(.error))]
     Acquire { server: Server, error: AcquireError },
     /// The daemon has said busy, although nobody is known to work under the lock.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
@@ -34,17 +34,18 @@ pub(super) enum CommandError {
          the outer run holds it exclusively, a run that needs nothing else can use its lock with: distrilock run --reenter", shown(.0.as_str())
     )]
     OwnLock(LockName),
-    #[error("{server}: the daemon did not answer within {} ms, so {so}; look at that daemon (systemctl status distrilock)", .after.as_millis())]
+    #[error("the daemon did not answer within {} ms, so {so}; look at that daemon (systemctl status distrilock); server: {server}", .after.as_millis())]
     NoAnswer { server: Server, after: Duration, so: &'static str },
     #[error(
-        "{server}: the daemon is older than this command, and keeps no records that outlive a lock: upgrade distrilockd"
+        "the daemon is older than this command, and keeps no records that outlive a lock: upgrade distrilockd; \
+         server: {server}"
     )]
     NoRecord { server: Server },
     #[error("nobody reads the output any more")]
     ReaderGone,
-    #[error("{server}: {}", said(.error))]
+    #[error("{}; server: {server}", said(.error))]
     Request { server: Server, error: RequestError },
-    #[error("{server}: {}; stop the work that it guards", describe_loss(.lost))]
+    #[error("{}; stop the work that it guards; server: {server}", describe_loss(.lost))]
     Lost { server: Server, lost: LostError },
     #[error(
         "cannot have {count} more files open: {error}; raise the limit, for example with ulimit -n 1024 or LimitNOFILE="
@@ -143,8 +144,8 @@ impl CommandError {
                 let each = attempts.iter().map(|AttemptError { server, failure }| format!("{server}: {failure}"));
                 each.collect::<Vec<_>>().join("; ")
             }
-            Self::Acquire { server, error: AcquireError::Disconnected(ended) } => format!("{server}: {ended}"),
-            Self::Acquire { server, .. } if !self.is_wrong_host() => format!("{server}: the daemon stops"),
+            Self::Acquire { server, error: AcquireError::Disconnected(ended) } => format!("{ended}; server: {server}"),
+            Self::Acquire { server, .. } if !self.is_wrong_host() => format!("the daemon stops; server: {server}"),
             other => other.to_string(),
         }
     }
@@ -271,6 +272,12 @@ fn status_of_disconnect(ended: &DisconnectedError) -> u8 {
         DisconnectedError::Told { word, .. } => status_of_word(word.as_str()),
         _ => status::UNREACHABLE,
     }
+}
+
+/// A line for each server that was tried.
+pub(super) fn describe_connect(error: &ConnectError) -> String {
+    let ConnectError::Unreachable(attempts) = error else { return error.to_string() };
+    attempts.iter().map(|attempt| format!("cannot connect to {attempt}")).collect::<Vec<_>>().join("\n")
 }
 
 fn connect_remedy(error: &ConnectError) -> &'static str {

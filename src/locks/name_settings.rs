@@ -77,7 +77,7 @@ impl Locks {
                 && self.mailboxes.description(session).revocation.is_none()
                 && revoked.insert(session)
             {
-                let by = "the settings of the lock".into();
+                let by = "a change to the list of hosts".into();
                 self.revoke(vec![session], Revocation::new(Cause::Order, by, reason, KICK_AFTER_MS.into()));
             }
         }

@@ -170,7 +170,9 @@ fn the_daemon_dies() {
     running.tree.assert_gone();
     assert_eq!(run.code(), 74, "{}", run.err);
     assert!(
-        run.err.contains(&format!("{server}: ")) && run.err.contains("lost") && run.err.contains("ending the command"),
+        run.err.contains(&format!("; server: {server}"))
+            && run.err.contains("lost")
+            && run.err.contains("ending the command"),
         "{}",
         run.err
     );

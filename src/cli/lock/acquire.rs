@@ -129,7 +129,8 @@ impl LockPlan<'_> {
                 return Err(error);
             }
             if outage.attempts == 1 {
-                output::message(&escaped(&format!("{}; trying again", error.outage())));
+                let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
+                output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
             }
             tokio::time::sleep(pause).await;
             if !self.waits() {
@@ -202,7 +203,7 @@ impl LastDaemon {
         let Some(id) = &client.welcome().directory_id else { return };
         if self.directory.replace(id.clone()).is_some_and(|last| last != *id) {
             output::message(&escaped(&format!(
-                "{} has another lock directory than the daemon that was asked before, so others may hold the same lock \
+                "the daemon at {} has another lock directory than the daemon that was asked before, so others may hold the same lock \
                  there; name only servers of one directory",
                 client.server()
             )));

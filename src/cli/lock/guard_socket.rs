@@ -35,17 +35,17 @@ pub(crate) enum AskGuardError {
     #[error("$DISTRILOCK_GUARD is not the address of a guard: {0}")]
     BadAddress(String),
     #[error(
-        "{address}: cannot reach the process that holds the lock: {error}; it has ended, and the lock with it, unless \
-         this process is in another network namespace; stop the work"
+        "cannot reach the process that holds the lock: {error}; it has ended, and the lock with it, unless \
+         this process is in another network namespace; stop the work; socket: {address}"
     )]
     Unreachable { address: String, error: io::Error },
     #[error(
-        "{address}: the process that answers belongs to user {uid}, so it is not the one that holds the lock; stop the work"
+        "the process that answers belongs to user {uid}, so it is not the one that holds the lock; stop the work; socket: {address}"
     )]
     WrongUser { address: String, uid: u32 },
     #[error(
-        "{address}: the process that holds the lock does not answer: {error}; is it stopped? Whether the lock is held \
-         is unknown"
+        "the process that holds the lock does not answer: {error}; is it stopped? Whether the lock is held \
+         is unknown; socket: {address}"
     )]
     NoAnswer { address: String, error: io::Error },
 }

@@ -23,7 +23,7 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
     ("resume", &["unpause", "unfreeze", "enable"]),
     ("history", &["log", "logs"]),
     ("status", &["health", "stats"]),
-    ("set", &["create", "new"]),
+    ("set", &["add", "create", "new"]),
     ("rm", &["remove", "delete", "del"]),
     ("apply", &["import"]),
 ];

@@ -14,7 +14,11 @@ fn guessed_verbs_lead_to_real_ones() {
         refused("pool list", "you may mean")
             .given("distrilock pool set rig rig1")
             .then(advice("distrilock pool ls").prints("rig")),
-        refused("pool add rig rig6", "pool").never("distrilock run").then(advice("distrilock help").prints("apply")),
+        refused("pool add rig rig6", "you may mean")
+            .never("distrilock run")
+            .given("distrilock pool set rig rig1")
+            .then(advice("distrilock pool set").prints("2 members")),
+        refused("pool frobnicate rig", "pool").never("distrilock run").then(advice("distrilock help").prints("apply")),
         refused("kill backup", "kick").never("distrilock run").then(advice("distrilock help").prints("--reason")),
         refused("rnu backup ./job", "run backup ./job").then(advice("distrilock run").runs_job()),
         refused("--server $TCP show backup", "who backup").then(advice("distrilock --server").prints("free")),
@@ -110,4 +114,15 @@ fn a_shown_name_leads_to_its_lock() {
     ];
     check(rows.map(|row| row.given(deployed).then(advice("distrilock sequence").prints("the number was 5"))));
     check([typed("CI=1 distrilock wait shop/main").given("mkdir shop").says("write name:shop/main")]);
+}
+
+/// A message begins with what happened, and names the server afterwards.
+#[test]
+fn messages_begin_with_what_happened() {
+    let rows = [
+        typed("distrilock run -v -n db ./job").given("holding db").status(1).says("; server: unix:"),
+        typed("distrilock --server $TCP drain").status(77).says("; server: tcp:"),
+        typed("distrilock --server unix:$HOME/none ls").status(68).says("distrilock: cannot connect to unix:"),
+    ];
+    check(rows.map(|row| row.never("distrilock: unix:").never("distrilock: tcp:")));
 }

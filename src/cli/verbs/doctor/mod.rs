@@ -5,7 +5,7 @@ mod unit;
 
 use std::path::{Path, PathBuf};
 
-use crate::cli::error::{CommandError, VerbError, status_of_connect};
+use crate::cli::error::{CommandError, VerbError, describe_connect, status_of_connect};
 use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::other_servers::Other;
@@ -21,13 +21,14 @@ use distrilock_protocol::v1::{Impact, ProblemReport};
 #[derive(Debug, thiserror::Error)]
 enum NoDirectoryError {
     #[error(
-        "{error}\nto examine a lock directory without its daemon, name it: distrilock doctor DIR (the daemon's log \
-         has it)"
+        "{}\nto examine a lock directory without its daemon, name it: distrilock doctor DIR (the daemon's log \
+         has it)",
+        describe_connect(.error)
     )]
     Daemon { error: ConnectError },
     #[error(
-        "{server}: the daemon on the host {node} does not say where its lock directory is; on that host, name it: \
-         distrilock doctor DIR (the daemon's log has it)"
+        "the daemon on the host {node} does not say where its lock directory is; on that host, name it: \
+         distrilock doctor DIR (the daemon's log has it); server: {server}"
     )]
     Untold { server: Server, node: String },
 }

@@ -28,10 +28,10 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(HISTORY_ANSWER_MS_MAX + 50
 pub(super) enum DirectoryError {
     #[error("{0:?} is no time for the history in the lock directory; {FORMS}")]
     Time(String),
-    #[error("{0}: the daemon is older than this command, and has no history of all hosts: upgrade distrilockd")]
+    #[error("the daemon is older than this command, and has no history of all hosts: upgrade distrilockd; server: {0}")]
     TooOld(Server),
     #[error(
-        "{0}: the daemon is older than this command, and has no history of members and settings: upgrade distrilockd"
+        "the daemon is older than this command, and has no history of members and settings: upgrade distrilockd; server: {0}"
     )]
     NoDetails(Server),
 }

@@ -23,9 +23,11 @@ pub(super) enum SettingsError {
     NoHosts,
     #[error("{path}: {error}; nothing was changed")]
     File { path: String, error: FileError },
-    #[error("{0}: the daemon is older than this command, and knows no pools, hosts or pauses: upgrade distrilockd")]
+    #[error(
+        "the daemon is older than this command, and knows no pools, hosts or pauses: upgrade distrilockd; server: {0}"
+    )]
     TooOld(Server),
-    #[error("{0}: the daemon is older than this command, and {1}; nothing was changed: upgrade distrilockd")]
+    #[error("the daemon is older than this command, and {1}; nothing was changed: upgrade distrilockd; server: {0}")]
     Unsupported(Server, &'static str),
     #[error("{member} is a member of several pools, and nothing was paused; choose one of:\n{commands}")]
     Ambiguous { member: String, commands: String },

@@ -308,7 +308,7 @@ impl<'a> Supervisor<'a> {
             OnLost::Warn => "the command keeps running",
         };
         let server = self.lock.as_ref().map(|lock| lock.acquired.client.server().to_string()).unwrap_or_default();
-        output::message(&output::escaped(&format!("{server}: {}; {then}", describe_loss(lost))));
+        output::message(&output::escaped(&format!("{}; {then}; server: {server}", describe_loss(lost))));
         // Even if CMD is stopping: nothing else tells it of the loss, and no SIGKILL follows.
         if let OnLost::Signal(signal) = self.options.on_lost() {
             self.pass_on(Pass::On(signal));
