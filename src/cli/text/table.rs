@@ -24,6 +24,11 @@ pub(crate) struct Limit {
 /// The rows as lines, with each column as wide as its widest cell, or cut to fit. The first cell
 /// says what a row is about and is never cut: if it is too long, it stands above its row.
 pub(crate) fn columns<const N: usize>(rows: &[[String; N]], limit: Option<Limit>) -> String {
+    aligned_rows(rows, limit).concat()
+}
+
+/// The text of each row of [`columns`], with its line end.
+pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<Limit>) -> Vec<String> {
     let widest = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
     let mut widths: [usize; N] = std::array::from_fn(widest);
     if let Some(Limit { columns_max, cut_first }) = limit {

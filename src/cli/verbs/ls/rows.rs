@@ -10,11 +10,14 @@ use crate::cli::text::pause;
 use crate::cli::text::pools;
 use crate::cli::text::restrictions;
 use crate::cli::text::sessions::{self, SlotUse};
-use crate::cli::text::table::{Limit, columns};
+use crate::cli::text::table::{Limit, aligned_rows, columns, cut};
 use distrilock_client::SessionInfo;
 
 /// The columns of the table.
 const HEADINGS: [&str; 7] = ["LOCK", "STATE", "AGE", "HOLDER", "PID", "COMMAND", "NOTE"];
+
+/// How much of a command has to show. Less hardly tells one job from another.
+const COMMAND_CHARS_MIN: usize = 16;
 
 type Row = [String; HEADINGS.len()];
 
@@ -22,13 +25,29 @@ type Row = [String; HEADINGS.len()];
 pub(super) fn table(locks: &[LockView], columns_max: Option<usize>) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     locks.iter().for_each(|lock| add(lock, &mut rows));
-    if columns_max.is_some() {
-        for [_, state, ..] in &mut rows {
-            *state = jobs::failure_first(state).unwrap_or_else(|| std::mem::take(state));
-        }
+    let Some(columns_max) = columns_max else { return columns(&rows, None) };
+    for [_, state, ..] in &mut rows {
+        *state = jobs::failure_first(state).unwrap_or_else(|| std::mem::take(state));
     }
     // What others say of themselves may be long.
-    columns(&rows, columns_max.map(|columns_max| Limit { columns_max, cut_first: 2 }))
+    let lines = aligned_rows(&rows, Some(Limit { columns_max, cut_first: 2 }));
+    let shows_commands = rows.iter().zip(&lines).skip(1).all(|([.., command, _], line)| {
+        line.contains(command.chars().take(COMMAND_CHARS_MIN).collect::<String>().trim_end())
+    });
+    if shows_commands { lines.concat() } else { folded(&rows, columns_max) }
+}
+
+/// The table with each command and note on a line of its own, below the rest of its row.
+fn folded(rows: &[Row], columns_max: usize) -> String {
+    let starts: Vec<[String; 5]> = rows.iter().map(|[start @ .., _, _]| start.clone()).collect();
+    let mut lines = aligned_rows(&starts, Some(Limit { columns_max, cut_first: 0 }));
+    for ([.., command, note], line) in rows.iter().zip(&mut lines).skip(1) {
+        for (mark, text) in [('$', command), ('#', note)].into_iter().filter(|(_, text)| !text.is_empty()) {
+            line.push_str(&cut(&format!("  {mark} {text}"), columns_max));
+            line.push('\n');
+        }
+    }
+    lines.concat()
 }
 
 fn add(lock: &LockView, rows: &mut Vec<Row>) {
@@ -197,6 +216,21 @@ mod tests {
             let joined = text.replace('\n', "");
             assert!([&names[0], &names[1], "a/b", "failed"].iter().all(|part| joined.contains(part)), "{text}");
         }
+    }
+
+    /// A job's long state leaves no room for commands, so they move below their rows.
+    #[test]
+    fn commands_stay_readable_at_80_columns() {
+        let holder = json!({"session": "s-1", "name": "ci@web1", "pid": 4711, "since_ms": 0,
+            "command": "./test.sh --suite smoke", "note": "build 811"});
+        let locks = json!([
+            {"lock": "nightly", "run": {"age_ms": 27_000, "period_ms": 600_000}},
+            {"lock": "rig", "holders": [holder]},
+        ]);
+        let locks: Vec<LockView> = serde_json::from_value(locks).unwrap();
+        let text = table(&locks, Some(80));
+        assert!(text.ends_with("  4711\n  $ ./test.sh --suite smoke\n  # build 811\n"), "{text}");
+        assert_eq!(table(&locks, Some(120)), table(&locks, None));
     }
 
     /// On a narrow terminal each row keeps to its line.
