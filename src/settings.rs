@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, CommandFactory, Parser, ValueEnum};
 
 use crate::base::clock::millis;
 use crate::base::human_values::{self, HumanValueError};
@@ -22,6 +23,38 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 /// The exit status for a command line that makes no sense: EX_USAGE of sysexits(3), as that of the
 /// command.
 const USAGE: u8 = 64;
+
+/// What `-h` prints: one screen, with the options that most people need.
+pub(crate) const SHORT_HELP: &str = "\
+Keep named locks in a directory, for the command distrilock and other clients.
+
+Examples:
+  distrilockd                # for this host alone
+  distrilockd -d /mnt/locks  # on each host that mounts this NFSv4 or CephFS
+  # Without shared storage: one daemon for all hosts of a trusted network.
+  distrilockd --open -a 0.0.0.0:40800 -a unix:$HOME/distrilock.sock
+
+Usage: distrilockd [OPTIONS]
+
+Options:
+  -d, --directory DIR  The lock directory. Default: $STATE_DIRECTORY, or
+                       ~/.local/state/distrilock
+      --check          Check whether the directory is safe to use, and exit
+  -a, --tcp ADDR       Listen at IP:PORT or unix:PATH; repeatable. Default:
+                       127.0.0.1:40800 and a Unix socket
+      --ws ADDR        Serve WebSocket and the status page at IP:PORT. Default:
+                       127.0.0.1:40801
+      --tls ADDR       Listen with TLS at IP:PORT (distrilock cert -h)
+      --access FILE    The rules for who may lock what. Default:
+                       /etc/distrilock/access.toml, if it exists
+      --open           Let anyone on the network take locks, without rules
+      --log LEVEL      Log at error, warn, info (the default), debug or trace
+  -V, --version        Print the version
+
+Clients choose a daemon with --server HOST or --server unix:PATH. Without access
+rules, only the Unix socket can define pools, pause and kick.
+
+For all options: distrilockd --help";
 
 /// Named, distributed locks for every host that can mount a directory
 ///
@@ -329,10 +362,18 @@ impl Settings {
     /// The exit status if there is nothing else to do.
     pub fn of_command_line() -> Result<Self, ExitCode> {
         Self::try_parse().map_err(|error| {
+            let error = Self::short_help().unwrap_or(error);
             // Nobody may be there to read it.
             let _ = error.print();
             if error.use_stderr() { ExitCode::from(USAGE) } else { ExitCode::SUCCESS }
         })
+    }
+
+    /// The short help, if the command line asks for it. clap does not say which flag it saw.
+    fn short_help() -> Option<clap::Error> {
+        let flag = Arg::new("help").short('h').action(ArgAction::Help);
+        let command = Self::command().disable_help_flag(true).arg(flag).override_help(SHORT_HELP);
+        command.try_get_matches().err().filter(|error| error.kind() == ErrorKind::DisplayHelp)
     }
 
     /// The defaults, with this lock directory.

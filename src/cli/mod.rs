@@ -56,12 +56,13 @@ fn act() -> ExitCode {
     let arguments = with_pool_as_name(arguments, CommandLine::command);
     match CommandLine::parse_run_first(&arguments) {
         Ok(line) => verbs::main(line, &arguments),
-        // Parsing again spares all other runs the cost of grouping the verbs.
+        // Parsing again spares all other runs the cost of preparing the help.
         Err(error)
             if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) =>
         {
-            let grouped = CommandLine::with_grouped_verbs().try_get_matches_from(&arguments);
-            print_help_or_error(grouped.err().unwrap_or(error), &arguments)
+            let is_long = arguments.iter().any(|word| word == "--help");
+            let help = if is_long { CommandLine::with_grouped_verbs() } else { CommandLine::with_short_help() };
+            print_help_or_error(help.try_get_matches_from(&arguments).err().unwrap_or(error), &arguments)
         }
         Err(error) => print_help_or_error(error, &arguments),
     }

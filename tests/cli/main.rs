@@ -28,6 +28,7 @@ mod replace;
 mod roles;
 mod run;
 mod scripts;
+mod short_help;
 mod signals;
 mod slips;
 mod step_in;

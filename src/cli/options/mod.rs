@@ -20,6 +20,7 @@ mod pool_choice;
 mod run;
 mod run_first;
 mod selection;
+mod short_help;
 pub(super) mod usage_error;
 pub(super) mod values;
 mod verb_groups;
@@ -57,15 +58,15 @@ const AFTER_OTHERS: usize = 900;
     version,
     name = "distrilock",
     disable_help_subcommand = true,
-    after_help = "distrilock VERB --help describes a verb, distrilock help TOPIC a topic, such as exit-status, environment \
-                  or examples; the whole manual is distrilock(1)."
+    after_help = "distrilock VERB -h shows examples, and distrilock VERB --help all options. distrilock help TOPIC \
+                  explains a topic, such as exit-status or environment. The whole manual is distrilock(1)."
 )]
 pub(super) struct CommandLineOf<V: Subcommand> {
     #[command(flatten)]
     pub(super) servers: ServerOptions,
 
     /// Print no messages and no results: the exit status says it all. Mistakes on the command line
-    /// are reported, and lock says what it holds
+    /// are still reported, and the verbs lock and try still print their line of JSON
     #[arg(short, long, global = true, display_order = AFTER_OTHERS, help_heading = NO_HEADING)]
     pub(super) quiet: bool,
 
@@ -91,7 +92,7 @@ pub(super) struct ServerOptions {
     #[arg(long, global = true, value_name = "TIME", value_parser = values::time)]
     pub(super) connect_timeout: Option<Duration>,
 
-    /// Trust a daemon with TLS whose certificate is of an authority in this file. Default:
+    /// Trust a daemon with TLS whose certificate was signed by an authority in this file. Default:
     /// $DISTRILOCK_CA, or what client.toml says, or the authorities that this host knows
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) ca: Option<PathBuf>,
@@ -131,7 +132,11 @@ impl ServerOptions {
 }
 
 /// The options of `run` that mean nothing in `elect`, or are refused there.
-const NOT_IN_ELECT: [&str; 15] = [
+const NOT_IN_ELECT: [&str; 19] = [
+    "replace",
+    "sequence",
+    "skip_if_busy",
+    "join",
     "close",
     "nonblock",
     "wait",
@@ -193,8 +198,8 @@ pub(super) enum Verb {
     Sequence(SequenceOptions),
     /// Define pools, and the hosts on which a job may run, for all hosts of the lock directory
     Pool(pool::PoolOptions),
-    /// Grant a lock, the locks that match a pattern, or one member of a pool to nobody new, on all
-    /// hosts. Holders finish, and waiters keep their places
+    /// Stop granting a lock, the locks that match a pattern, or a member of a pool, on all hosts.
+    /// Holders finish, and waiters keep their places
     Pause(pool::PauseOptions),
     /// End the pauses of a name, or one of them; status 1 if another one still applies
     Resume(pool::ResumeOptions),
@@ -204,8 +209,7 @@ pub(super) enum Verb {
     /// End the session of a holder, who is told and has time to stop its work. For root and those
     /// who may use the daemon's Unix socket
     Kick(KickOptions),
-    /// Let a daemon grant nothing new, and wait until nothing is held any more, to stop it without
-    /// harm
+    /// Make a daemon stop granting locks, and wait until it holds none, so that it can be stopped
     Drain(DrainOptions),
     /// Check whether the daemon answers, and how fast
     Ping(PingOptions),
@@ -265,7 +269,7 @@ pub(super) struct LockOptions {
     #[arg(long, value_name = "WHAT", requires = "pid", value_parser = values::on_lost_of_process, help_heading = OF_LOCK)]
     pub(super) on_lost: Option<OnLost>,
 
-    /// Print a line of JSON also if the lock is not acquired
+    /// Print a line of JSON even if the lock is not acquired
     #[arg(long, help_heading = NO_HEADING)]
     pub(super) json: bool,
 }

@@ -94,13 +94,13 @@ pub(crate) struct RunOptions {
     #[arg(long, conflicts_with_all = ["once_per", "once_per_success", "ok_if_busy"], help_heading = OF_COMMAND)]
     pub(crate) run_anyway: bool,
 
-    /// Run CMD only if the job with these names was not started within this time, less a tenth, on
-    /// any host, and is not running; otherwise exit with status 0. If something else holds a lock,
-    /// wait for it. TIME is the period of the schedule: 1d for a daily job
+    /// Run a scheduled job on only one host. TIME is the period of the schedule: 1d for a daily
+    /// job. Do nothing and exit with status 0 if the job is running, or started on any host within
+    /// the last 90% of TIME. If something else holds a lock, wait for it
     #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with_all = ["shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
     once_per: Option<Duration>,
 
-    /// The same, but only runs that ended with status 0 count: CMD runs again if it failed
+    /// Like --once-per, but only runs that ended with status 0 count: CMD runs again if it failed
     #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with_all = ["once_per", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
     once_per_success: Option<Duration>,
 
