@@ -132,7 +132,8 @@ impl ServerOptions {
 }
 
 /// The options of `run` that mean nothing in `elect`, or are refused there.
-const NOT_IN_ELECT: [&str; 19] = [
+const NOT_IN_ELECT: [&str; 20] = [
+    "ci",
     "replace",
     "sequence",
     "skip_if_busy",
