@@ -1,4 +1,4 @@
-//! [`History`]: who held which lock, from when to when (decisions 25 and 42). The engine reports
+//! [`History`]: who held which lock, from when to when (decision 42). The engine reports
 //! every grant and end. One that took long enough becomes a [`HistoryEvent`], for three sinks:
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! Holds that ended with their daemon. A daemon that is killed logs nothing, but its board stays:
-//! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0025).
+//! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0042).
 
 use super::Boards;
 use super::content::Board;

@@ -1,4 +1,4 @@
-//! One queue for all daemons of a directory (decisions 33 and 39). Each daemon whose sessions wait
+//! One queue for all daemons of a directory (decision 33). Each daemon whose sessions wait
 //! has a `page` in one file (`page_table`), on which it publishes when its first waiter for each
 //! name came (`own_heads`); what does not fit goes to an `overflow` file. It reads the pages of the
 //! `other_daemons`. Only the daemon that is next tries the lock, and rewrites its page as a

@@ -1,4 +1,4 @@
-//! Wake-ups (decision 39). The queue decides which daemon to wake; this module carries the
+//! Wake-ups (decision 33). The queue decides which daemon to wake; this module carries the
 //! `message`, as `datagrams` between hosts and over `connections` in a local lock directory. A
 //! wake-up is never believed: it causes a try, and the lock on the file decides. One that is lost,
 //! late, forged or repeated only costs time.

@@ -7,7 +7,7 @@
 //! text spoils only what did not count.
 //!
 //! A mark that vanished, or is lower than it was, must not make fences start over. So fences are
-//! refused (docs/internals/mechanisms.md, docs/internals/decisions/0021) when
+//! refused (docs/internals/mechanisms.md, docs/internals/decisions/0038) when
 //!
 //! - the file is missing or empty, although a witness says that it had a number: a note in
 //!   `.distrilock/`, or a lock file that has a fence;
