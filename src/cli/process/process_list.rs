@@ -18,8 +18,11 @@ pub(crate) const GUARD_NAME: &str = "lock-guard";
 const GENERATIONS_MAX: usize = 4096;
 
 /// A process as /proc lists it.
+#[derive(Clone, Copy)]
 struct ListedProcess {
     parent: i32,
+    group: i32,
+    session: i32,
     /// Whether any thread of it lives.
     alive: bool,
     /// Whether a signal has stopped it.
@@ -123,15 +126,66 @@ fn entry(listed: i32) -> Option<ListedProcess> {
 /// last parenthesis.
 fn parse(stat: &str) -> Option<ListedProcess> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let [state, parent, ..] = fields[..] else { return None };
+    let [state, parent, group, session, ..] = fields[..] else { return None };
     let threads: u32 = fields.get(17)?.parse().ok()?;
     Some(ListedProcess {
         parent: parent.parse().ok()?,
+        group: group.parse().ok()?,
+        session: session.parse().ok()?,
         // A process whose first thread has ended looks like a zombie while others go on.
         alive: !matches!(state, "Z" | "X" | "x") || threads > 1,
         stopped: state == "T",
         started: fields.get(19)?.parse().ok()?,
     })
+}
+
+/// A process that was alive when it was found. A later one with its number is not mistaken for it.
+#[derive(Clone, Copy)]
+pub(crate) struct ProcessHandle {
+    listed: i32,
+    found: ListedProcess,
+}
+
+impl ProcessHandle {
+    fn find(listed: i32) -> Option<Self> {
+        entry(listed).filter(|found| found.alive).map(|found| Self { listed, found })
+    }
+
+    pub(crate) fn this() -> Option<Self> {
+        Self::find(Numbering::read()?.us)
+    }
+
+    /// Its ancestors as far as /proc shows them, the parent first.
+    pub(crate) fn ancestors(self) -> impl Iterator<Item = Self> {
+        std::iter::successors(Some(self), |child| Self::find(child.found.parent)).skip(1).take(GENERATIONS_MAX)
+    }
+
+    pub(crate) fn group_leader(self) -> Option<Self> {
+        Self::find(self.found.group)
+    }
+
+    pub(crate) fn shares_session_with(self, other: Self) -> bool {
+        self.found.session == other.found.session
+    }
+
+    /// Whether it is in the process group of its session's leader, and that leader has ended.
+    pub(crate) fn has_lost_session_leader(self) -> bool {
+        let ListedProcess { group, session, .. } = self.found;
+        // /proc may hide a leader that belongs to another user.
+        let is_gone = || kill(Pid::from_raw(session), None) == Err(Errno::ESRCH);
+        session > 0 && group == session && entry(session).map_or_else(is_gone, |leader| !leader.alive)
+    }
+
+    pub(crate) fn is_alive(self) -> bool {
+        Self::find(self.listed).is_some_and(|now| now.found.started == self.found.started)
+    }
+
+    /// Whether its program was started with this variable (proc_pid_environ(5)).
+    pub(crate) fn started_with(self, name: &str, value: &str) -> bool {
+        let environment = fs::read(format!("/proc/{}/environ", self.listed)).unwrap_or_default();
+        let wanted = format!("{name}={value}");
+        environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
+    }
 }
 
 /// A living descendant of this process.

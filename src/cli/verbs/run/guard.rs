@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::sys::prctl::{set_child_subreaper, set_name};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, chdir};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::children::{self, Ending};
 use super::connection_copy;
@@ -61,7 +61,8 @@ pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
 }
 
 async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {
-    let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, ref line } = *arguments;
+    let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, start_delay, ref line } =
+        *arguments;
     // For killall(1), which looks for this name; pkill -f looks for the first argument.
     let _ = set_name(c"lock-guard");
     set_child_subreaper(true)?;
@@ -75,7 +76,8 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
         empty_stdin()?;
     }
     let plan = RunPlan::new(options, &line.servers, elects).map_err(|_| io::ErrorKind::InvalidInput)?;
-    let mut guard = Guard { plan, given_signals, inherited, copy_sender, link, suspension: Suspension::new() };
+    let mut guard =
+        Guard { plan, given_signals, inherited, copy_sender, start_delay, link, suspension: Suspension::new() };
     guard.run().await.inspect_err(|_| drop(guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends)))
 }
 
@@ -85,17 +87,21 @@ struct GuardArguments {
     descriptors: [RawFd; 3],
     given_signals: GivenSignals,
     launcher: Pid,
+    start_delay: Duration,
     line: CommandLine,
 }
 
 impl GuardArguments {
     fn parse(arguments: &[OsString]) -> Option<Self> {
-        let [reports, signals, copy_sender, given_signals, launcher, rest @ ..] = arguments else { return None };
+        let [reports, signals, copy_sender, given_signals, launcher, start_delay_s, rest @ ..] = arguments else {
+            return None;
+        };
         let number = |text: &OsString| text.to_str()?.parse::<i32>().ok();
         Some(Self {
             descriptors: [number(reports)?, number(signals)?, number(copy_sender)?],
             given_signals: GivenSignals::from_text(given_signals.to_str()?)?,
             launcher: Pid::from_raw(number(launcher)?),
+            start_delay: Duration::from_secs(start_delay_s.to_str()?.parse().ok()?),
             line: CommandLine::parse_run_first(&[&[OsString::from("distrilock")], rest].concat()).ok()?,
         })
     }
@@ -117,6 +123,8 @@ struct Guard<'a> {
     inherited: &'a [RawFd],
     /// Where the launcher takes a copy of the connection.
     copy_sender: RawFd,
+    /// The time between the grant and CMD, in which an earlier cancel of a CI job will show.
+    start_delay: Duration,
     link: LauncherLink,
     suspension: Suspension,
 }
@@ -139,7 +147,8 @@ impl Guard<'_> {
             }
         };
         close_inherited(&[self.copy_sender]);
-        let granted_at = Instant::now();
+        // The delay must not use up --max-hold.
+        let granted_at = Instant::now() + self.start_delay;
         let mut job = match self.prepare_job(environment, lock.as_ref()).await {
             Ok(job) => job,
             Err(error) => {
@@ -234,14 +243,22 @@ impl Guard<'_> {
         };
         let mut lost = std::pin::pin!(lost);
         let mut for_later = Vec::new();
-        self.link.catch_up();
+        let (start_at, mut is_delayed) = (Instant::now() + self.start_delay, !self.start_delay.is_zero());
+        if !is_delayed {
+            self.link.catch_up();
+        }
         loop {
             let received = tokio::select! {
                 biased;
                 error = &mut lost => return Err(NotStarted::Error(error)),
                 received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
+                () = sleep_until(start_at), if is_delayed => {
+                    is_delayed = false;
+                    self.link.catch_up();
+                    continue;
+                }
             };
-            if received.is_caught_up() {
+            if received.is_caught_up() && !is_delayed {
                 self.link.put_back(for_later);
                 // By the clock as it is now: this process may have been frozen.
                 let is_lost = lock.is_some_and(|lock| matches!(lock.held().standing(), Standing::Lost(_)));
@@ -306,6 +323,9 @@ impl Guard<'_> {
             Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.plan.elects && !by_kernel => Ok(()),
             Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGQUIT | Signal::SIGUSR1 | Signal::SIGUSR2 => {
                 Err(NotStarted::Signal(received.signal))
+            }
+            signal if self.plan.options.ci && signal == self.plan.options.term_signal() => {
+                Err(NotStarted::Signal(signal))
             }
             _ => Ok(()),
         }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::prctl::set_child_subreaper;
+use nix::sys::prctl::{set_child_subreaper, set_name};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid, getsid, pipe2};
@@ -25,6 +25,7 @@ use super::connection_copy::ConnectionCopy;
 use super::process_tree::KillAll;
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
+use super::step_link::{StepArguments, StepLink};
 use super::terminal::Terminal;
 use super::{connection_copy, guard};
 use crate::cli::error::{CommandError, VerbError};
@@ -34,6 +35,9 @@ use crate::cli::process::process_list::{self, Descendant, GUARD_NAME, descendant
 use crate::cli::process::signals::{ReceivedSignal, SignalReader, raise_unblocked};
 use crate::cli::status;
 use crate::cli::text::output;
+
+/// The first argument of the launcher of `run --ci`. Users do not type it.
+pub(super) const WORD: &str = "run:launcher";
 
 /// The descriptors that the guard needs while it starts CMD and looks through /proc, with some to
 /// spare. It inherits those that this process has.
@@ -60,8 +64,16 @@ impl VerbError for NoProcError {
 /// Runs the guard with these arguments of `distrilock run`, and ends as it reports.
 pub(super) fn main(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     // It ends when CMD does, whatever a signal was meant for.
-    let (_, ending) = run_guard(arguments, None)?;
+    let (_, ending) = run_guard(arguments, None, None)?;
     Ok(end_as(ending))
+}
+
+/// The launcher of `run --ci`. Returns its exit status, or `None` for invalid arguments.
+pub(super) fn detached(arguments: &[OsString]) -> Option<u8> {
+    let (step, arguments) = StepArguments::parse(arguments)?;
+    let _ = set_name(c"lock-launcher");
+    let ended = run_guard(arguments, None, Some(step));
+    Some(ended.map_or_else(|error| output::report(&error, status::BUSY), |(_, ending)| ending.status()))
 }
 
 /// `elect`: runs the guard again and again, until the user ends it.
@@ -70,7 +82,7 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     let shells = shells();
     loop {
         let began = Instant::now();
-        let (mut launcher, ending) = run_guard(arguments, shells)?;
+        let (mut launcher, ending) = run_guard(arguments, shells, None)?;
         let Ending::Status(status) = ending else { return Ok(end_as(ending)) };
         if launcher.asked_to_end {
             return Ok(end_as(ending));
@@ -103,15 +115,24 @@ fn asks_to_end(received: ReceivedSignal) -> bool {
     }
 }
 
-/// Runs the guard to its report, and returns how it says that we have to end.
-fn run_guard(arguments: &[OsString], shells: Option<[Pid; 2]>) -> Result<(Launcher, Ending), CommandError> {
+/// Checks that the system has what the processes of a run need.
+pub(super) fn check_system() -> Result<(), CommandError> {
     // What descends from CMD is found in /proc, and the next processes are started from there.
     if !process_list::is_usable() {
         return Err(NoProcError.into());
     }
-    check_descriptors(RUN_DESCRIPTORS)?;
-    let (mut launcher, copies) =
-        Launcher::start(arguments, shells).map_err(CommandError::system("start the process that holds the lock"))?;
+    check_descriptors(RUN_DESCRIPTORS)
+}
+
+/// Runs the guard to its report, and returns how it says that we have to end.
+fn run_guard(
+    arguments: &[OsString],
+    shells: Option<[Pid; 2]>,
+    step: Option<StepArguments>,
+) -> Result<(Launcher, Ending), CommandError> {
+    check_system()?;
+    let (mut launcher, copies) = Launcher::start(arguments, shells, step)
+        .map_err(CommandError::system("start the process that holds the lock"))?;
     let report =
         launcher.wait_for_report(&copies).map_err(CommandError::system("attend to the process that holds the lock"))?;
     if report.guard == GuardAfterwards::Ends {
@@ -137,11 +158,25 @@ struct Launcher {
     shells: Option<[Pid; 2]>,
     /// Whether a signal came that means the end, and not something to CMD alone.
     asked_to_end: bool,
+    step: CiStep,
+}
+
+/// The step of `run --ci`.
+enum CiStep {
+    Absent,
+    Running(StepLink),
+    Cancelled,
 }
 
 impl Launcher {
     /// Also returns the socket through which a copy of the guard's connection comes.
-    fn start(arguments: &[OsString], shells: Option<[Pid; 2]>) -> io::Result<(Self, UnixDatagram)> {
+    fn start(
+        arguments: &[OsString],
+        shells: Option<[Pid; 2]>,
+        step: Option<StepArguments>,
+    ) -> io::Result<(Self, UnixDatagram)> {
+        let start_delay = step.map_or(Duration::ZERO, |step| step.cancel_delay);
+        let step = step.map(StepLink::open).transpose()?.map_or(CiStep::Absent, CiStep::Running);
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
         let others = if children::reap()? { Vec::new() } else { descendants() };
@@ -149,10 +184,10 @@ impl Launcher {
         let (reports, report_writer) = pipe2(OFlag::O_CLOEXEC)?;
         let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let (copies, copy_sender) = UnixDatagram::pair()?;
-        let guard = start_guard(arguments, &[report_writer, signal_reader, copy_sender.into()])?;
+        let guard = start_guard(arguments, &[report_writer, signal_reader, copy_sender.into()], start_delay)?;
         let (passed_on, reports) = (passed_on.into(), reports.into());
         Ok((
-            Self { guard, others, guard_reaped: None, signals, passed_on, reports, shells, asked_to_end: false },
+            Self { guard, others, guard_reaped: None, signals, passed_on, reports, shells, asked_to_end: false, step },
             copies,
         ))
     }
@@ -161,8 +196,9 @@ impl Launcher {
     fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
         let mut connection = None;
         loop {
-            let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd()];
-            let [signalled, reported, copied] = readable(watched, PollTimeout::NONE)?;
+            let step = if let CiStep::Running(step) = &self.step { step.as_fd() } else { self.signals.as_fd() };
+            let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd(), step];
+            let [signalled, reported, copied, answered] = readable(watched, PollTimeout::NONE)?;
             if copied {
                 connection = connection_copy::receive(copies);
             }
@@ -180,7 +216,23 @@ impl Launcher {
             while signalled && let Some(received) = self.next_signal()? {
                 self.handle(received)?;
             }
+            if answered {
+                self.read_step();
+            }
         }
+    }
+
+    /// Passes on the step's answer to the guard's question, or the cancel if the step has ended.
+    fn read_step(&mut self) {
+        let CiStep::Running(step) = &self.step else { return };
+        if step.read_answer() {
+            return self.pass_on(CATCH_UP, EchoTime::None);
+        }
+        if !self.asked_to_end {
+            // A service manager that stops the runner signals every process, CMD included.
+            self.pass_on(step.signal, EchoTime::Long);
+        }
+        self.step = CiStep::Cancelled;
     }
 
     /// The next signal that has arrived, if there is one. When the terminal closes, the kernel
@@ -199,7 +251,12 @@ impl Launcher {
             // CMD has stopped.
             Signal::SIGTSTP if received.sender == self.guard => self.stop()?,
             // Pending signals are read by their numbers, and those that end a process are lower.
-            CATCH_UP => self.pass_on(CATCH_UP, EchoTime::None),
+            CATCH_UP => match &self.step {
+                CiStep::Running(step) => step.ask(),
+                CiStep::Absent | CiStep::Cancelled => self.pass_on(CATCH_UP, EchoTime::None),
+            },
+            // CMD has had its one signal.
+            _ if matches!(self.step, CiStep::Cancelled) && asks_to_end(received) => {}
             // The guard has signalled our process group, which includes us.
             _ if received.sender == self.guard => {}
             _ => self.pass_on_received(received),
@@ -309,7 +366,7 @@ impl Launcher {
 
 /// Starts the guard in its own process group, so that signals sent to ours do not reach it, SIGKILL
 /// above all. The guard inherits its ends of the two pipes and of the socket.
-fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3]) -> io::Result<Pid> {
+fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3], start_delay: Duration) -> io::Result<Pid> {
     ends.iter().try_for_each(make_inheritable)?;
     let child = Command::new(OWN_PROGRAM)
         .arg0(GUARD_NAME)
@@ -317,6 +374,7 @@ fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3]) -> io::Result<Pid> {
         .args(ends.iter().map(|end| end.as_raw_fd().to_string()))
         .arg(GivenSignals::of_this_process().to_text())
         .arg(Pid::this().to_string())
+        .arg(start_delay.as_secs().to_string())
         .args(arguments)
         .process_group(0)
         .spawn()?;
@@ -324,7 +382,7 @@ fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3]) -> io::Result<Pid> {
 }
 
 /// Waits until one of these can be read, and returns which can.
-fn readable<const N: usize>(watched: [BorrowedFd<'_>; N], timeout: PollTimeout) -> Result<[bool; N], Errno> {
+pub(super) fn readable<const N: usize>(watched: [BorrowedFd<'_>; N], timeout: PollTimeout) -> Result<[bool; N], Errno> {
     let mut polled = watched.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
     match poll(&mut polled, timeout) {
         Ok(_) | Err(Errno::EINTR) => Ok(polled.map(|one| one.any().unwrap_or(false))),
@@ -334,7 +392,7 @@ fn readable<const N: usize>(watched: [BorrowedFd<'_>; N], timeout: PollTimeout) 
 
 /// Ends this process as CMD ended, so that a shell sees what it would have seen of CMD. An ignored
 /// signal becomes a status.
-fn end_as(ending: Ending) -> ExitCode {
+pub(super) fn end_as(ending: Ending) -> ExitCode {
     if let Ending::Signal(signal) = ending {
         // CMD has dumped its core if it should; a core of ours would say nothing.
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);

@@ -31,6 +31,7 @@
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.
 //! - `job_status` tells the daemon how CMD has ended.
+//! - `ci` is `--ci`: two more processes above the launcher, with `runner` and `step_link`.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
 //!
 //! docs/internals/decisions/0015 has the reasons. It calls the launcher the front, and the exec
@@ -38,6 +39,7 @@
 
 mod blocked;
 mod children;
+mod ci;
 mod connection_copy;
 mod exec_shim;
 mod guard;
@@ -53,8 +55,10 @@ mod phase;
 mod plan;
 mod process_tree;
 mod report;
+mod runner;
 mod signal_forwarding;
 mod skip;
+mod step_link;
 mod supervisor;
 mod terminal;
 mod witness;
@@ -64,7 +68,7 @@ use std::process::ExitCode;
 
 use crate::base::host::host_name;
 use crate::base::host_list::Host;
-use crate::cli::lock::stop_monitor;
+use crate::cli::lock::{nesting, stop_monitor};
 use crate::cli::options::hosts::{entries, is_listed, never_matching};
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
@@ -75,6 +79,9 @@ use plan::RunPlan;
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
 pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
+        ci::relay::DETACH_WORD => ci::relay::detach(&arguments[2..]),
+        ci::relay::WORD => ci::relay::main(&arguments[2..]),
+        launcher::WORD => launcher::detached(&arguments[2..]),
         exec_shim::WORD => exec_shim::main(&arguments[2..]),
         guard::WORD => guard::main(&arguments[2..]),
         stop_monitor::WORD => Some(stop_monitor::main(&arguments[2..])),
@@ -100,9 +107,12 @@ pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[O
             return ExitCode::from(status::USAGE);
         }
     };
+    // Under the lock of an outer run, CMD has to stay where that run waits for it.
+    let detaches = options.ci && !(options.reenter && nesting::may_reenter(&options.acquire));
     let ended = match (elects, options.no_fork) {
         (true, _) => launcher::elect(arguments),
         (false, true) => return no_fork::main(&plan),
+        (false, false) if detaches => ci::step::main(arguments, options.term_signal()),
         (false, false) => launcher::main(arguments),
     };
     ended.unwrap_or_else(|error| ExitCode::from(output::report(&error, options.busy_status())))

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
+use super::runner::build_note;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
@@ -39,7 +40,10 @@ impl<'a> RunPlan<'a> {
     pub(super) fn locks(&self, builder: Builder) -> LockPlan<'a> {
         let command = self.words.join(OsStr::new(" "));
         let shown = (!self.options.no_argv).then(|| command.to_string_lossy());
-        let plan = LockPlan::new(&self.options.acquire, self.servers, builder, shown.as_deref());
+        let mut plan = LockPlan::new(&self.options.acquire, self.servers, builder, shown.as_deref());
+        if self.options.ci && self.options.acquire.note.is_none() {
+            plan.introduction.note = build_note();
+        }
         LockPlan { retry: if self.elects { Some(Duration::MAX) } else { plan.retry }, ..plan }
     }
 }

@@ -1,0 +1,15 @@
+//! `run --ci`: a run out of the CI runner's reach. To cancel a job, runners signal its processes
+//! repeatedly, kill them after seconds, or signal only its shell.
+//!
+//! ```text
+//!  step        the process that the runner started; it ends when the job is cancelled
+//!      :         not the relay's parent: a process between them has exited
+//!  relay       in its own session, without the runner's marks; copies the output
+//!      |         up: the exit status
+//!  launcher    as in every run; sends CMD one signal when the step has ended
+//! ```
+//!
+//! `step_link` joins the launcher to the step, and `runner` knows the runners.
+
+pub(super) mod relay;
+pub(super) mod step;
