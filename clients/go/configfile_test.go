@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// vector is a case of docs/reference/client-toml.md, "Test vectors".
+// vector is a case of docs/internals/client-formats.md, "Test vectors".
 type vector struct {
 	Name     string
 	Files    map[string]json.RawMessage

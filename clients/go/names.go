@@ -1,6 +1,6 @@
 package distrilock
 
-// This file has the encoding of docs/reference/names.md.
+// This file has the encoding of docs/internals/client-formats.md.
 
 import (
 	"crypto/sha256"

@@ -9,9 +9,7 @@ pub(super) struct Schema(Value);
 
 impl Schema {
     pub(super) fn of_the_manual() -> Self {
-        let manual = include_str!("../../docs/reference/json.md");
-        let (_, rest) = manual.split_once("```json\n").expect("the manual has a schema");
-        let (text, _) = rest.split_once("```").expect("a block ends");
+        let text = include_str!("../../docs/reference/json.schema.json");
         Self(serde_json::from_str(text).expect("it is JSON"))
     }
 

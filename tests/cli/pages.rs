@@ -209,6 +209,50 @@ fn coming_from() {
     }
 }
 
+/// The commands of which-option.md run their jobs, and the equivalents do what the page says.
+#[test]
+fn which_option() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
+    std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).unwrap();
+    program(folder.path(), "job.sh", "echo ran $DISTRILOCK_LOCK $1");
+    let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    let shell = |script: &str| {
+        let mut shell = Command::new("bash");
+        shell.args(["-e", "-c", script]).current_dir(folder.path()).stdin(Stdio::null());
+        // Under a real CI runner, --ci would delay its job.
+        shell.env_clear().env("PATH", &path).env("DISTRILOCK_SERVER", &socket).env("BUILD_NUMBER", "7");
+        ended(shell)
+    };
+    let page = page("guides/which-option.md");
+    let run = shell(&blocks(&page).concat());
+    let jobs: Vec<&str> = run.out.lines().filter_map(|line| line.strip_prefix("ran ")).collect();
+    assert_eq!((run.code(), jobs), (0, vec!["sync", "nightly", "licence", "rig rig3", "deploy"]), "{}", run.err);
+
+    let mut holder = V1::connect(&daemon.tcp());
+    holder.acquire("taken");
+    for (options, name, code, out) in [
+        ("--skip-if-busy", "taken", 0, ""),
+        ("-n", "taken", 1, ""),
+        ("-n --ok-if-busy", "taken", 0, ""),
+        ("-n -E 0", "taken", 0, ""),
+        ("--once-per 1d", "nightly", 0, ""),
+        ("--slots 4 licence", "", 0, "ran licence\n"),
+        ("build --lease licence=2:4", "", 0, "ran build,licence\n"),
+        ("build --pool licence --take 2", "", 0, "ran build,licence\n"),
+    ] {
+        assert!(page.contains(options), "{options}");
+        let run = shell(&format!("distrilock run {options} {name} ./job.sh"));
+        assert_eq!((run.code(), run.out.as_str()), (code, out), "{options}: {}", run.err);
+    }
+
+    let known = options(&shell("for verb in run pause 'pool set'; do distrilock $verb --help; done").out);
+    for word in page.split(['`', ' ', '=', '\n']).filter(|word| word.starts_with("--")) {
+        assert!(known.iter().any(|option| option == word), "there is no {word}");
+    }
+}
+
 /// The examples in flock(1)'s manual work with `distrilock run` in place of flock.
 #[test]
 fn flocks_own_examples() {

@@ -1,4 +1,4 @@
-"""Lock names, and how text and paths are encoded in them (docs/reference/names.md)."""
+"""Lock names, and how text and paths are encoded in them (docs/internals/client-formats.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The syntax of client.toml (docs/reference/client-toml.md).
+"""The syntax of client.toml (docs/internals/client-formats.md).
 
 Python has a parser of TOML from 3.11 on. Before that, and in destructors at the end of the program,
 `parse_plain` reads all of TOML that such a file can contain. A dependency on tomli would keep the

@@ -1,5 +1,5 @@
 //! Any text, and paths, as lock names: an encoding into the characters that every daemon accepts.
-//! docs/reference/names.md specifies it for all clients.
+//! docs/internals/client-formats.md specifies it for all clients.
 
 use std::borrow::Cow;
 

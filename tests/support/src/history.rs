@@ -1,4 +1,4 @@
-//! Files of the history in a lock directory, as daemons write them (docs/reference/distrilockd.md).
+//! Files of the history, as daemons write them (docs/internals/lock-directory.md).
 
 use std::fs;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! The vectors that bind every reader of `client.toml` (docs/reference/client-toml.md, "Test
+//! The vectors that bind every reader of `client.toml` (docs/internals/client-formats.md, "Test
 //! vectors").
 
 use std::os::unix::ffi::OsStringExt;
