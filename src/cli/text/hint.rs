@@ -80,6 +80,9 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
 }
 
 fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
+    if words == ["-v"] {
+        return Some("you may mean: distrilock --version".to_owned());
+    }
     let as_run = |line| format!("to run a command under a lock: {line}");
     let verb = verb_of(&words[..at]);
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {

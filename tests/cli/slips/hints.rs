@@ -23,6 +23,7 @@ fn guessed_verbs_lead_to_real_ones() {
         refused("rnu backup ./job", "run backup ./job").then(advice("distrilock run").runs_job()),
         refused("--server $TCP show backup", "who backup").then(advice("distrilock --server").prints("free")),
         refused("version", "you may mean").then(advice("distrilock --version").prints("distrilock")),
+        refused("-v", "you may mean: distrilock --version"),
         refused("frobnicate nightly", "frobnicate").never("distrilock run"),
         refused("hist", "history").never("distrilock run"),
         refused("'' ./job", "unrecognized").never("distrilock run"),
