@@ -170,7 +170,7 @@ fn the_daemon_dies() {
     running.tree.assert_gone();
     assert_eq!(run.code(), 74, "{}", run.err);
     assert!(
-        run.err.contains(&format!("; server: {server}"))
+        run.err.contains(&format!("; server: tcp://{server}"))
             && run.err.contains("lost")
             && run.err.contains("ending the command"),
         "{}",
