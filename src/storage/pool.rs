@@ -70,7 +70,12 @@ impl OpenFile {
             }
             false
         };
-        let taken = plan.choose(&self.held_elsewhere(plan.counted())?, &mut is_free);
+        // Slots elsewhere can only take choices away, so a search that finds nothing need not ask.
+        let mut taken = plan.choose(&Spans::default(), &mut is_free);
+        let elsewhere = if taken.is_some() { self.held_elsewhere(plan.counted())? } else { Spans::default() };
+        if !elsewhere.is_empty() {
+            taken = plan.choose(&elsewhere, &mut is_free);
+        }
         failure.map_or(Ok(taken), Err)
     }
 

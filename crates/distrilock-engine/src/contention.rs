@@ -8,8 +8,8 @@ use distrilock_protocol::name::LockName;
 
 use crate::context::Context;
 use crate::limits::{
-    CALM_MS, FALLBACK_MS, NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX, NETWORK_RETRY_MS_MIN,
-    NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
+    BLOCK_MEMBERS, CALM_MS, FALLBACK_MS, NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX,
+    NETWORK_RETRY_MS_MIN, NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
 };
 use crate::message::Timer;
 
@@ -29,6 +29,8 @@ pub struct Pace {
     pub calm_min_ms: u64,
     /// What each calm name of the shard adds, in microseconds.
     pub calm_us_per_name: u64,
+    /// How many members of a large pool one poll checks: few where wake-ups always come.
+    pub members: usize,
 }
 
 impl Pace {
@@ -40,6 +42,7 @@ impl Pace {
         calm_ms: CALM_MS,
         calm_min_ms: RECHECK_MS,
         calm_us_per_name: 2 * RETRY_US_PER_NAME,
+        members: BLOCK_MEMBERS / 4,
     };
 
     /// On a network file system, where a try is a request to the server.
@@ -50,6 +53,7 @@ impl Pace {
         calm_ms: NETWORK_CALM_MS,
         calm_min_ms: NETWORK_RECHECK_MS,
         calm_us_per_name: NETWORK_RETRY_US_PER_NAME,
+        members: BLOCK_MEMBERS,
     };
 
     /// When to try this many names again.

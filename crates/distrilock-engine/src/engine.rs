@@ -430,7 +430,7 @@ impl<F> Engine<F> {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {
                 record.contention.due();
-                record.poll_members();
+                record.poll_members(self.config.pace);
             }
             self.settle(&mut self.about(&name, effects));
         }
@@ -445,7 +445,7 @@ impl<F> Engine<F> {
             record.contention.due();
             // The wake-up of a member's own queue says where to look in a large pool.
             if !record.pool().is_some_and(Pool::is_large) {
-                record.poll_members();
+                record.poll_members(self.config.pace);
             }
             self.settle(cx);
         }

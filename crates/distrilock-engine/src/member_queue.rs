@@ -8,8 +8,7 @@
 //! members. A leader is *ready* once something has happened that may let it in, and a plan looks at
 //! the ready ones alone.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -247,11 +246,11 @@ impl MemberQueue {
         }
     }
 
-    /// Puts the next few members in doubt that were held elsewhere, and that somebody waits for.
-    pub(crate) fn poll(&mut self) {
+    /// Puts the next `count` members in doubt that were held elsewhere, and that somebody waits for.
+    pub(crate) fn poll(&mut self, count: usize) {
         self.sync();
         let mut awaited = 0;
-        while awaited < BLOCK_MEMBERS
+        while awaited < count
             && let Some(index) = self.states.next_to_poll()
         {
             self.states.set(index, Status::MaybeFree);
@@ -306,10 +305,19 @@ impl MemberQueue {
             self.states.is(*index, Status::MaybeFree) || !leader.waits && self.states.is(*index, Status::Elsewhere)
         };
         let offer = |sets: &[MemberSet]| {
-            let free = self.states.members().expand(sets).filter(is_worth_a_try);
-            let mut best: BinaryHeap<_> = free.map(|index| Reverse((self.states.preference(index), index))).collect();
-            let best = std::iter::from_fn(|| best.pop()).map(|Reverse((_, index))| index);
-            best.filter(|index| self.is_first(*index, position, leader, order)).take(most).collect()
+            let mut free = Vec::new();
+            let worth_a_try = self.states.members().expand(sets).filter(is_worth_a_try);
+            worth_a_try.for_each(|index| free.push((self.states.preference(index), index)));
+            // The best few usually suffice, so the others are sorted only when they are reached.
+            if most < free.len() {
+                free.select_nth_unstable(most);
+            }
+            let few = most.min(free.len());
+            let sorted = <[_; 2]>::from(free.split_at_mut(few)).into_iter().flat_map(|part| {
+                part.sort_unstable();
+                part.iter().map(|(_, index)| *index)
+            });
+            sorted.filter(|index| self.is_first(*index, position, leader, order)).take(most).collect()
         };
         let offers = self.groups[&key].selection.iter().map(|(take, sets)| (*take, offer(sets))).collect();
         Candidate { asker: leader.asker(), waits: leader.waits, wanted: Arc::clone(&key.1.share), offers }

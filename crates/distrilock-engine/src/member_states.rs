@@ -26,6 +26,8 @@ pub(crate) struct MemberStates {
     counts: [usize; 3],
     /// When each was last known to be in use, by `clock`; 0 if never.
     used: Vec<u64>,
+    /// See [`Self::preference`]. A plan reads thousands of these, so they lie side by side.
+    preferences: Vec<u64>,
     clock: u64,
     /// Where the next poll begins.
     cursor: usize,
@@ -46,11 +48,12 @@ impl MemberStates {
             let (status, used) = known.unwrap_or((Status::MaybeFree, 0));
             (if held.contains(place) { Status::Held } else { status }, used)
         };
-        let (statuses, used): (Vec<_>, _) = (0..members.len()).map(state).unzip();
+        let (statuses, used): (Vec<_>, Vec<_>) = (0..members.len()).map(state).unzip();
         let mut counts = [0; 3];
         statuses.iter().for_each(|status| counts[*status as usize] += 1);
         let (clock, cursor, hinted) = before.map(|it| (it.clock, it.cursor, it.hinted)).unwrap_or_default();
-        Self { members: Arc::clone(members), statuses, counts, used, clock, cursor, hinted }
+        let preferences = used.iter().enumerate().map(|(index, used)| preference(members, index, *used)).collect();
+        Self { members: Arc::clone(members), statuses, counts, used, preferences, clock, cursor, hinted }
     }
 
     pub(crate) fn members(&self) -> &Arc<Members> {
@@ -72,14 +75,13 @@ impl MemberStates {
         if (before == Status::Held || status == Status::Elsewhere) && !self.members.is_fixed {
             self.clock += 1;
             self.used[index] = self.clock;
+            self.preferences[index] = preference(&self.members, index, self.clock);
         }
     }
 
-    /// Members are granted in ascending order of this. Somebody who has a reservation gets that
-    /// member first, since others cannot use it.
-    pub(crate) fn preference(&self, index: usize) -> (bool, u64, usize) {
-        let (placed, used) = (&self.members[index], if self.members.is_fixed { 0 } else { self.used[index] });
-        (matches!(placed.service, Service::Open), used, placed.position)
+    /// Members are granted in ascending order of this.
+    pub(crate) fn preference(&self, index: usize) -> u64 {
+        self.preferences[index]
     }
 
     /// The next member that was held elsewhere, going round.
@@ -96,6 +98,13 @@ impl MemberStates {
         order.sort_by_key(|index| self.preference(*index));
         (&self.statuses, order)
     }
+}
+
+/// Reserved members come first, since others cannot use them; then those that were never used.
+fn preference(members: &Members, index: usize, used: u64) -> u64 {
+    let placed = &members[index];
+    let turn = if used == 0 || members.is_fixed { placed.position as u64 } else { members.len() as u64 + used };
+    u64::from(placed.service == Service::Open) << 63 | turn
 }
 
 impl PartialEq for MemberStates {

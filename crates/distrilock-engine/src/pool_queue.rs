@@ -5,6 +5,7 @@ use std::sync::Arc;
 use distrilock_protocol::pool::{Share, Taken};
 use distrilock_protocol::want::Mode;
 
+use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::limits::{DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
@@ -59,8 +60,9 @@ impl<F> Record<F> {
     }
 
     /// Members that other processes held may be free.
-    pub(crate) fn poll_members(&mut self) {
-        self.waiters.pool.iter_mut().flat_map(|pool| &mut pool.members).for_each(MemberQueue::poll);
+    pub(crate) fn poll_members(&mut self, pace: Pace) {
+        let count = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
+        self.waiters.pool.iter_mut().flat_map(|pool| &mut pool.members).for_each(|members| members.poll(count));
     }
 
     /// Says who is first here in each queue of a pool. A large one waits until that `is_due`.
@@ -83,13 +85,15 @@ impl<F> Record<F> {
     /// The take that comes next, if any. Otherwise the requests that do not wait are refused.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
         let (gate, is_contended) = (self.gate(cx.now_ms), self.contention.is_contended());
+        // While a process that holds nothing is in the way, nobody knows what is free.
+        if is_contended && self.contention.is_disturbed() && gate.is_some() {
+            return None;
+        }
         let plan = gate.and_then(|gate| self.plan(gate));
         let fence = plan.iter().flat_map(Plan::askers).any(|it| self.waiters.of(it).is_some_and(|waiter| waiter.fence));
         let is_long = self.pool().is_some_and(Pool::is_large);
         match (self.waiters.pool.as_deref_mut(), plan) {
             (Some(pool), _) if !pool.unchecked.is_empty() => return None,
-            // While a process that holds nothing is in the way, nobody knows what is free.
-            (_, Some(_)) if is_contended && self.contention.is_disturbed() => return None,
             (Some(pool), Some(plan)) if !is_contended || pool.tried.as_deref() != Some(&plan) => {
                 pool.tried = Some(plan.into());
                 pool.members.iter_mut().for_each(|members| members.states.hinted.clear());
