@@ -14,7 +14,8 @@ from state_server import StateServer
 from test_tools import CONFIGURATION
 
 OUTDATED = 79
-NOTE = "https://ci.example.com/job/a b/7"
+SITE = "https://ci.example.com/a b"
+NOTE = f"{SITE}/shop/actions/runs/7"
 BRANCH = "feature/größe,1"
 
 
@@ -32,18 +33,23 @@ def variables(number: int, branch: str) -> dict[str, str]:
     """What the three systems tell a build."""
     return (
         {"CI": "true", "JOB_NAME": f"shop/{branch}"}
-        | dict.fromkeys(["BUILD_URL", "CI_JOB_URL", "GITHUB_SHA"], NOTE)
         | dict.fromkeys(["BUILD_NUMBER", "CI_PIPELINE_ID", "GITHUB_RUN_NUMBER"], str(number))
         | dict.fromkeys(["CI_PROJECT_PATH", "GITHUB_REPOSITORY"], "shop")
         | dict.fromkeys(["CI_COMMIT_REF_NAME", "GITHUB_REF_NAME"], branch)
     )
 
 
+def address(runner: type[runners.Step]) -> dict[str, str]:
+    """The variables in which this runner gives NOTE as the build's address."""
+    if runner is runners.GitHub:
+        return {"GITHUB_SERVER_URL": SITE, "GITHUB_RUN_ID": "7"}
+    return {"BUILD_URL" if runner is runners.Jenkins else "CI_JOB_URL": NOTE}
+
+
 class Pipeline(Recipe):
     """A recipe whose steps `runner` starts."""
 
     runner: type[runners.Step]
-    block = 0
     lock = f"name:shop/{BRANCH}"
     program = "deploy.sh"
 
@@ -56,7 +62,7 @@ class Pipeline(Recipe):
         (self.folder / "socket").chmod(0o666)
 
     def step(self, number: int = 1, branch: str = BRANCH) -> runners.Step:
-        step = self.runner(self.line, self.folder, self.env | variables(number, branch))
+        step = self.runner(self.line, self.folder, self.env | variables(number, branch) | address(self.runner))
         self.addCleanup(step.close)
         return step
 
@@ -77,6 +83,16 @@ class Pipeline(Recipe):
 
     def until_free(self) -> None:
         until(lambda: not self.listed("waiters") and not self.listed("holders"))
+
+
+class WithScript(Pipeline):
+    """The recipe as release 0.4 had it, with a copy of ci-run."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        _, options = self.line.split("distrilock run --ci ")
+        signal = "INT" if "--term-signal INT" in options else "TERM"
+        self.line = f"exec ci-run $$ {signal} distrilock run --note '{NOTE}' {options}"
 
 
 class Cancelling(Pipeline):

@@ -77,9 +77,10 @@ class Recipe(unittest.TestCase):
     heading: str
     lock: str
     program: str
+    block = 0
 
     def setUp(self) -> None:
-        self.blocks = page.recipes()[self.heading]
+        self.blocks = page.recipes().get(self.heading, [])
         self.folder = Path(tempfile.mkdtemp())
         self.addCleanup((self.folder / "over").touch)
         self.server = f"unix:{self.folder}/socket"
@@ -104,7 +105,7 @@ class Recipe(unittest.TestCase):
         return process
 
     def start(self) -> Process:
-        return self.spawn("sh", "-c", self.blocks[0])
+        return self.spawn("sh", "-c", self.blocks[self.block])
 
     def output(self, *command: str) -> str:
         return subprocess.check_output(command, cwd=self.folder, env=self.env, text=True, timeout=PATIENCE_S)

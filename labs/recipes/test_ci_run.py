@@ -1,5 +1,8 @@
-"""The script ci-run itself: its arguments, output and status."""
+"""Copies of the script ci-run keep working: by itself, and under Jenkins and GitHub."""
 
+import ci
+import test_github
+import test_jenkins
 from lab import Recipe
 
 
@@ -25,3 +28,23 @@ class Script(Recipe):
     def test_the_command_can_catch_int_although_the_runner_ignores_it(self) -> None:
         line = "trap '' INT; exec ci-run $$ INT distrilock run name -- sh -c 'kill -INT $$'"
         self.assert_status(self.spawn("sh", "-c", line), 130)
+
+
+class JenkinsRig(ci.WithScript, test_jenkins.Rig):
+    pass
+
+
+class JenkinsDeployment(ci.WithScript, test_jenkins.Deployment):
+    pass
+
+
+class JenkinsOpenTofu(ci.WithScript, test_jenkins.OpenTofu):
+    pass
+
+
+class GitHubDeployment(ci.WithScript, test_github.Deployment):
+    pass
+
+
+class GitHubOpenTofu(ci.WithScript, test_github.OpenTofu):
+    pass

@@ -18,3 +18,9 @@ class Deployment(ci.Cancelling):
         (self.folder / "go").touch()
         step.status()
         self.assertEqual(self.jobs(), [])
+
+
+class WithoutExec(Deployment):
+    def setUp(self) -> None:
+        super().setUp()
+        self.line = self.line.removeprefix("exec ")

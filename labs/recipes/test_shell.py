@@ -13,15 +13,25 @@ class Page(unittest.TestCase):
         tests = "".join(file.read_text() for file in HERE.glob("test_*.py"))
         for heading in page.recipes():
             self.assertIn(f'heading = "{heading}"', tests)
-            self.assertIn(f"| [{heading}](#{heading.lower().replace(' ', '-')}) |", page.PAGE.read_text())
+            link = f"../../docs/guides/recipes.md#{heading.lower().replace(' ', '-')}"
+            self.assertIn(f"| [{heading}]({link}) |", (HERE / "README.md").read_text())
 
 
 class Licences(Recipe):
     heading = "Licences"
     lock = "simulator"
     program = "simulate"
+    block = 1
 
     def test_the_fifth_gets_the_seat_of_one_that_is_cut_short(self) -> None:
+        self.output("sh", "-c", self.blocks[0])
+        self.assert_four_seats()
+
+    def test_slots_do_the_same_without_a_pool(self) -> None:
+        self.blocks[1] = "distrilock run --slots 4 --wait 2h --conflict-exit-code 75 simulator -- ./simulate"
+        self.assert_four_seats()
+
+    def assert_four_seats(self) -> None:
         seats = [(self.start(), self.job(count)) for count in range(1, 5)]
         self.assertCountEqual([job.noted("slot")[0] for _, job in seats], "0123")
         for count, (mishap, status) in enumerate(self.mishaps(), 5):

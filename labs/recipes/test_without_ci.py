@@ -1,4 +1,4 @@
-"""What the page says of a plain `distrilock run`: the same lines without ci-run go wrong."""
+"""What the page says of a plain `distrilock run`: the same lines without --ci go wrong."""
 
 import ci
 import runners
@@ -8,7 +8,7 @@ from lab import until
 class Plain(ci.Pipeline):
     def setUp(self) -> None:
         super().setUp()
-        self.line = self.line[self.line.index("distrilock run") :]
+        self.line = self.line.removeprefix("exec ").replace(" --ci ", " ")
 
 
 class GitLab(Plain):
