@@ -74,7 +74,7 @@ export interface Route {
   /** Changes with whatever else decides who the daemon takes the process for. */
   identity?: string;
   outerRuns?: OuterRuns | undefined;
-  /** Follows the work of `Client.run` across its awaits, where the platform can. */
+  /** Follows the work of `run` across its awaits, where the platform can. */
   enclosingLocks?: {
     run<T>(locks: readonly Lock[], work: () => T): T;
     getStore(): readonly Lock[] | undefined;

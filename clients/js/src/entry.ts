@@ -5,6 +5,7 @@ import { Client } from "./client.js";
 import { type ConnectOptions, open, type Route } from "./connect.js";
 import { connectionOf } from "./lock.js";
 import { checkOptions, type Rules } from "./options.js";
+import { checkOwnHolds, noteHold, within } from "./own-holds.js";
 import { checkModeApplies, LOCK_RULES, type LockOptions, type Names } from "./params.js";
 import { acquireInTurn } from "./queue.js";
 import { refuseWork } from "./slips.js";
@@ -16,14 +17,16 @@ export function entry<Options extends ConnectOptions>(
   type Both = Partial<Options> & LockOptions;
   const allRules = { ...LOCK_RULES, ...rules };
 
-  async function lock(names: Names, options: Both = {}) {
-    // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
-    refuseWork(arguments);
+  async function hold(names: Names, options: Both, hasWork: boolean) {
     checkOptions(options, allRules);
     checkModeApplies(names, options);
     const forLock: Record<string, unknown> = { signal: options.signal };
     for (const name of Object.keys(options)) if (name in LOCK_RULES) forLock[name] = options[name as keyof Both];
-    return await acquireInTurn(routeOf(options), names, forLock);
+    const route = routeOf(options);
+    const wanted = checkOwnHolds(route, names, forLock);
+    const held = await acquireInTurn(route, names, forLock);
+    noteHold(route, wanted, held, hasWork);
+    return { route, held };
   }
 
   return {
@@ -39,11 +42,15 @@ export function entry<Options extends ConnectOptions>(
       checkOptions(options, rules);
       return new Client(await open(routeOf(options), options.signal));
     },
-    lock,
+    async lock(names: Names, options: Both = {}) {
+      // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
+      refuseWork(arguments);
+      return (await hold(names, options, false)).held;
+    },
     async run<T>(names: Names, ...rest: RunArguments<Both, T>) {
-      const [options, work] = optionsAndWork(rest);
-      const held = await lock(names, options);
-      return workUnder(connectionOf(held), held, options?.signal, work);
+      const [options = {} as Both, work] = optionsAndWork(rest);
+      const { route, held } = await hold(names, options, true);
+      return within(route, held, () => workUnder(connectionOf(held), held, options.signal, work));
     },
   };
 }

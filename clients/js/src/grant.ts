@@ -71,6 +71,8 @@ export class Grant {
   controllers: readonly AbortController[] = [];
   /** Whether its loss reaches the program as an error, so that its release need not warn of it. */
   throwsItsLoss = false;
+  /** Is called when the program begins to release it. */
+  onRelease: (() => void) | undefined;
 
   constructor(
     readonly locks: readonly HeldLock[],

@@ -200,6 +200,7 @@ export class Lock implements AsyncDisposable {
     const lost = this.#isTold && !this.#grant.throwsItsLoss ? this.#grant.lost : undefined;
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
     this.#onReleased?.();
+    this.#grant.onRelease?.();
     try {
       await this.#releasing;
     } finally {

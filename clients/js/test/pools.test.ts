@@ -2,7 +2,15 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { type Change, connect, IncompleteHistoryError, type Labels, lock, WrongHostError } from "../dist/node/index.js";
+import {
+  type Change,
+  connect,
+  IncompleteHistoryError,
+  type Labels,
+  lock,
+  run,
+  WrongHostError,
+} from "../dist/node/index.js";
 import { daemon, eventually, queued } from "./support.js";
 
 const [RPI4, X86] = [{ board_type: "rpi4" }, { board_type: "x86" }];
@@ -32,6 +40,37 @@ test("a grant has its members and slots", async (t) => {
   assert.deepEqual([pool, holders[0]?.mode], [{ size: 4, inUse: 3 }, "slots"]);
   assert.equal(await b.tryLock("licence", { pool: true, take: 2 }), null);
   await assert.rejects(b.lock("licence", { pool: true, take: 5 }), { code: "mismatch" });
+});
+
+test("a call for a pool does not wait for its own caller", async (t) => {
+  const { a, server } = await withPools(t);
+  const pool = { server, pool: true };
+  const take = (more = {}) => run("rig", { ...pool, ...more }, (_, held) => held.members[0]?.name);
+  await run("rig", { server, shared: true }, async () => {
+    await assert.rejects(take(), { code: "deadlock", lock: "rig" });
+    await assert.rejects(lock(["job", { name: "rig", pool: true }], { server }), { code: "deadlock" });
+    await assert.rejects(take({ waitMs: 20 }), { code: "timeout" });
+    assert.equal(await take({ server: (await withPools(t)).server }), "rig1");
+  });
+  await run("rig", { ...pool, members: ["rig1"] }, async () => {
+    await assert.rejects(take({ members: ["rig1"] }), { code: "deadlock" });
+    await assert.rejects(take({ kinds: [{}, { members: ["rig1"] }] }), { code: "deadlock" });
+    assert.equal(await take({ members: ["rig1", "rig2"] }), "rig2");
+  });
+  const shared = await lock("rig", { server, shared: true });
+  await assert.rejects(take(), { code: "mismatch" });
+  await shared.release();
+
+  // Another task waits for its turn.
+  for (const mode of [{ shared: true }, { pool: true, members: ["rig1"] }]) {
+    await new Promise<void>((holding) => {
+      void run("rig", { server, ...mode }, () => {
+        holding();
+        return queued(a, "rig", 1);
+      });
+    });
+    assert.equal(await take({ members: ["rig1"] }), "rig1");
+  }
 });
 
 test("a call for a busy member holds up no other", async (t) => {
