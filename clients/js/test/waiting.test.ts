@@ -123,7 +123,8 @@ test("a call with replace closes no cycle, and is revoked alone", async (t) => {
 
 test("an endless wait for the lock of a run around the program is refused, unless it fits", async (t) => {
   const { server } = await daemon(t);
-  const text = `const calls = [lock("x"), lock("x"), (await connect()).lock(["free", "x"]), lock("x", { waitMs: 0 })];
+  const text = `const client = await connect();
+    const calls = [lock("x"), lock("x"), client.lock(["free", "x"]), lock("x", { waitMs: 0 })];
     calls.push(lock("gpu", { slots: 2 }).then(() => lock("gpu", { slots: 2, take: 2 })), lock("s", { shared: true }));
     console.log(String(await Promise.all(calls.map((call) => call.then(() => "held", ({ code }) => code)))));`;
   const program = under(t, server, [["x"], ["--slots=2", "gpu"], ["--shared", "s"]], text);
