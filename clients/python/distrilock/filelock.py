@@ -7,7 +7,27 @@ host that uses it.
         ...
 
 No file is locked, opened or created. The path becomes a lock name, the same as with `distrilock run
-PATH`: see `name_of_path`."""
+PATH`: see `name_of_path`. The other differences from filelock 4 are:
+
+- The path may be a directory. A missing folder is created, and the file only for `on_acquired`.
+- Programs that use flock(2) or filelock itself on the same file are not excluded. Change all of
+  them at the same time.
+- Symbolic links are followed, even by singletons, whereas filelock refuses to lock a path that is a
+  link.
+- Nothing is polled: a waiting program gets the lock when it is released, in the order of arrival.
+  `poll_interval` is only how often `cancel_check` is called.
+- `release()` raises `LostError` if the lock was lost. If a `with` block itself fails, its own
+  error is raised with the loss as its context, or both with `context_error_policy="group"`. If
+  `on_acquired` fails, only its own error is raised.
+- `lifetime` is ignored with a warning, as by filelock's `FileLock`. `fallback_to_soft` and
+  `preserve_lock_file` are about the file, and have no effect; `mode` and `close_error_policy` have
+  one only with `on_acquired`.
+- If the thread that created the lock sets `timeout`, `blocking` or `poll_interval`, the value
+  applies to all threads that have not set their own.
+- A singleton keeps the first `on_lost` that it is given. Like `mode`, `fallback_to_soft` and
+  `preserve_lock_file`, it may differ between calls; other arguments may not.
+- An acquire that has to connect takes one or two milliseconds.
+- There is no `SoftFileLock`, `ReadWriteLock`, `AsyncFileLock` or `lock_descriptor`."""
 
 from __future__ import annotations
 
