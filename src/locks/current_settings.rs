@@ -17,6 +17,8 @@ use distrilock_protocol::name::LockName;
 #[derive(Debug, Default)]
 pub(crate) struct CurrentSettings {
     table: RwLock<Arc<SettingsTable>>,
+    /// The table before, until the engine has the pools and the passes of the new one.
+    previous: RwLock<Option<Arc<SettingsTable>>>,
     /// Whether the table says anything.
     any: AtomicBool,
     /// When a file server last showed that the table is current; 0 on a local file system.
@@ -58,17 +60,33 @@ impl CurrentSettings {
             self.was_stale.store(true, Ordering::Relaxed);
             return Admission::Closed;
         }
-        self.table.read().unwrap_or_else(PoisonError::into_inner).admission(name)
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        // Opening it earlier could grant what neither table allows, such as a member that is paused
+        // in the same change that resumes its pool.
+        let stays_closed = |old: &Arc<SettingsTable>| {
+            let pauses = old.pauses_of(name);
+            old.fault().is_some() || !pauses.is_empty() && pauses != table.pauses_of(name)
+        };
+        let previous = self.previous.read().unwrap_or_else(PoisonError::into_inner);
+        if previous.as_ref().is_some_and(stays_closed) { Admission::Closed } else { table.admission(name) }
     }
 
-    /// Replaces the table.
+    /// Replaces the table. No pause ends before [`Self::complete`].
     pub(super) fn replace(&self, new: Arc<SettingsTable>) {
         *self.own_host.write().unwrap_or_else(PoisonError::into_inner) = Host::local();
         locked(&self.doubted).clear();
-        let any = !new.is_empty();
-        // A large table takes too long to drop under the lock.
-        let _old = std::mem::replace(&mut *self.table.write().unwrap_or_else(PoisonError::into_inner), new);
+        let old = self.current();
+        let any = !new.is_empty() || !old.is_empty();
+        *self.previous.write().unwrap_or_else(PoisonError::into_inner) = Some(old);
+        *self.table.write().unwrap_or_else(PoisonError::into_inner) = new;
         self.any.store(any, Ordering::SeqCst);
+    }
+
+    /// The engine has all that the new table says.
+    pub(super) fn complete(&self) {
+        // A large table takes too long to drop under the lock.
+        let _old = self.previous.write().unwrap_or_else(PoisonError::into_inner).take();
+        self.any.store(!self.current().is_empty(), Ordering::SeqCst);
     }
 
     /// A call to the file server that began at this time has shown that the table is current.

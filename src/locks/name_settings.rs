@@ -23,6 +23,8 @@ impl Locks {
         self.set_admissions();
         self.set_pools(&new);
         self.renew_passes(&old);
+        self.name_settings.complete();
+        self.set_admissions();
         for ((session, request), awaited) in self.gatherings.under_way() {
             if new.pause(&awaited).is_some() {
                 self.mailboxes.post(session, Notice::Paused(request)).into_iter().for_each(Waker::wake);

@@ -13,7 +13,7 @@ use distrilock_engine::{Mode, Spans, Taken};
 /// How many guards are tried. With a thousand daemons in a pool, one in 260 is taken.
 const GUARD_TRIES_MAX: usize = 8;
 
-/// The plan of a take, and the places of the members that it has found held by other processes.
+/// The plan of a take, and places that it has found held by other processes.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     plan: &'a Plan,
@@ -73,7 +73,8 @@ impl OpenFile {
         // Slots elsewhere can only take choices away, so a search that finds nothing need not ask.
         let mut taken = plan.choose(&Spans::default(), &mut is_free);
         let elsewhere = if taken.is_some() { self.held_elsewhere(plan.counted())? } else { Spans::default() };
-        if !elsewhere.is_empty() {
+        if let Some(span) = elsewhere.iter().next() {
+            busy.borrow_mut().push(span.start);
             taken = plan.choose(&elsewhere, &mut is_free);
         }
         failure.map_or(Ok(taken), Err)

@@ -348,7 +348,7 @@ fn a_free_member_is_granted_beside_a_waiter_for_another() {
 fn members_take_turns() {
     let daemon = setup().start();
     add_members(&daemon.tcp(), &["a10", "a2"]);
-    let job = |member| _ = tries(&daemon.tcp(), want(1, ""), member).release(POOL);
+    let job = |member| tries(&daemon.tcp(), want(1, ""), member).release(POOL);
     ["a2", "a10", "a2"].into_iter().for_each(job);
     configure(&daemon.tcp(), json!({"do": "policy", "fixed_order": true}));
     ["a2", "a2"].into_iter().for_each(job);
@@ -424,4 +424,30 @@ fn a_large_pool_keeps_the_order_across_daemons() {
         assert_eq!(got(&second.receive()), "a7");
         holder = second;
     }
+}
+
+/// One change resumes a pool and pauses its first member. The waiter does not get that in between.
+#[test]
+fn a_change_takes_effect_as_a_whole() {
+    let daemon = setup().start();
+    add_members(&daemon.tcp(), &["a1", "a2"]);
+    configure(&daemon.tcp(), json!({"do": "pause", "reason": "repairs"}));
+    let mut waiter = waits(&daemon.tcp(), want(1, ""));
+    let changes =
+        json!([{"do": "pause", "name": POOL, "member": "a1", "reason": "broken"}, {"do": "resume", "name": POOL}]);
+    assert_eq!(V1::connect(&daemon.tcp()).request(json!({"op": "configure", "changes": changes}))["ok"], true);
+    assert_eq!(got(&waiter.receive()), "a2");
+}
+
+/// A pool with a size gets members while the other daemon holds many of its slots.
+#[test]
+fn old_slots_leave_room_among_many_members() {
+    let [one, other] = two();
+    set_size(&one.tcp(), 100);
+    let _holder = tries(&other.tcp(), want(100, ""), "[0,100]");
+    configure(&one.tcp(), json!({"do": "remove"}));
+    let members: Vec<Value> = (0..101).map(|n| json!({"name": format!("a{n}")})).collect();
+    configure(&one.tcp(), json!({"do": "set", "members": members}));
+    let _last = tries(&one.tcp(), json!({"op": "acquire", "lock": POOL, "mode": "pool", "wait_ms": null}), "a0");
+    tries(&one.tcp(), want(1, ""), "busy");
 }

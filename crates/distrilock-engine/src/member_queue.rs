@@ -75,13 +75,27 @@ pub(crate) struct MemberQueue {
     ready: BTreeSet<Position>,
     /// The queues whose first request may have changed since other daemons were told.
     untold: BTreeSet<u32>,
+    /// Whether other daemons were seen to hold slots from the time when the pool had a size.
+    has_slots_elsewhere: bool,
 }
 
 /// Requests come and go.
 impl MemberQueue {
     pub(crate) fn new(states: MemberStates) -> Self {
         let (requests, whole, groups, changed, leaders, queues, ready, untold) = Default::default();
-        Self { states, version: 1, requests, whole, groups, changed, leaders, queues, ready, untold }
+        Self {
+            states,
+            version: 1,
+            requests,
+            whole,
+            groups,
+            changed,
+            leaders,
+            queues,
+            ready,
+            untold,
+            has_slots_elsewhere: false,
+        }
     }
 
     /// The pool has other members. Each request has to be inserted again before the next plan.
@@ -227,6 +241,7 @@ impl MemberQueue {
 
     /// The take in flight has found that another process holds this place.
     pub(crate) fn held_elsewhere(&mut self, place: u32) {
+        self.has_slots_elsewhere |= SLOTS.contains(&place);
         for index in self.states.members().at(place) {
             let is_outdated = self.states.members()[index].queues().iter().any(|it| self.states.hinted.contains(it));
             if !is_outdated && !self.states.is(index, Status::Held) {
@@ -246,7 +261,7 @@ impl MemberQueue {
         }
     }
 
-    /// Puts the next `count` members in doubt that were held elsewhere, and that somebody waits for.
+    /// Puts members in doubt that were held elsewhere: the next `count` that somebody waits for.
     pub(crate) fn poll(&mut self, count: usize) {
         self.sync();
         let mut awaited = 0;
@@ -300,7 +315,11 @@ impl MemberQueue {
     /// offered all, so that one take can tell that none is free.
     fn candidate(&self, position: Position, leader: &Waiter, order: &MemberOrder, own_slots: u32) -> Candidate {
         let key = (leader.waits, leader.wanted.clone().expect("a group has requests for the pool"));
-        let most = if leader.waits { (key.1.share.take + own_slots) as usize + BLOCK_MEMBERS } else { usize::MAX };
+        let most = if leader.waits && !self.has_slots_elsewhere {
+            (key.1.share.take + own_slots) as usize + BLOCK_MEMBERS
+        } else {
+            usize::MAX
+        };
         let is_worth_a_try = |index: &usize| {
             self.states.is(*index, Status::MaybeFree) || !leader.waits && self.states.is(*index, Status::Elsewhere)
         };

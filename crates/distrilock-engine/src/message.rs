@@ -57,7 +57,7 @@ pub enum Input<F> {
     },
     /// What the reservations of a name allow a session's request from now on.
     Pass(LockName, SessionId, Pass),
-    /// The take in flight has found that other processes hold the members at these places.
+    /// The take in flight has found that other processes hold these places.
     HeldElsewhere(LockName, Vec<u32>),
     /// Another daemon says that it has released a member that belongs to this queue.
     MemberHint(LockName, u32),

@@ -177,7 +177,7 @@ impl<F> Record<F> {
     }
 
     fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
-        if self.gives_way(cx.now_ms) && !self.queues_by_member() {
+        if self.gives_way(cx.now_ms) && !self.head_wants_pool() {
             self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(None));
         }
         if self.should_look(cx.now_ms) {

@@ -22,11 +22,6 @@ impl<F> Record<F> {
         self.waiters.front().is_some_and(|head| head.wanted.is_some())
     }
 
-    /// Whether the first waiter wants members, and so is only in the way of requests for those.
-    pub(crate) fn queues_by_member(&self) -> bool {
-        self.head_wants_pool() && self.pool().and_then(Pool::members).is_some()
-    }
-
     /// Which requests may be granted now; `None` if none may.
     pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
         let is_open = self.waiters.pool.as_ref()?.unchecked.is_empty() && !self.defers(now_ms);
@@ -35,9 +30,9 @@ impl<F> Record<F> {
     }
 
     /// What a take may grant now, if anything.
-    fn plan(&mut self, gate: Gate) -> Option<Plan> {
+    fn plan(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
         let pool = self.waiters.pool.as_deref_mut()?;
-        if pool.members.is_some() { pool.plan_members(gate) } else { self.plan_slots(gate) }
+        if pool.members.is_some() { pool.plan_members(gate, now_ms) } else { self.plan_slots(gate) }
     }
 
     /// In a pool with a size, nobody passes a waiter.
@@ -89,7 +84,7 @@ impl<F> Record<F> {
         if is_contended && self.contention.is_disturbed() && gate.is_some() {
             return None;
         }
-        let plan = gate.and_then(|gate| self.plan(gate));
+        let plan = gate.and_then(|gate| self.plan(gate, cx.now_ms));
         let fence = plan.iter().flat_map(Plan::askers).any(|it| self.waiters.of(it).is_some_and(|waiter| waiter.fence));
         let is_long = self.pool().is_some_and(Pool::is_large);
         match (self.waiters.pool.as_deref_mut(), plan) {
@@ -118,9 +113,11 @@ impl<F> Record<F> {
         if !joins {
             self.answer_releases(cx, false);
         }
-        let tried = &mut self.waiters.pool.as_mut().expect("a take has its plan").tried;
-        let plan =
-            if matches!(outcome, Outcome::Refused | Outcome::Disagrees(_)) { tried.clone() } else { tried.take() };
+        let pool = self.waiters.pool.as_mut().expect("a take has its plan");
+        // After a wake-up, the same plan is worth another take.
+        let is_final = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_))
+            && pool.members.as_ref().is_none_or(|members| members.states.hinted.is_empty());
+        let plan = if is_final { pool.tried.clone() } else { pool.tried.take() };
         let plan = plan.expect("a take has its plan");
         if *outcome == Outcome::Disturbed {
             return self.disturbed(cx);

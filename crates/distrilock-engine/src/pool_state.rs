@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::context::Context;
+use crate::limits::{BLOCK_MEMBERS, FALLBACK_MS};
 use crate::member_order::MemberOrder;
 use crate::member_queue::{Gate, MemberQueue};
 use crate::message::Timer;
@@ -26,6 +27,8 @@ pub(crate) struct PoolState {
     pub(crate) is_armed: bool,
     /// The earliest time for which a [`Timer::Misfit`] is armed.
     pub(crate) deadline_ms: Option<u64>,
+    /// When a plan last began with a poll.
+    polled_ms: Option<u64>,
     /// The places of all holders, so that no step has to go through them.
     held: Spans,
 }
@@ -45,8 +48,14 @@ impl PoolState {
         self.members.iter_mut().for_each(|members| members.set_held(places, false));
     }
 
-    pub(crate) fn plan_members(&mut self, gate: Gate) -> Option<Plan> {
-        self.members.as_mut()?.plan(gate, &self.order, &self.held)
+    pub(crate) fn plan_members(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
+        let members = self.members.as_mut()?;
+        // Timers poll only between takes, and a busy pool may never be there.
+        if now_ms >= *self.polled_ms.get_or_insert(now_ms) + FALLBACK_MS {
+            self.polled_ms = Some(now_ms);
+            members.poll(BLOCK_MEMBERS / 4);
+        }
+        members.plan(gate, &self.order, &self.held)
     }
 
     /// Waiters at other daemons may no longer be first in these queues.

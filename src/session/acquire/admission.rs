@@ -67,6 +67,15 @@ impl Session {
         table.pause_for(lock, locks.identity_for(&table, self.id).as_deref())
     }
 
+    /// Whether a part has to wait for a member that is paused, or reserved for others.
+    pub(super) fn needs_paused_member(&self, Part { lock, want, labels, .. }: &Part) -> bool {
+        let locks = &self.shared.locks;
+        locks.shards.pool(lock).filter(|_| want.mode() == Mode::POOL).is_some_and(|pool| {
+            let identity = locks.identity_for(&locks.name_settings.current(), self.id);
+            !pool.serves(&Share::wanted(want.extent.slots(), labels.clone()), identity.as_deref())
+        })
+    }
+
     /// Why the session's host may not hold a lock, if it may not.
     pub(in crate::session) fn wrong_host(&self, lock: &LockName) -> Option<(ErrorWord, String)> {
         let locks = &self.shared.locks;
@@ -141,7 +150,13 @@ impl Rules for Session {
     fn veto_batch(&self, batch: &Acquire) -> Option<(LockName, Reason)> {
         const TOO_LONG: &str =
             "the members of these pools do not fit into one reply; take fewer, or one pool at a time";
-        // The rules may have changed since the first parts were granted.
+        // The rules may have changed since the first parts were granted. A batch that waits has
+        // started over if one was paused.
+        let is_paused =
+            |part: &&Part| self.is_stale(part) || self.is_paused(&part.lock) && !self.is_held_by_job(&part.lock);
+        if let Some(part) = batch.reserved().filter(|_| !batch.waits).find(is_paused) {
+            return Some((part.lock.clone(), Reason::Engine(Answer::BusyHere(None))));
+        }
         let denial = |part: &Part| Some((ErrorWord::Denied, self.denial_of_lock(&part.lock, part.want)?));
         let (part, (word, message)) = (batch.parts.iter().find_map(|part| Some((part, denial(part)?))))
             .or_else(|| batch.reserved().find_map(|part| Some((part, self.wrong_host(&part.lock)?))))

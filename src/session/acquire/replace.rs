@@ -53,7 +53,8 @@ impl Session {
         let (mut replaced, mut keys) = (Vec::new(), Vec::new());
         if let Some(Replacing { whom, stop_ms }) = *replacing {
             // A request that cannot start during a pause must not end the work that is under way.
-            let all = whom == Replace::All && !acquire.locks().any(|lock| self.is_paused(lock));
+            let all = whom == Replace::All
+                && !acquire.parts.iter().any(|part| self.is_paused(&part.lock) || self.needs_paused_member(part));
             let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {

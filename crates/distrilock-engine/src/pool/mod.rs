@@ -81,7 +81,8 @@ impl Pool {
     }
 
     /// Whether a request could be granted to this identity if nobody held anything.
-    pub(crate) fn serves(&self, wanted: &Share, identity: Option<&str>) -> bool {
+    #[must_use]
+    pub fn serves(&self, wanted: &Share, identity: Option<&str>) -> bool {
         match self {
             Self::Size(size) => wanted.labels.is_empty() && wanted.take <= *size,
             Self::Members(members) => members.fit(wanted, &|service| service.admits(identity)),
