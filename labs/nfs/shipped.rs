@@ -88,6 +88,12 @@ pub(crate) fn three_hosts(server: &Server, report: &Report) {
 fn commands(heading: &str) -> String {
     let page = MANUAL.map(|page| fs::read_to_string(page).expect("it is installed")).concat();
     let chapter = page.split("\n## ").find(|chapter| chapter.starts_with(heading)).expect("the page has the chapter");
+    let blocks = match heading {
+        "1. Export a directory" => 3,
+        "2. Install distrilock" => 2,
+        _ => 1,
+    };
+    assert_eq!(chapter.matches("```sh\n").count(), blocks, "the lab has to cover each block of {heading}");
     let block = chapter.rsplit_once("```sh\n").and_then(|(_, rest)| rest.split("```").next()).unwrap_or_default();
     let commands = STAND_INS.iter().fold(block.to_owned(), |block, (old, new)| block.replace(old, new));
     assert!(!commands.is_empty(), "{heading} has no commands");

@@ -129,9 +129,9 @@ impl Shards {
         self.of(name).holder_of_member(name, member).into_iter().collect()
     }
 
-    /// The names of the members that a session holds.
-    pub(crate) fn members_of(&self, name: &LockName, session: SessionId) -> Vec<String> {
-        self.of(name).share(name, session).into_iter().flat_map(|it| &it.members).map(|it| it.name.clone()).collect()
+    /// What a session holds of a pool.
+    pub(crate) fn share_of(&self, name: &LockName, session: SessionId) -> Option<Share> {
+        self.of(name).share(name, session).cloned()
     }
 
     /// Locks one shard after the other.

@@ -7,6 +7,8 @@ use super::edit::{Names, member_of};
 use super::stored;
 use super::write::DAEMON;
 use crate::locks::settings_table::SettingsTable;
+use distrilock_protocol::pool::Share;
+use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 /// How a job with members of a pool has ended.
@@ -15,9 +17,25 @@ pub(super) struct JobOutcome {
     pub(super) pool: String,
     pub(super) members: Vec<String>,
     pub(super) status: u8,
+    /// What it asked for, if it had several members.
+    kinds: Vec<Selector>,
 }
 
 impl JobOutcome {
+    pub(super) fn new(pool: &str, share: Share, status: u8) -> Self {
+        let kinds = Selector::parse(share.take, &share.labels).ok().filter(|_| share.take > 1).unwrap_or_default();
+        Self { pool: pool.to_owned(), members: share.members.into_iter().map(|it| it.name).collect(), status, kinds }
+    }
+
+    /// Whether a member is the last in service of one of the job's kinds. Another member may have
+    /// caused the failure, and a pause of this one would block all such jobs.
+    fn depends_on(&self, member: &str, pool: &NameSettings, paused: &BTreeMap<&String, Pause>) -> bool {
+        self.kinds.iter().any(|kind| {
+            let of_kind = pool.members.iter().filter(|it| kind.matches(&it.name, &it.labels)).map(|it| &it.name);
+            of_kind.filter(|name| pool.member_pause(name).is_none() && !paused.contains_key(name)).eq([member])
+        })
+    }
+
     /// Whether it is a failure, or the first success after one.
     pub(super) fn changes(&self, table: &SettingsTable) -> bool {
         let has_failed = |pool: &NameSettings| self.members.iter().any(|member| pool.failures.contains_key(member));
@@ -44,7 +62,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
             if status == 0 || is_paused || member_of(pool, member).is_none() {
                 continue;
             }
-            if failures < limit || in_service - paused.len() == 1 {
+            if failures < limit || in_service - paused.len() == 1 || jobs[index].depends_on(member, pool, &paused) {
                 pool.failures.insert(member.clone(), failures);
                 continue;
             }

@@ -30,6 +30,7 @@ use crate::locks::Locks;
 pub(crate) use author::{Author, Permitted, reservable_member};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
 use edit::Names;
 use failures::JobOutcome;
@@ -171,17 +172,17 @@ impl SettingsStore {
         Ok(async { outcome.await.expect("a worker answers every job that is awaited") })
     }
 
-    /// Counts the exit status of a job with these members, if their pool has `pause_after`. The
+    /// Counts the exit status of a job with this share, if its pool has `pause_after`. The
     /// outcome comes when a resulting pause is in force.
     pub(crate) fn report(
         self: &Arc<Self>,
         pool: &LockName,
-        members: Vec<String>,
+        share: Share,
         status: u8,
     ) -> Option<Result<impl Future<Output = Outcome> + use<>, Refused>> {
-        self.locks.name_settings.current().get(pool.as_str())?.pause_after.filter(|_| !members.is_empty())?;
+        self.locks.name_settings.current().get(pool.as_str())?.pause_after.filter(|_| !share.members.is_empty())?;
         let (store, counting) = (Arc::clone(self), Arc::clone(self));
-        let job = JobOutcome { pool: pool.as_str().to_owned(), members, status };
+        let job = JobOutcome::new(pool.as_str(), share, status);
         let counted =
             self.counter.run_in_batch(job, move |jobs| counting.count(jobs)).map_err(overloaded(JOB_OUTCOMES_MAX));
         Some(counted.map(|counted| async move {

@@ -17,8 +17,8 @@ impl Session {
             return self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
         }
         self.shared.telemetry.history.reported(lock, self.id, status);
-        let members = self.shared.locks.shards.members_of(lock, self.id);
-        match self.shared.settings_store.report(lock, members, status) {
+        let share = self.shared.locks.shards.share_of(lock, self.id);
+        match share.and_then(|share| self.shared.settings_store.report(lock, share, status)) {
             None => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
             Some(Ok(outcome)) => self.answer_with(outcome, |outcome| Question::Configured { id, outcome }),
             Some(Err((word, message))) => self.refuse(id.as_ref(), word, &message, out),

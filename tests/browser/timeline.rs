@@ -53,7 +53,7 @@ fn last_night_on_another_host() {
 
     browser.value("document.querySelector('#past-periods [data-period=\"7d\"]').click()");
     shows(&browser, "picked", "5 holds");
-    shows(&browser, "past-doubt", "Incomplete: the history goes back only");
+    shows(&browser, "past-doubt", "Incomplete: the history starts");
     let unknown: Value = browser.value("parseInt(document.querySelector('.over .unknown').style.width)");
     assert_eq!(unknown, 57, "four days of seven are not known");
     browser.resize(360, 740);

@@ -207,3 +207,31 @@ fn the_note_is_the_address_of_the_build() {
         assert_eq!((holder["note"].as_str(), holder["command"].as_str()), (note, Some("sleep 1001")), "{variables}");
     }
 }
+
+/// A job that is cancelled before its start does not use up its period.
+#[test]
+fn a_cancelled_job_is_still_due() {
+    let daemon = Daemon::start();
+    let mut shell = step(&daemon, "($D run --ci --once-per 1h x echo ran; :); :");
+    shell.env("RUNNER_TRACKING_ID", "true");
+    let job = Running::start(shell);
+    eventually("it is granted", || peek(&daemon)["locked"] == true);
+    let other = ended(step(&daemon, "$D run -w 0.3 --once-per 1h x echo ran"));
+    assert_eq!(other.code(), 1, "it is not skipped: {}", other.err);
+    job.signal(Signal::SIGKILL);
+    job.tree.goes();
+    assert_eq!(job.out(), "");
+    assert_eq!(peek(&daemon)["delay"], Value::Null);
+    assert_eq!(ended(step(&daemon, "$D run --ci --once-per 1h x echo ran")).out, "ran\n");
+}
+
+/// A nested run warns where a cancel would free a lock too early.
+#[test]
+fn nesting_without_protection_is_warned_of() {
+    let (daemon, other) = (Daemon::start(), Daemon::start());
+    let elsewhere = format!("$D run x $D run --server {} --ci --reenter x true", other.tcp());
+    for (script, advice) in [("$D run -o a $D run --ci b true", "remove -o"), (&elsewhere, "remove --reenter")] {
+        let run = ended(step(&daemon, script));
+        assert!(run.code() == 0 && run.err.contains(advice), "{script}: {}", run.err);
+    }
+}

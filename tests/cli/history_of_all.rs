@@ -102,7 +102,7 @@ fn a_summary() {
     let json = run(&daemon, "exit 1", &["--summary", "--json", "--since", "30d"]);
     assert_eq!(super::json::described("history --summary", &json.out).len(), 201);
     assert!(
-        json.err.contains("incomplete: the history goes back only 8 d") && json.out.contains("goes back"),
+        json.err.contains("incomplete: the history starts 8 d") && json.out.contains("history starts"),
         "{}",
         json.err
     );

@@ -71,7 +71,7 @@ fn another_daemon_has_all_of_it() {
 
     let gpu = object(&other, "/api/v1/history/events?lock=gpu&age_ms=600000");
     assert_eq!((&gpu["events"][0]["slots"], &gpu["events"][0]["taken"]), (&json!(4), &json!([0, 1])), "{gpu}");
-    assert!(gpu["incomplete"][0].as_str().is_some_and(|why| why.contains("goes back only")), "{gpu}");
+    assert!(gpu["incomplete"][0].as_str().is_some_and(|why| why.contains("history starts")), "{gpu}");
     let summary = object(&other, "/api/v1/history/summary");
     let db = &summary["summaries"][0];
     assert_eq!([&db["runs"], &db["failed"], &db["gave_up"]], [2, 1, 1], "{summary}");

@@ -476,6 +476,26 @@ fn failures_never_pause_the_last_member() {
     assert_eq!(rig_settings(&daemon)["pauses"].as_array().map(Vec::len), Some(99));
 }
 
+/// A bad board does not take the only probe out of service with it.
+#[test]
+fn failures_never_pause_the_last_of_a_kind() {
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    let members = [("b1", "board"), ("b2", "board"), ("p", "probe")]
+        .map(|(name, is)| json!({"name": name, "labels": {"is": is}}));
+    let pool = json!({"do": "set", "name": "rig", "members": members});
+    try_change(&daemon, &[pool, rigs(0..1), json!({"do": "policy", "name": "rig", "pause_after": 1})]);
+    let kinds = json!({"1/is": "board", "1/@take": "1", "2/is": "probe", "2/@take": "1"});
+    let mut job = session(&daemon);
+    assert_eq!(
+        job.request(json!({"op": "acquire", "lock": "rig", "mode": "pool", "take": 2, "where": kinds}))["ok"],
+        true
+    );
+    assert_eq!(job.request(json!({"op": "report", "lock": "rig", "status": 1}))["ok"], true);
+    let pauses = &rig_settings(&daemon)["pauses"];
+    assert_eq!((&pauses[0]["member"], &pauses[1]), (&json!("b1"), &Value::Null));
+}
+
 /// Everybody may reserve, and `ops` may configure. Each token is its own secret.
 fn lab() -> Site {
     let tokens = ["alice", "bob", "ops"].map(|name| format!("tokens.{name} = ['{}']\n", TokenHash::of(name))).concat();

@@ -479,7 +479,7 @@ impl Builder {
             knows_jobs: false,
             is_enclosed: false,
             has_settings: false,
-            configuring: tokio::sync::RwLock::default(),
+            configuring: std::panic::AssertUnwindSafe::default(),
             pipelined: Mutex::default(),
         };
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));

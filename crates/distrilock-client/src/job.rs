@@ -112,6 +112,12 @@ pub fn is_enclosed() -> bool {
     !enclosing_keys().is_empty()
 }
 
+/// Whether a run above this process keeps its locks only until its own command has ended.
+#[must_use]
+pub fn is_under_closing_run() -> bool {
+    own_entries().iter().any(|entry| entry.closes && is_above(entry.pid))
+}
+
 /// How many runs around this process have a key.
 pub(crate) fn runs_with_key() -> usize {
     own_entries().len()

@@ -2,6 +2,7 @@
 //! and what wakes its users.
 
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
 use std::process::id;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -172,10 +173,16 @@ pub(crate) struct Handle {
     /// Whether any name had settings when the session began.
     pub(crate) has_settings: bool,
     /// A change in several parts has this alone: the daemon would mix it with any other.
-    pub(crate) configuring: tokio::sync::RwLock<()>,
+    pub(crate) configuring: AssertUnwindSafe<tokio::sync::RwLock<()>>,
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,
 }
+
+// Programs may use a client inside `catch_unwind`.
+const _: () = {
+    const fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
+    is_unwind_safe::<crate::Client>();
+};
 
 /// An acquire that went out with the hello.
 #[derive(Debug)]

@@ -12,7 +12,9 @@ use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
-use distrilock_client::{Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell};
+use distrilock_client::{
+    Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, TEXT_PREFIX, shell,
+};
 
 /// How long the daemon may take for a fact that it reads from the lock directory.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -134,11 +136,20 @@ pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<Str
 
 /// Warns if a name that has no records of its own is that of a pool's member.
 pub(crate) async fn point_to_pools(client: &Client, name: &LockName) {
-    let peeked = client.peek_with_delay(name.as_str(), false).await.ok();
-    for pool in peeked.and_then(|peeked| peeked.settings).unwrap_or_default().member_of {
+    let text = shown(name.as_str());
+    let member = text.strip_prefix(TEXT_PREFIX).unwrap_or(&text);
+    let pools = if member == name.as_str() {
+        let peeked = client.peek_with_delay(member, false).await.ok();
+        peeked.and_then(|peeked| peeked.settings).unwrap_or_default().member_of
+    } else {
+        // The lock's name encodes a text or a path, and a member's name does not.
+        let all = client.settings().await.unwrap_or_default().into_iter();
+        all.filter(|pool| pool.members.iter().any(|it| it.name == member)).map(|pool| pool.name).collect()
+    };
+    for pool in pools {
         let (shown, typed) = (shown(&pool), as_argument(&pool));
-        let advice = format!("{DISTRILOCK} history {}", shell::word(&typed));
-        message(&escaped(&format!("warning: {name} is a member of the pool {shown}; for its use, see: {advice}")));
+        let advice = format!("{DISTRILOCK} history {} | grep -wFe {}", shell::word(&typed), shell::word(member));
+        message(&escaped(&format!("warning: {member} is a member of the pool {shown}; for its use, see: {advice}")));
     }
 }
 

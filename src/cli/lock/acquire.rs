@@ -220,12 +220,15 @@ pub(crate) async fn acquire(
     let (options, began) = (plan.options, Instant::now());
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
-    let request = async { tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit)) };
+    let request = async {
+        misuse::check_exceptions(&client, options).await?;
+        Ok(tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit)).1)
+    };
     let acquired = limit.bound(async {
         tokio::select! {
             biased;
-            ((), acquired) = request => Ok(acquired),
-            name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(name),
+            acquired = request => acquired,
+            name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(CommandError::OwnLock(name)),
             never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
             never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
         }
@@ -235,7 +238,7 @@ pub(crate) async fn acquire(
         after: limit.elapsed(),
         so: "the lock was not acquired",
     };
-    let held = match acquired.await.ok_or_else(no_answer)?.map_err(CommandError::OwnLock)? {
+    let held = match acquired.await.ok_or_else(no_answer)?? {
         Ok(held) => held,
         Err(error) => {
             let mut error = nesting::expired_if_brief(error, plan);

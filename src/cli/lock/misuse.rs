@@ -1,16 +1,55 @@
 //! Warns of a request that takes a pool, or a pool's member, as if it were a plain lock, or that
 //! misspells a member. Such a request is granted, but does not do what its user most likely meant.
+//! Only an `--except` that narrowly misses a member is refused.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::pool_environment;
+use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{as_argument, shown};
+use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use distrilock_client::{Client, LockName, LockSettings, shell};
 
 /// A request that is repeated, as with `--retry`, is warned of once.
 static HAS_ASKED: AtomicBool = AtomicBool::new(false);
+
+#[derive(Debug, thiserror::Error)]
+#[error("--except: the pool {pool} has no member {typed}; did you mean {meant}?")]
+struct NearMissError {
+    pool: String,
+    typed: String,
+    meant: String,
+}
+
+impl VerbError for NearMissError {
+    fn status(&self) -> Option<u8> {
+        Some(status::REFUSED)
+    }
+}
+
+/// Refuses an unknown name in `--except` that differs from a member only in case or spacing: the
+/// job could get the very member that it is meant to avoid.
+pub(super) async fn check_exceptions(client: &Client, options: &AcquireOptions) -> Result<(), CommandError> {
+    let folded = |name: &str| name.to_lowercase().replace(char::is_whitespace, "");
+    for pool in options.pool.names() {
+        let excepted: Vec<_> = options.pool.kinds(pool).into_iter().flat_map(|kind| kind.except).collect();
+        if excepted.is_empty() {
+            continue;
+        }
+        let Ok(Some(settings)) = client.settings_of(pool.as_str()).await else { continue };
+        let members = || settings.members.iter().map(|member| &member.name);
+        for typed in excepted.iter().filter(|typed| members().all(|member| member != *typed)) {
+            let key = folded(typed);
+            if let Some(meant) = members().find(|member| folded(member) == key && !excepted.contains(member)) {
+                let [typed, meant] = [typed, meant].map(|name| escaped(&shell::word(name)));
+                return Err(NearMissError { pool: escaped(&shown(pool.as_str())), typed, meant }.into());
+            }
+        }
+    }
+    Ok(())
+}
 
 /// Asks the daemon about each name, if the lock directory has settings at all.
 pub(super) async fn warn(client: &Client, options: &AcquireOptions) {

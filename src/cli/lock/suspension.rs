@@ -75,7 +75,7 @@ impl Suspension {
     }
 
     /// Finds out whether the job is suspended right now.
-    pub(super) async fn is_suspended(&self) -> bool {
+    pub(crate) async fn is_suspended(&self) -> bool {
         self.set(JobState::Asked);
         let mut state = self.state.subscribe();
         state.wait_for(|now| *now != JobState::Asked).await.is_ok_and(|now| *now == JobState::Suspended)

@@ -270,6 +270,9 @@ impl RunOptions {
 
 /// The option of `run` that clap suggests for this unknown one.
 fn similar_option(unknown: &str) -> Option<String> {
+    if super::usage_error::means_where(unknown) {
+        return Some("--where".to_owned());
+    }
     let error = RunOptions::augment_args(Command::new("run")).try_get_matches_from(["run", unknown]).err()?;
     error.get(ContextKind::SuggestedArg).map(ToString::to_string)
 }

@@ -112,3 +112,8 @@ pub(crate) enum UsageError {
     #[error("-c takes exactly one string, and no command after it")]
     OneString,
 }
+
+/// Whether an unknown option is what other tools call `--where`.
+pub(crate) fn means_where(option: &str) -> bool {
+    matches!(option.split('=').next(), Some("--label" | "--labels"))
+}

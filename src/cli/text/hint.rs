@@ -3,11 +3,12 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Error, Parser};
 
 use super::output::escaped;
 use super::programs::is_program;
+use crate::cli::options::usage_error::means_where;
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use distrilock_client::shell;
 
@@ -20,7 +21,7 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
     ("ls", &["list", "locks", "ps", "show", "get", "info", "status"]),
     ("kick", &["kill", "stop", "cancel", "break", "steal", "revoke", "force-unlock"]),
     ("pause", &["freeze", "disable", "suspend"]),
-    ("resume", &["unpause", "unfreeze", "enable"]),
+    ("resume", &["unpause", "unreserve", "unfreeze", "enable"]),
     ("history", &["log", "logs"]),
     ("status", &["health", "stats"]),
     ("set", &["add", "create", "new"]),
@@ -33,6 +34,11 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
 pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> {
     // Its tip for an unknown option, `-- -u`, would take a lock named `-u`.
     error.remove(ContextKind::Suggested);
+    if error.get(ContextKind::InvalidArg).is_some_and(|option| means_where(&option.to_string()))
+        && error.get(ContextKind::SuggestedArg).is_some_and(|option| option.to_string() == "--lease")
+    {
+        error.insert(ContextKind::SuggestedArg, ContextValue::String("--where".to_owned()));
+    }
     let words: Vec<&str> = arguments.iter().skip(1).map(|word| word.to_str()).collect::<Option<_>>()?;
     let fails_alike = |at: &usize| parse(&words[..=*at]).is_err_and(|other| other.kind() == error.kind());
     let culprit = || (0..words.len()).find(fails_alike);
@@ -51,6 +57,14 @@ pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> 
 
 fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     let (before, word, after) = (&words[..at], words[at], &words[at + 1..]);
+    if word == "reserve" {
+        let pause = [before.strip_suffix(&["pool"]).unwrap_or(before), &["pause", "--allow", "me"], after].concat();
+        let line = valid(&[&pause]).or_else(|| valid(&[&pause, &["--reason", "reserved"]]));
+        return Some(line.map_or_else(
+            || "you may mean pause --allow me; see: distrilock help pause".to_owned(),
+            |line| format!("you may mean: {line}"),
+        ));
+    }
     let root = CommandLine::command();
     let parent = verb_of(before);
     let similar = similar_verb(parent.as_ref().map_or(Some(&root), |parent| root.find_subcommand(parent))?, word);

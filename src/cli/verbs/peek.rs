@@ -14,6 +14,7 @@ use crate::cli::text::output::{escaped, json_line, print};
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::{delay, pools, restrictions};
 use distrilock_client::{CauseWord, Client, Labels, LockName, NameSettings, RequestError, SessionInfo};
+use distrilock_protocol::pool::natural_order;
 use distrilock_protocol::want::Mode;
 
 /// How many free members `who` names.
@@ -182,7 +183,9 @@ fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let is_known = lock.unnamed_in_use() == 0 && (used.in_use > 0 || !lock.is_locked());
     let is_paused = |name: &str| own.pauses_of(Some(name)).iter().any(|pause| lock.is_stopped_by(pause));
     let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && !is_paused(name);
-    let free: Vec<&str> = own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
+    let mut free: Vec<&str> =
+        own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
+    free.sort_by(|one, other| natural_order(one, other));
     let (named, others) = free.split_at(free.len().min(MEMBERS_NAMED_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     (is_known && !free.is_empty()).then(|| format!("its free members are {}{more}", named.join(",")))

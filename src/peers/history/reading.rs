@@ -95,12 +95,8 @@ impl Reading {
             self.add_events(query, &asked, &is_wanted, bytes, &mut page);
         }
         if asked_ms.map_or(self.pruned_ms > 0, |asked_ms| asked_ms < kept_ms) {
-            let why = if self.pruned_ms > 0 {
-                "older parts were deleted to make room (--history-bytes)"
-            } else {
-                "recording started then"
-            };
-            page.incomplete.push(format!("the history goes back only {}: {why}", span(now_ms.saturating_sub(kept_ms))));
+            let why = if self.pruned_ms > 0 { ": older parts were deleted to make room (--history-bytes)" } else { "" };
+            page.incomplete.push(format!("the history starts {} ago{why}", span(now_ms.saturating_sub(kept_ms))));
         }
         page.incomplete.extend(self.sentences(&asked));
         page

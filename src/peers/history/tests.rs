@@ -147,10 +147,7 @@ fn pages_and_periods() {
     (query.since_ms, query.until_ms) = (Some(site.began_ms + 2 * HOUR_MS + 1), Some(site.began_ms + 3 * HOUR_MS - 1));
     assert_eq!(site.pages(query.clone(), usize::MAX, 0)[0].events.len(), 40);
     query.since_ms = Some(0);
-    assert_eq!(
-        site.pages(query, usize::MAX, 0)[0].incomplete,
-        ["the history goes back only 10 h: recording started then"]
-    );
+    assert_eq!(site.pages(query, usize::MAX, 0)[0].incomplete, ["the history starts 10 h ago"]);
 }
 
 /// A hold has one event, whichever processes have written of it, and it does not last for ever.

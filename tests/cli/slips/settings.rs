@@ -186,3 +186,30 @@ fn reservations() {
         .then(typed("distrilock resume rig2 --reason a").status(1).says("reserved for unix:"))
         .then(runs("--pool rig"))]);
 }
+
+/// Slips with the names and labels of a lab's devices.
+#[test]
+fn devices_of_a_lab() {
+    let lab = |line: &str| typed(line).given("distrilock pool set lab 'Pixel 7' arm=true 'Pixel 10'");
+    check([
+        lab("distrilock run --pool lab --except 'pixel 7' ./job")
+            .status(65)
+            .says("did you mean 'Pixel 7'?")
+            .then(runs("--pool lab --take 2")),
+        lab("distrilock pool set lab 'slot 3' board=rpi4 arm").says("arm=true"),
+        lab("distrilock history 'Pixel 7'").says("history lab | grep -wFe 'Pixel 7'"),
+        lab("distrilock history lab 'Pixel 7'").says("history lab | grep -wFe 'Pixel 7'"),
+        lab("distrilock history --by-member lab 2>&1 | grep -o 'Pixel [0-9]*' | xargs").prints("Pixel 7 Pixel 10"),
+        lab("distrilock who lab | grep -o 'Pixel [0-9]*' | xargs").prints("Pixel 7 Pixel 10"),
+        lab("distrilock reserve lab 'Pixel 7'")
+            .status(64)
+            .says("pause --allow me")
+            .never("resume")
+            .then(advice("distrilock pause").prints("reserved for you")),
+        typed("distrilock run --pool lab --label arm ./job").status(64).says("--where"),
+        typed("distrilock run --label arm --pool lab ./job").status(64).says("--where"),
+        typed("{ echo '[lab]'; echo 'members.Pixel 7 = {}'; } >f; distrilock pool apply f")
+            .status(65)
+            .says("needs quotes"),
+    ]);
+}

@@ -102,7 +102,10 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
                 Err(error) => fetched.all.incomplete.push(format!("pauses and changes are missing: {error}")),
             }
         }
-        for name in exact_names(&options.names).iter().flatten().filter(|_| fetched.all.events.is_empty()).take(1) {
+        let mut names = exact_names(&options.names).unwrap_or_default();
+        names.dedup();
+        // Two cover `history POOL MEMBER`.
+        for name in names.iter().filter(|name| fetched.all.events.iter().all(|it| it.lock != name.as_str())).take(2) {
             point_to_pools(&client, name).await;
         }
         Ok(fetched)

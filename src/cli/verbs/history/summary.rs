@@ -16,6 +16,7 @@ use crate::cli::text::output::{duration, escaped, json_line, message, print};
 use crate::cli::text::table::{Limit, columns};
 use crate::cli::text::terminal;
 use distrilock_client::HistorySummary;
+use distrilock_protocol::pool::natural_order;
 
 const HEADINGS: [&str; 8] = ["LOCK", "BUSY", "PAUSED", "RUNS", "FAILED", "MEDIAN WAIT", "MAX WAIT", "TOP USERS"];
 
@@ -27,7 +28,12 @@ const COLUMNS: usize = 80;
 
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let period = period(options)?;
-    let fetched = block_on(async { fetch(&connect_to_ask(servers).await?, options, period).await })?;
+    let mut fetched = block_on(async { fetch(&connect_to_ask(servers).await?, options, period).await })?;
+    for pool in fetched.all.summaries.chunk_by_mut(|one, other| one.lock == other.lock) {
+        pool.sort_by(|one, other| {
+            natural_order(one.member.as_deref().unwrap_or(""), other.member.as_deref().unwrap_or(""))
+        });
+    }
     let columns_max = if io::stdout().is_terminal() { terminal::size(io::stdout()).columns } else { COLUMNS };
     // Members often differ only in the ends of long names.
     let limit = (!options.by_member).then_some(Limit { columns_max, cut_first: 1 });

@@ -101,11 +101,20 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
         if text.lines().nth(before).is_some_and(|line| line.contains('\u{a0}')) {
             what.push_str("; the line has a no-break space");
         }
+        if let Some(member) = text.lines().nth(before).and_then(unquoted_member) {
+            let _ = write!(what, "; this name needs quotes: members.{}", quoted(member));
+        }
         if text.lines().nth(before).is_some_and(|line| line.starts_with("```")) {
             what = "``` belongs to Markdown; remove this line and the one that closes it".to_owned();
         }
         FileError::Line { line: before + 1, what }
     })
+}
+
+/// The name in a line such as `members.Pixel 7 = {}`, which TOML takes only in quotes.
+fn unquoted_member(line: &str) -> Option<&str> {
+    let name = line.trim_start().strip_prefix("members.")?.split_once('=')?.0.split('.').next()?.trim();
+    (!name.is_empty() && !name.contains(['"', '\'', '{']) && key(name) != name).then_some(name)
 }
 
 fn is_cut(text: &str) -> bool {

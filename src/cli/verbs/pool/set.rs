@@ -1,6 +1,6 @@
 //! `distrilock pool set` and `pool rm`: changes of one name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::advice::{argument, has_member, member_named, pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, report};
@@ -126,7 +126,14 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
             format!("{DISTRILOCK} pool rm {pool} {} && ", shell::word(member))
         }
     };
+    let known_labels: BTreeSet<_> = old.members.iter().chain(members).flat_map(|it| it.labels.keys()).collect();
     for PoolMember { name, labels, .. } in members {
+        if known_labels.contains(name) && !has_member(old, name) {
+            warn(&format!(
+                "{name} is taken as a member; the label is written {name}=true. To remove the member: {DISTRILOCK} pool rm {pool} {}",
+                shell::word(name)
+            ));
+        }
         let is_first = old.members.is_empty() && labels.is_empty();
         let is_size = name.parse().is_ok_and(|size| Change::size(&old.name, size).check().is_ok());
         let is_like = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);

@@ -1,6 +1,7 @@
 //! The guard: acquires the lock, has CMD supervised, and reports to the launcher. It is in its own
 //! process group and a subreaper, so that no descendant of CMD can leave it.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::RawFd;
@@ -76,6 +77,7 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
         empty_stdin()?;
     }
     let plan = RunPlan::new(options, &line.servers, elects).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let start_delay = Cell::new(start_delay);
     let mut guard =
         Guard { plan, given_signals, inherited, copy_sender, start_delay, link, suspension: Suspension::new() };
     guard.run().await.inspect_err(|_| drop(guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends)))
@@ -124,7 +126,8 @@ struct Guard<'a> {
     /// Where the launcher takes a copy of the connection.
     copy_sender: RawFd,
     /// The time between the grant and CMD, in which an earlier cancel of a CI job will show.
-    start_delay: Duration,
+    /// Zero once it has passed.
+    start_delay: Cell<Duration>,
     link: LauncherLink,
     suspension: Suspension,
 }
@@ -148,7 +151,7 @@ impl Guard<'_> {
         };
         close_inherited(&[self.copy_sender]);
         // The delay must not use up --max-hold.
-        let granted_at = Instant::now() + self.start_delay;
+        let granted_at = Instant::now() + self.start_delay.get();
         let mut job = match self.prepare_job(environment, lock.as_ref()).await {
             Ok(job) => job,
             Err(error) => {
@@ -210,9 +213,15 @@ impl Guard<'_> {
             if let Some(environment) = outer.map_err(CommandError::request(&client))? {
                 return Ok((None, environment));
             }
+            if options.ci {
+                output::message(
+                    "warning: the outer run's lock cannot be reentered, so this run takes its own, which --ci does not \
+                     protect from a cancel; remove --reenter",
+                );
+            }
         }
         let lock = match options.once() {
-            Some(once) => once::obtain(locks, &self.plan, once).await?,
+            Some(once) => once::obtain(locks, &self.plan, once, self.rule_out_cancel()).await?,
             None if options.skip_if_busy => skip::obtain(locks, options).await?,
             None => locks.obtain().await?,
         };
@@ -221,6 +230,15 @@ impl Guard<'_> {
         let lock = GuardedLock::new(lock, is_restricted);
         let environment = lock.environment();
         Ok((Some(lock), environment))
+    }
+
+    /// Waits until an earlier cancel of a CI job would have shown, so that such a job is not
+    /// recorded as a run. The cancel comes as a signal, before the launcher's answer.
+    async fn rule_out_cancel(&self) {
+        if self.plan.options.ci {
+            sleep(self.start_delay.take()).await;
+            self.suspension.is_suspended().await;
+        }
     }
 
     /// Takes the session's rights away, since CMD may become another user. Returns whether CMD gets
@@ -243,7 +261,7 @@ impl Guard<'_> {
         };
         let mut lost = std::pin::pin!(lost);
         let mut for_later = Vec::new();
-        let (start_at, mut is_delayed) = (Instant::now() + self.start_delay, !self.start_delay.is_zero());
+        let (start_at, mut is_delayed) = (Instant::now() + self.start_delay.get(), !self.start_delay.get().is_zero());
         if !is_delayed {
             self.link.catch_up();
         }

@@ -109,6 +109,11 @@ pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[O
     };
     // Under the lock of an outer run, CMD has to stay where that run waits for it.
     let detaches = options.ci && !(options.reenter && nesting::may_reenter(&options.acquire));
+    if detaches && distrilock_client::job::is_under_closing_run() {
+        output::message(
+            "warning: at a cancel, the outer run with -o releases its lock before this command has stopped; remove -o",
+        );
+    }
     let ended = match (elects, options.no_fork) {
         (true, _) => launcher::elect(arguments),
         (false, true) => return no_fork::main(&plan),

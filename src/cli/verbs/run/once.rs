@@ -79,8 +79,13 @@ impl Once {
     }
 }
 
-/// Acquires the locks if CMD is due, and records its start.
-pub(super) async fn obtain(asked: LockPlan<'_>, plan: &RunPlan<'_>, once: Once) -> Result<AcquiredLock, CommandError> {
+/// Acquires the locks if CMD is due, and records its start once it is `confirmed`.
+pub(super) async fn obtain(
+    asked: LockPlan<'_>,
+    plan: &RunPlan<'_>,
+    once: Once,
+    confirmed: impl Future<Output = ()>,
+) -> Result<AcquiredLock, CommandError> {
     let &RunPlan { options, began, .. } = plan;
     let run = Run { options, once, began, asked: BootTime::now(), saw_no_end: Cell::new(false) };
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
@@ -96,7 +101,7 @@ pub(super) async fn obtain(asked: LockPlan<'_>, plan: &RunPlan<'_>, once: Once) 
         run.acquire(client, &LockPlan { nonblock: false, wait, ..asked.clone() }, &TimeLimit::at_most(wait)).await
     });
     let lock = acquired.await?;
-    let Err(error) = run.begin(&lock.client).await else { return Ok(lock) };
+    let Err(error) = run.begin(&lock.client, confirmed).await else { return Ok(lock) };
     lock.release().await;
     Err(error)
 }
@@ -202,7 +207,7 @@ impl Run<'_> {
     }
 
     /// Decides, under the locks, whether CMD is due, and records its start.
-    async fn begin(&self, client: &Client) -> Result<(), CommandError> {
+    async fn begin(&self, client: &Client, confirmed: impl Future<Output = ()>) -> Result<(), CommandError> {
         let runs = runs(client, &self.options.acquire.names);
         if let Some(ran) = self.ran(bounded(client, NOT_RUN, runs.last()).await?) {
             return Err(ran.into());
@@ -212,6 +217,7 @@ impl Run<'_> {
         {
             return Err(ended.into());
         }
+        confirmed.await;
         let begun = RunRecord::begun(since(self.began)).every(self.once.period());
         match self.once {
             Once::PerStart(_) => bounded(client, NOT_RUN, runs.record(begun)).await,
