@@ -1,6 +1,7 @@
 //! A connection to a daemon, and what can be asked of it.
 
 use std::os::fd::{AsFd, BorrowedFd};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +40,12 @@ pub struct Client {
     pub(crate) handle: Arc<Handle>,
     pub(crate) about: Arc<About>,
 }
+
+// Programs may use a client inside `catch_unwind`.
+const _: () = {
+    const fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
+    is_unwind_safe::<Client>();
+};
 
 /// The server, and what it said first.
 #[derive(Debug)]

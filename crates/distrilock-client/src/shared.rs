@@ -2,7 +2,7 @@
 //! and what wakes its users.
 
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
+use std::panic::AssertUnwindSafe;
 use std::process::id;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -177,12 +177,6 @@ pub(crate) struct Handle {
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,
 }
-
-// Programs may use a client inside `catch_unwind`.
-const _: () = {
-    const fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
-    is_unwind_safe::<crate::Client>();
-};
 
 /// An acquire that went out with the hello.
 #[derive(Debug)]
