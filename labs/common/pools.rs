@@ -27,7 +27,7 @@ const STAND_INS: [(&str, &str); 5] = [
 ];
 
 /// What the page promises, a part of a line that shows it, and how many lines have that part.
-const PROMISES: [(&str, &str, usize); 12] = [
+const PROMISES: [(&str, &str, usize); 14] = [
     ("the other host is told of the freeze", "was not run", 1),
     ("nothing is deployed during the freeze", "host2 deploys", 0),
     ("deploys work after the freeze", "host1 deploys", 1),
@@ -39,6 +39,8 @@ const PROMISES: [(&str, &str, usize); 12] = [
     ("a job gets two kinds of member", "flashing PLC 1 through /dev/ttyACM0", 1),
     ("members take turns", "flashing PLC 2 through /dev/ttyACM0", 1),
     ("the other host sees that a failing member is paused", "  paused by distrilockd: 2 jobs", 1),
+    ("the file adds the lab", "add lab: ", 2),
+    ("it changes nothing that was exported", "change ", 0),
     ("no lock is lost", "was lost", 0),
 ];
 

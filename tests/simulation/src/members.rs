@@ -56,6 +56,12 @@ impl Kind {
         kinds
     }
 
+    pub(crate) fn can_use(&self, name: &str) -> bool {
+        self.board.is_none_or(|board| board == board_of(name))
+            && (self.among.is_empty() || self.among.contains(&name))
+            && !self.except.contains(&name)
+    }
+
     /// Random conditions that at least these members meet.
     fn matching(names: &[&'static str]) -> Self {
         let others = || MEMBERS.into_iter().map(|(name, _)| name).filter(|name| !names.contains(name) && one_in(3));
@@ -70,10 +76,7 @@ impl Kind {
 
     fn matches(&self, member: &Value) -> bool {
         let name = member["name"].as_str().unwrap_or_default();
-        *member == to_json(name)
-            && self.board.is_none_or(|board| board == board_of(name))
-            && (self.among.is_empty() || self.among.contains(&name))
-            && !self.except.contains(&name)
+        *member == to_json(name) && self.can_use(name)
     }
 }
 

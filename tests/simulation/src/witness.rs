@@ -311,7 +311,9 @@ impl Record {
         let may_be_on = |key| may_be(key, 1, self.asked_us);
         let is_out =
             |name| may_be_on(Key::MemberPaused(name)) || may_be_on(Key::Failed(name)) || self.may_be_reserved(name);
-        self.may_not_fit() || self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| is_out(name))
+        let can_use = |name| self.part.kinds.is_empty() || self.part.kinds.iter().any(|kind| kind.can_use(name));
+        self.may_not_fit()
+            || self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| can_use(name) && is_out(name))
     }
 
     fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
