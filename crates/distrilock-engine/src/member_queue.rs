@@ -38,12 +38,14 @@ pub(crate) struct Gate {
     pub(crate) fence_is_busy: bool,
     /// Waiters leave the pool to other daemons for a moment.
     pub(crate) yields: bool,
+    /// Waiters of higher ranks are behind one for the whole name at another daemon.
+    pub(crate) rank_max: i64,
 }
 
 impl Gate {
     pub(crate) fn stops(self, waiter: &Waiter) -> bool {
         self.admission.stops(waiter.priority, waiter.passes)
-            || waiter.waits && (self.yields || waiter.fence && self.fence_is_busy)
+            || waiter.waits && (self.yields || waiter.rank() > self.rank_max || waiter.fence && self.fence_is_busy)
     }
 }
 

@@ -26,7 +26,8 @@ impl<F> Record<F> {
     pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
         let is_open = self.waiters.pool.as_ref()?.unchecked.is_empty() && !self.defers(now_ms);
         let yields = self.turn == Quantum::Yielding;
-        is_open.then_some(Gate { admission: self.admission, fence_is_busy: self.fence_is_busy, yields })
+        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms)).unwrap_or(i64::MAX);
+        is_open.then_some(Gate { admission: self.admission, fence_is_busy: self.fence_is_busy, yields, rank_max })
     }
 
     /// What a take may grant now, if anything.

@@ -45,6 +45,14 @@ impl QueueOrder {
         self.is_behind(head, follows.map_or(0, |remote_waiter| remote_waiter.slack_ms))
     }
 
+    /// The highest rank with which a waiter for members does not defer to a remote one that wants
+    /// the whole name.
+    pub(crate) fn member_rank_max(&self, now_ms: u64) -> Option<i64> {
+        let remote_waiter = self.remote_waiter?;
+        let slack_ms = if now_ms < self.follow_until_ms { remote_waiter.slack_ms } else { 0 };
+        Some(remote_waiter.ranks.unshared?.saturating_add(slack_ms.into()))
+    }
+
     /// Whether the first waiter may be deferring, and a timer is going to end that (I7).
     pub(crate) fn will_end(&self, head: &Waiter) -> bool {
         self.armed_ms.is_some() && self.is_behind(head, 0)

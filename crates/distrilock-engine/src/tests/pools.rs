@@ -187,6 +187,16 @@ fn the_whole_name_gets_its_turn() {
     assert_eq!([pool.wait(3, 1, "b"), pool.release(1), pool.release(2)], ["", "2:all", "3:b1"]);
 }
 
+/// Nor does anybody pass such a waiter at another daemon, even if the first one here came earlier.
+#[test]
+fn the_whole_name_gets_its_turn_at_another_daemon() {
+    let mut pool = Pooled::new(members("a1 b1"));
+    assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.input(Input::Now(10))], ["1:a1", "", ""]);
+    let whole = RemoteWaiter { ranks: Ranks { first: 5, unshared: Some(5) }, slack_ms: 0, until_ms: 20 };
+    assert_eq!([pool.input(Input::RemoteWaiter(name("n"), Some(whole))), pool.wait(3, 1, "b")], ["", ""]);
+    assert_eq!(pool.input(Input::RemoteWaiter(name("n"), None)), "3:b1");
+}
+
 /// What a pool could never grant is refused with the reason: a try at once, a waiter if it lasts.
 #[test]
 fn misfits() {
