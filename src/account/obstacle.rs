@@ -178,9 +178,8 @@ impl<'a> Queue<'a> {
     fn obstacle_of_try(&mut self, waiters: &'a [Applicant<'a>], attempt: &'a Applicant<'a>) -> Option<Obstacle> {
         let lock = self.lock;
         for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
-            // At other daemons, only those count that tries could starve.
-            let is_large = waiter.request.mode == Mode::POOL && waiter.request.take > 1;
-            if listed.node.is_none() || is_large && attempt.request.mode == Mode::POOL {
+            // Only in a pool does a try queue behind the waiters of other daemons.
+            if listed.node.is_none() || attempt.request.mode == Mode::POOL {
                 self.push(waiter, &self.members.demand(&waiter.kinds));
             }
         }
