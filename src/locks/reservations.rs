@@ -7,7 +7,7 @@ use super::settings_table::SettingsTable;
 use super::{LockInput, Locks, Shards, Source};
 use crate::base::sync::locked;
 use crate::limits::SWEPT_AT_ONCE;
-use distrilock_engine::{Input, Pass, SessionId};
+use distrilock_engine::{Input, Mode, Pass, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 
@@ -31,7 +31,10 @@ impl Locks {
             Input::AcquireWith { asked, want, wait, labels, .. } => (asked, want, wait, labels),
             input => return input,
         };
-        let pass = self.pass(&self.name_settings.current(), &asked.name, asked.session);
+        let job = (!wait && want.mode() == Mode::POOL).then(|| self.jobs.member(asked.session)).flatten();
+        let overtakes =
+            job.is_some_and(|job| job.within.len() > self.jobs.enclosing(asked.session, &self.mailboxes).len());
+        let pass = Pass { overtakes, ..self.pass(&self.name_settings.current(), &asked.name, asked.session) };
         Input::AcquireWith { asked, want, wait, labels, pass: (pass != Pass::default()).then(|| pass.into()) }
     }
 

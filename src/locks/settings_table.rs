@@ -151,7 +151,7 @@ impl SettingsTable {
     pub(super) fn pass(&self, lock: &LockName, identity: &str) -> Pass {
         let whole = self.pauses(lock).map(|(_, pause)| pause.allow.iter().any(|it| it == identity)).min() == Some(true);
         let is_named = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
-        Pass { whole, identity: is_named.then(|| identity.into()) }
+        Pass { whole, identity: is_named.then(|| identity.into()), overtakes: false }
     }
 
     /// Whether only some hosts may hold a lock.

@@ -22,13 +22,16 @@ pub enum Admission {
     Reserved,
 }
 
-/// What the reservations of a name allow a session.
+/// Which pauses and waiters of a name a session may pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Pass {
     /// Whether the whole name is paused, and every such pause lets it pass.
     pub whole: bool,
     /// Its identity, if members of the pool are reserved for that.
     pub identity: Option<Arc<str>>,
+    /// Whether its try passes the waiters of other daemons. A session there encloses it, and may
+    /// hold what they wait for.
+    pub overtakes: bool,
 }
 
 impl Admission {

@@ -211,6 +211,7 @@ impl<F> Engine<F> {
                     by_member: false,
                     is_parked: false,
                     passes: pass.whole,
+                    overtakes: pass.overtakes,
                     is_deferred_try: false,
                 };
                 if let Some(pools) =
@@ -294,7 +295,7 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    fn pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, Pass { whole, identity }: Pass) {
+    fn pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, Pass { whole, identity, .. }: Pass) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let differs = |it: &&Waiter| it.passes != whole || it.wanted.as_ref().is_some_and(|it| it.identity != identity);
         let asker = record.waiters.of_session(session).filter(differs).map(Waiter::asker);

@@ -175,6 +175,7 @@ impl Waiter {
             by_member: false,
             is_parked: false,
             passes: false,
+            overtakes: false,
             is_deferred_try: false,
         }
     }

@@ -117,8 +117,8 @@ pub const POOL_QUEUE_MAX: usize = 32_768;
 pub const MISFIT_GRACE_MS: u64 = 30_000;
 
 /// How long a try for a pool waits behind a waiter at another daemon, in milliseconds: longer than
-/// it takes to find that the daemon is dead or hangs.
-pub const DEFERRED_TRY_MS: u64 = 2000;
+/// it takes to find that the daemon is dead or hangs, and half of what `run -n` waits for a reply.
+pub const DEFERRED_TRY_MS: u64 = 1500;
 
 /// A pool with more members is *large*: its members queue in blocks of about this many, and a take
 /// or a poll checks about this many. That is 5 ms if the file has 10,000 locks.

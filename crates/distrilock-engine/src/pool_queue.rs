@@ -165,7 +165,9 @@ impl<F> Record<F> {
     /// would never allow. Refusing the try would be wrong if that waiter is gone, and only a daemon
     /// that queues behind it finds that out.
     fn defer_try(&mut self, cx: &mut Context<'_, F>, request: &Waiter, plan: &Plan, taken: &Taken) -> bool {
-        let Some(pool) = self.waiters.pool.as_ref().filter(|_| !request.waits) else { return false };
+        let Some(pool) = self.waiters.pool.as_ref().filter(|_| !request.waits && !request.overtakes) else {
+            return false;
+        };
         let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
         let is_behind = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms))
             || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));

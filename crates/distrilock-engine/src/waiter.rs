@@ -26,6 +26,8 @@ pub(crate) struct Waiter {
     pub(crate) waits: bool,
     /// Whether it is a try that queues for a moment behind a waiter at another daemon.
     pub(crate) is_deferred_try: bool,
+    /// Whether it is a try that is never deferred.
+    pub(crate) overtakes: bool,
     pub(crate) priority: i8,
     /// Whether the grant only reserves the lock.
     pub(crate) reserves: bool,

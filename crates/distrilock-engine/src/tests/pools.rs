@@ -250,7 +250,7 @@ fn several_kinds_are_granted_together() {
 fn reservations() {
     let mut pool = Pooled::new(members("a1-ann b1"));
     let pass = |session, whole, who: &str| {
-        Input::Pass(name("n"), SessionId(session), Pass { whole, identity: Some(who.into()) })
+        Input::Pass(name("n"), SessionId(session), Pass { whole, identity: Some(who.into()), overtakes: false })
     };
     assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.input(pass(1, false, "bob"))], ["", "", ""]);
     assert_eq!(pool.input(pass(2, false, "ann")), "2:a1");
