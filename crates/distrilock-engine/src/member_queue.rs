@@ -219,7 +219,7 @@ impl MemberQueue {
 
     /// Whoever is first for a member of this queue may be able to get it now.
     pub(crate) fn wake_queue(&mut self, queue: u32) {
-        if self.states.has(Status::MaybeFree) {
+        if self.states.has(Status::MaybeFree) && self.ready.len() < self.leaders.len() {
             Arc::clone(self.states.members()).in_queue(queue).for_each(|index| self.wake(index));
         }
     }
@@ -326,8 +326,9 @@ impl MemberQueue {
             self.states.is(*index, Status::MaybeFree) || !leader.waits && self.states.is(*index, Status::Elsewhere)
         };
         let offer = |sets: &[MemberSet]| {
-            let mut free = Vec::new();
-            let worth_a_try = self.states.members().expand(sets).filter(is_worth_a_try);
+            let leads = |set: &MemberSet| self.leads(self.states.members().queue_of(*set), position, leader, order);
+            let (sets, mut free) = (Vec::from_iter(sets.iter().copied().filter(leads)), Vec::new());
+            let worth_a_try = self.states.members().expand(&sets).filter(is_worth_a_try);
             worth_a_try.for_each(|index| free.push((self.states.preference(index), index)));
             // The best few usually suffice, so the others are sorted only when they are reached.
             if most < free.len() {
@@ -363,8 +364,12 @@ impl MemberQueue {
 
     /// Whether a request is the first of all daemons for a member.
     fn is_first(&self, index: usize, position: Position, waiter: &Waiter, order: &MemberOrder) -> bool {
-        self.first_for(index).is_none_or(|first| position <= first)
-            && self.states.members()[index].queues().into_iter().all(|queue| order.is_first(queue, waiter))
+        self.states.members()[index].queues().into_iter().all(|queue| self.leads(queue, position, waiter, order))
+    }
+
+    /// Whether a request is the first of all daemons in one queue.
+    fn leads(&self, queue: u32, position: Position, waiter: &Waiter, order: &MemberOrder) -> bool {
+        order.is_first(queue, waiter) && self.first_in(queue).is_none_or(|first| position <= first)
     }
 }
 
