@@ -1,8 +1,10 @@
 //! [`Members`]: the members of a pool as sets of bits. One pass over the settings serves all
 //! requests of an account, however many members there are.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::label_index::LabelIndex;
 use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{NameSettings, Pause, PoolMember};
 
@@ -74,23 +76,18 @@ pub(super) struct Shortage {
 impl<'a> Members<'a> {
     pub(super) fn new(
         own: Option<&'a NameSettings>,
+        index: Option<&LabelIndex>,
         selectors: impl Iterator<Item = &'a Selector>,
         identities: impl Iterator<Item = &'a str>,
     ) -> Self {
         let (list, mut pauses) = own.map_or((&[][..], &[][..]), |own| (&own.members[..], &own.pauses[..]));
-        let mut by_label: BTreeMap<&str, BTreeMap<&str, Vec<usize>>> = BTreeMap::new();
-        for (key, value) in selectors.flat_map(|selector| &selector.labels) {
-            by_label.entry(key).or_default().entry(value).or_default();
-        }
+        let labels = selectors.flat_map(|selector| &selector.labels).map(|(key, value)| (key.as_str(), value.as_str()));
+        let labels = BTreeSet::from_iter(labels);
+        let new_index = || Cow::Owned(LabelIndex::new(if labels.is_empty() { &[] } else { list }));
+        let index = index.map_or_else(new_index, Cow::Borrowed);
         let mut reserved_for: BTreeMap<&str, Vec<usize>> = identities.map(|who| (who, Vec::new())).collect();
         let mut open = Vec::new();
         for (index, member) in list.iter().enumerate() {
-            if !by_label.is_empty() {
-                for (key, value) in &member.labels {
-                    let having = by_label.get_mut(key.as_str()).and_then(|values| values.get_mut(value.as_str()));
-                    having.into_iter().for_each(|having| having.push(index));
-                }
-            }
             // Members and pauses are in the same order.
             let name = Some(&member.name);
             pauses = &pauses[pauses.iter().take_while(|pause| pause.member.as_ref() < name).count()..];
@@ -104,14 +101,13 @@ impl<'a> Members<'a> {
             }
         }
         let set = |indexes: Vec<usize>| MemberSet::of(list.len(), indexes);
-        let labels = by_label.into_iter().flat_map(|(key, values)| values.into_iter().map(move |it| (key, it)));
         Self {
             own,
             list,
             all: MemberSet::of(list.len(), 0..list.len()),
             open: set(open),
             reserved_for: reserved_for.into_iter().map(|(who, theirs)| (who, set(theirs))).collect(),
-            by_label: labels.map(|(key, (value, having))| ((key, value), set(having))).collect(),
+            by_label: labels.into_iter().map(|it| (it, MemberSet::of(list.len(), index.having(it.0, it.1)))).collect(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use super::members::{Demand, MemberSet, Members};
 use super::view::{Claimant, LockView, stops};
+use crate::base::label_index::LabelIndex;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{Labels, labels_text};
 use distrilock_protocol::selector::Selector;
@@ -84,7 +85,7 @@ impl LockView {
     /// has the lock's own settings, which requests for a pool need.
     pub(crate) fn obstacle_for(&self, request: &LockRequest, own: Option<&NameSettings>) -> Option<Obstacle> {
         let (waiters, attempt) = self.applicants(request.clone());
-        Queue::new(self, own, &waiters, &attempt).obstacle_of_try(&waiters, &attempt)
+        Queue::new(self, own, None, &waiters, &attempt).obstacle_of_try(&waiters, &attempt)
     }
 
     /// The waiters, and a try of whoever has asked.
@@ -98,10 +99,11 @@ impl LockView {
         LockRequest::new(if self.settings.pool { Mode::POOL } else { Mode::Exclusive })
     }
 
-    /// Records what is in the way of the usual request, and of each waiter.
-    pub(crate) fn explain(&mut self, own: Option<&NameSettings>) {
+    /// Records what is in the way of the usual request, and of each waiter. Without an `index` of
+    /// the members in `own`, it makes one.
+    pub(crate) fn explain(&mut self, own: Option<&NameSettings>, index: Option<&LabelIndex>) {
         let (waiters, attempt) = self.applicants(self.usual_request());
-        let mut queue = Queue::new(self, own, &waiters, &attempt);
+        let mut queue = Queue::new(self, own, index, &waiters, &attempt);
         let of_try = queue.obstacle_of_try(&waiters, &attempt);
         let mut order = Vec::from_iter(0..self.waiters.len());
         order.sort_by_key(|index| self.waiters[*index].place.unwrap_or(usize::MAX));
@@ -145,11 +147,13 @@ impl<'a> Queue<'a> {
     fn new(
         lock: &'a LockView,
         own: Option<&'a NameSettings>,
+        index: Option<&LabelIndex>,
         waiters: &'a [Applicant<'a>],
         attempt: &'a Applicant<'a>,
     ) -> Self {
         let of_pool = || waiters.iter().chain([attempt]).filter(|it| !it.kinds.is_empty());
-        let members = Members::new(own, of_pool().flat_map(|it| &it.kinds), of_pool().filter_map(|it| it.identity));
+        let members =
+            Members::new(own, index, of_pool().flat_map(|it| &it.kinds), of_pool().filter_map(|it| it.identity));
         let in_use = members.named(lock.pool.as_ref().map_or(&[][..], |pool| &pool.members_in_use));
         let size = own.and_then(|own| own.size);
         Self { lock, size, members, in_use, ahead: Vec::new(), awaited: Vec::new(), is_partial: false }

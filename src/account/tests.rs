@@ -12,7 +12,7 @@ fn reasons(mut lock: Value, mut settings: Value) -> Vec<String> {
     let mut lock: LockView = serde_json::from_value(lock).unwrap();
     let settings: NameSettings = serde_json::from_value(settings).unwrap();
     lock.settings.pauses.clone_from(&settings.pauses);
-    lock.explain(Some(&settings));
+    lock.explain(Some(&settings), None);
     lock.waiters.into_iter().map(|waiter| waiter.obstacle.unwrap().why).collect()
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod host;
 pub(crate) mod host_list;
 pub(crate) mod human_values;
 pub(crate) mod kept;
+pub(crate) mod label_index;
 pub(crate) mod moment;
 pub(crate) mod name_pattern;
 pub(crate) mod omit;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::base::label_index::LabelIndex;
 use crate::base::name_pattern;
 use distrilock_engine::{Admission, Pass};
 use distrilock_protocol::name::LockName;
@@ -19,6 +20,8 @@ pub(crate) struct SettingsTable {
     patterns: Vec<String>,
     /// The pools that list a member, by the name of the member.
     pools_by_member: BTreeMap<String, Vec<String>>,
+    /// For each pool with members.
+    labels: BTreeMap<String, LabelIndex>,
     /// For each name or pattern with reservations, all identities that they allow.
     allowed: BTreeMap<String, BTreeSet<String>>,
     fault: Option<String>,
@@ -42,7 +45,9 @@ impl SettingsTable {
         }
         let allowed = |it: &NameSettings| BTreeSet::from_iter(it.pauses.iter().flat_map(|pause| &pause.allow).cloned());
         let allowed = names.values().map(|it| (it.name.clone(), allowed(it))).filter(|it| !it.1.is_empty()).collect();
-        Self { revision, names, patterns, pools_by_member, allowed, fault: None }
+        let pools = names.values().filter(|it| !it.members.is_empty());
+        let labels = pools.map(|it| (it.name.clone(), LabelIndex::new(&it.members))).collect();
+        Self { revision, names, patterns, pools_by_member, labels, allowed, fault: None }
     }
 
     /// Marks the table as the last known one: the settings cannot be read for this reason.
@@ -97,6 +102,10 @@ impl SettingsTable {
         let mut pauses: Vec<Pause> = self.pauses(lock).map(with_pattern).collect();
         pauses.sort_by_key(|pause| (Reverse(pause.until_unix_ms.unwrap_or(u64::MAX)), pause.pattern.is_some()));
         pauses
+    }
+
+    pub(crate) fn labels_of(&self, pool: &LockName) -> Option<&LabelIndex> {
+        self.labels.get(pool.as_str())
     }
 
     /// The names of the pools that have a member of this name, in order.

@@ -82,7 +82,7 @@ impl Conditions {
         // A pause for which the reply has no room may be the one that stops a waiter.
         let shown =
             lock.settings.more.then(|| std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name)));
-        lock.explain(self.own(name));
+        lock.explain(self.own(name), self.table.labels_of(name));
         if let Some(shown) = shown {
             lock.settings.pauses = shown;
         }

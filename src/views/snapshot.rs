@@ -196,7 +196,7 @@ fn aged(lock: &LockView, now_ms: u64) -> LockView {
     let mut lock = lock.clone();
     // The snapshot shares plain locks with the cache of the shards, which does not explain them.
     if lock.obstacle.is_none() && lock.settings.is_empty() {
-        lock.explain(None);
+        lock.explain(None, None);
     }
     lock.map_times(|moment_ms| now_ms.saturating_sub(moment_ms));
     lock.delay = lock.delay.take().map(|delay| shortened(delay, now_ms));

@@ -37,7 +37,7 @@ pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, Request
             .pauses
             .sort_by_key(|pause| (pause.member.clone(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX))));
         lock.set_pool_size(own);
-        lock.explain(Some(own));
+        lock.explain(Some(own), None);
         lock
     };
     Ok(all.iter().filter(|own| !own.pauses.is_empty() || !own.hosts.is_empty()).map(idle).collect())
