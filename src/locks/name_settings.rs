@@ -16,10 +16,11 @@ use distrilock_protocol::name::LockName;
 
 impl Locks {
     /// Puts other settings in force, and returns once nothing is granted by the old ones. Only one
-    /// thread calls this at a time.
-    pub(crate) fn set_name_settings(self: &Arc<Self>, new: SettingsTable) {
+    /// thread calls this at a time. `show` gets them before any waiter is granted by them.
+    pub(crate) fn set_name_settings(self: &Arc<Self>, new: SettingsTable, show: impl FnOnce(Arc<SettingsTable>)) {
         let (old, new) = (self.name_settings.current(), Arc::new(new));
         self.name_settings.replace(Arc::clone(&new));
+        show(Arc::clone(&new));
         self.set_admissions();
         self.set_pools(&new);
         self.renew_passes(&old);

@@ -170,10 +170,11 @@ impl Reader {
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
         self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
-        locks.set_name_settings(table);
-        let listing = Listing { table: locks.name_settings.current(), pieces: Arc::clone(&self.pieces) };
-        // A large one takes too long to drop under the lock.
-        let _old = std::mem::replace(&mut *locked(&self.listing), listing);
+        locks.set_name_settings(table, |table| {
+            let listing = Listing { table, pieces: Arc::clone(&self.pieces) };
+            // A large one takes too long to drop under the lock.
+            let _old = std::mem::replace(&mut *locked(&self.listing), listing);
+        });
     }
 
     fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
