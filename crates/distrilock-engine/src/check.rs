@@ -38,8 +38,8 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
         let yields = record.turn == Quantum::Yielding || defers;
         let contended = record.contention.is_contended() && will_try;
         let kept = !record.holders.is_empty() || record.stopping.is_some();
-        let has_nothing = record.head_wants_pool() && !has_plan(record, now_ms);
-        assert!(kept || contended || yields || has_nothing, "I7: {name} waits for nothing");
+        let has_nothing = || record.head_wants_pool() && !has_plan(record, now_ms);
+        assert!(kept || contended || yields || has_nothing(), "I7: {name} waits for nothing");
         let disturbed = contended && record.contention.is_disturbed();
         let revises = record.waiters.pool.as_ref().is_some_and(|pool| !pool.unchecked.is_empty());
         assert!(
@@ -52,18 +52,17 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
         assert!(!joins || defers || record.holders.is_empty(), "I7: {name} has a shared waiter that could enter");
         assert!(!slots_are_free(record) || contended || yields, "I7: {name} has slots for a waiter");
         let may_take = record.stopping.is_none() && record.holders.front().is_some_and(|it| it.mode() == Mode::POOL);
-        assert!(!may_take || !has_plan(record, now_ms) || contended || yields, "I7: {name} has a share for a waiter");
+        assert!(!may_take || contended || yields || !has_plan(record, now_ms), "I7: {name} has a share for a waiter");
     }
     assert!(!record.is_void(), "I10: {name} has a record that says nothing");
     assert!(!record.idles() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
 }
 
-/// Whether a take could grant something, by a look at every request. Only small pools are checked.
+/// Whether a take could grant something, by a look at every request.
 fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
     let Some((pool, gate)) = record.waiters.pool.as_ref().zip(record.gate(now_ms)) else { return false };
     match &pool.members {
         None => record.plan_slots(gate).is_some(),
-        Some(queue) if record.waiters.len() > SMALL || queue.states.members().len() > SMALL => false,
         Some(queue) => {
             let mut queue = queue.clone();
             queue.wake_all();
