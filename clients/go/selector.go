@@ -17,8 +17,8 @@ type Selector struct {
 	among, except []string // among is nil for all members
 }
 
-// Among chooses from the members with these names, and those of earlier calls. With none at all, the
-// call fails with [ErrBadRequest], instead of taking any member.
+// Among chooses from the members with these names, and those of earlier calls. With none at all,
+// the call fails with [ErrBadRequest], instead of taking any member.
 func (s Selector) Among(members ...string) Selector {
 	s.among = append(append([]string{}, s.among...), members...)
 	return s

@@ -94,8 +94,8 @@ func RemoveMember(name, member string) Change {
 // ClearSettings removes the sizes, members and hosts of all names. Pauses stay.
 func ClearSettings() Change { return Change{object{"do": "clear"}} }
 
-// SetPause pauses a name, a pattern or one member of a pool. The pause needs a Reason. A reservation
-// that you have read stays one.
+// SetPause pauses a name, a pattern or one member of a pool. The pause needs a Reason. A
+// reservation that you have read stays one.
 func SetPause(name string, pause Pause) Change {
 	change := Resume(name, pause.Member)
 	change.members["do"], change.members["reason"] = "pause", pause.Reason

@@ -153,12 +153,14 @@ impl Acquire {
     /// ```
     /// use distrilock_client::Client;
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let scripted = distrilock_testing::scripted(
-    /// #     r#"{"id":2,"ok":true,"lock":"rig","mode":"pool","members":[{"name":"b"},{"name":"d"}]}"#);
+    /// # r#"{"id":2,"ok":true,"lock":"rig","mode":"pool","members":[{"name":"b"},{"name":"d"}]}"#);
     /// # let servers = scripted.servers();
     /// let client = Client::connect(&servers).await?;
-    /// let held = client.lock("rig").pool(1).among(["a", "b"]).plus(1).except(["c"]).acquire().await?;
+    /// let request = client.lock("rig").pool(1).among(["a", "b"]).plus(1).except(["c"]);
+    /// let held = request.acquire().await?;
     /// assert_eq!(held.members()[0].name, "b");
     /// # Ok(()) }
     /// ```

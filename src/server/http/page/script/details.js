@@ -122,7 +122,10 @@ function aboutSession(session) {
   ];
 }
 
-/** The details of a name that has no row. A member gets no buttons here, since they would act on a lock of its name. */
+/**
+ * The details of a name that has no row. A member gets no buttons here, since they would act on a
+ * lock of its name.
+ */
 function aboutUnlisted(key, missing) {
   const isMember = settings.pools.some(({ name }) => membersOf(name).has(key));
   if (state.view !== "locks") return [make("p", "", missing)];

@@ -4,8 +4,8 @@
  * The action in the dialog:
  * - `verb`, `title` and `effect` say what it does, and `isHarsh` marks one that ends work;
  * - `fields` has the first values of the fields that it needs;
- * - `warning`, `words` and `run` get their values, and return a caution, the same action as a command, and
- *   the sentences that report it;
+ * - `warning`, `words` and `run` get their values, and return a caution, the same action as a
+ *   command, and the sentences that report it;
  * - `right` is what it takes, and `obstacle` why this page cannot do it at all.
  */
 let action = null;

@@ -12,7 +12,10 @@ function namesText(sessions) {
   return names.join(", ") + (sessions.length > names.length ? " and others" : "");
 }
 
-/** Kicks `whom`, as the protocol names these sessions. `check` throws if that has come to mean others. */
+/**
+ * Kicks `whom`, as the protocol names these sessions. `check` throws if that has come to mean
+ * others.
+ */
 function kicking(sessions, whom, targetWords, check) {
   const [own, far] = [sessions.filter(({ node: host }) => !host), sessions.filter(({ node: host }) => host)];
   const isOutOfReach = far.length > 0 && !own.length;

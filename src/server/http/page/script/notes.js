@@ -32,7 +32,10 @@ function activityOf(session, shorten = shortLink) {
 /** What a session does, for a cell of the list, which has room for a link or for text. */
 const doing = (session) => (addressIn(session.note) ? { note: session.note } : activityOf(session).join(" · "));
 
-/** Puts text or the result of `doing` into a cell. A link that has not changed stays, so that no click is lost. */
+/**
+ * Puts text or the result of `doing` into a cell. A link that has not changed stays, so that no
+ * click is lost.
+ */
 function putInCell(element, content) {
   if (element.dataset.note !== (content?.note ?? "")) {
     element.dataset.note = content?.note ?? "";

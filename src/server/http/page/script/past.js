@@ -11,7 +11,10 @@ const PAST_SETTLED_MS = 5 * MINUTE_MS;
 const ENDS_MAX = 32;
 const past = { key: null, member: undefined, period: "", read: null, asked: 0, took: 0, changed: 0, isReading: false };
 
-/** Shows the past of a name or of one member below the details, which have just changed; or that of none. */
+/**
+ * Shows the past of a name or of one member below the details, which have just changed; or that of
+ * none.
+ */
 function showPast(key, member) {
   at("past").hidden = key == null;
   if (past.key !== key || past.member !== member || past.period !== state.period) {

@@ -3,7 +3,9 @@
 const labelText = ([key, value]) => `${key}=${value}`;
 const labelsText = (labels) => Object.entries(labels ?? {}).map(labelText).join(" ");
 
-/** As in "1 with kind=board, and 1 named probe1 or probe2". It is empty if any one member will do. */
+/**
+ * As in "1 with kind=board, and 1 named probe1 or probe2". It is empty if any one member will do.
+ */
 function selectionText({ take = 1, where = {} }) {
   const kinds = new Map();
   for (const [numbered, value] of Object.entries(where)) {

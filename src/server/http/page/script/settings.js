@@ -2,8 +2,8 @@
 
 const SETTINGS_MS = 3000;
 /**
- * New access rules change what is visible without a new revision. Long settings are therefore read again after this
- * time for each message that they took.
+ * New access rules change what is visible without a new revision. Long settings are therefore read
+ * again after this time for each message that they took.
  */
 const SETTINGS_KEPT_MS = 5000;
 /** How often a large pool is read before giving up, if it changes in between. */

@@ -1,4 +1,5 @@
-// The timeline of a lock: a lane for each slot or member, lanes for pauses and changes, and the length of the queue beneath.
+// The timeline of a lock: a lane for each slot or member, lanes for pauses and changes, and the
+// length of the queue beneath.
 
 const MINUTE_MS = 60_000;
 /** The periods to choose from, each with its length and the minutes between two marks. */
@@ -45,7 +46,9 @@ function freeLanes(lanes, hold) {
   return names;
 }
 
-/** Puts the pauses of members into their lanes. Returns further lanes, for all else that is no hold. */
+/**
+ * Puts the pauses of members into their lanes. Returns further lanes, for all else that is no hold.
+ */
 function addChanges(lanes, events, changes) {
   const [byName, further] = [new Map(lanes), { paused: [], settings: [], replaced: events.filter(({ replaced, from }) => replaced && from == null) }];
   for (const span of changes) (span.kind === "changed" ? further.settings : byName.get(span.change.member) ?? further.paused).push(span);
@@ -70,7 +73,10 @@ function drawing(paths) {
   return svg;
 }
 
-/** The height of each kind of bar, from back to front. They differ, so that colour is not the only sign. */
+/**
+ * The height of each kind of bar, from back to front. They differ, so that colour is not the only
+ * sign.
+ */
 const BAR_HEIGHTS = { paused: 10, reserved: 10, held: 6, open: 6, replaced: 3, cut: 10, failed: 10, changed: 10 };
 
 function bar(span) {
