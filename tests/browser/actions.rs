@@ -44,8 +44,7 @@ pub(crate) fn permissive_daemon(folder: &TempDir) -> Daemon {
 
 #[track_caller]
 pub(crate) fn configure(admin: &mut V1, change: &Value) {
-    let reply = admin.request(json!({"op": "configure", "changes": [change]}));
-    assert_eq!(reply["ok"], true, "{reply}");
+    admin.configure(&json!([change]));
 }
 
 fn settings(session: &mut V1, name: &str) -> Value {

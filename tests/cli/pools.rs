@@ -16,8 +16,7 @@ fn daemon() -> Daemon {
 }
 
 fn configure(daemon: &Daemon, changes: &Value) {
-    let reply = V1::connect(&daemon.tcp()).request(json!({"op": "configure", "changes": changes}));
-    assert_eq!(reply["ok"], true, "{reply}");
+    V1::connect(&daemon.tcp()).configure(changes);
 }
 
 fn waiting(daemon: &Daemon, line: &str) -> Running {

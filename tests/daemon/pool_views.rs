@@ -35,8 +35,7 @@ impl Site {
 
     fn configure(&self, mut change: Value) {
         change["name"] = json!("p");
-        let reply = self.connect(0).request(json!({"op": "configure", "changes": [change]}));
-        assert_eq!(reply["ok"], true, "{reply}");
+        self.connect(0).configure(&json!([change]));
     }
 
     fn hold(&self, daemon: usize, mut acquire: Value) -> V1 {

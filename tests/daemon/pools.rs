@@ -21,8 +21,7 @@ fn two() -> [Daemon; 2] {
 
 fn configure(server: &str, mut change: Value) {
     change["name"] = json!(POOL);
-    let reply = V1::connect(server).request(json!({"op": "configure", "changes": [change]}));
-    assert_eq!(reply["ok"], true, "{reply}");
+    V1::connect(server).configure(&json!([change]));
 }
 
 fn set_size(server: &str, size: u32) {

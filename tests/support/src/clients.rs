@@ -167,6 +167,13 @@ impl V1 {
         self.try_request(request).unwrap_or_else(|error| panic!("no reply: {error}"))
     }
 
+    /// Makes an array of changes to the settings, which must succeed.
+    #[track_caller]
+    pub fn configure(&mut self, changes: &Value) {
+        let reply = self.request(json!({"op": "configure", "changes": changes}));
+        assert_eq!(reply["ok"], true, "{reply}");
+    }
+
     pub fn try_request(&mut self, mut request: Value) -> std::io::Result<Value> {
         if request.get("id").is_none() {
             self.last_id += 1;
