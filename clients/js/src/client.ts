@@ -17,6 +17,7 @@ import { WaitLimit } from "./limit.js";
 import { connectionOf, Lock } from "./lock.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, SIGNAL, TEXT } from "./options.js";
+import { asHolder } from "./own-holds.js";
 import {
   AcquireParams,
   checkModeApplies,
@@ -154,9 +155,7 @@ export class Client implements AsyncDisposable {
     const [options, work] = optionsAndWork(rest);
     const lock = await this.lock(names, options);
     const working = () => workUnder(connectionOf(lock), lock, options?.signal, work);
-    const { enclosingLocks } = this.#route;
-    const outer = enclosingLocks?.getStore()?.filter((each) => each.validForMs > 0) ?? [];
-    return enclosingLocks ? enclosingLocks.run([...outer, lock], working) : working();
+    return asHolder(this.#route, lock, working);
   }
 
   /** Reports who holds a lock. */

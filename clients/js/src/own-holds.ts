@@ -76,9 +76,14 @@ export function noteHold(route: Route, wanted: Wanted[], lock: Lock, hasWork: bo
   };
 }
 
+/** Does the work as the holder of a lock, if `noteHold` has remembered it. */
+export function within<T>(route: Route, lock: Lock, work: () => T): T {
+  return holds.has(lock) ? asHolder(route, lock, work) : work();
+}
+
 /** Does the work as the holder of a lock. */
-export function within<T>({ enclosingLocks }: Route, lock: Lock, work: () => T): T {
-  if (!enclosingLocks || !holds.has(lock)) return work();
+export function asHolder<T>({ enclosingLocks }: Route, lock: Lock, work: () => T): T {
+  if (!enclosingLocks) return work();
   const outer = enclosingLocks.getStore()?.filter((each) => each.validForMs > 0) ?? [];
   return enclosingLocks.run([...outer, lock], work);
 }
