@@ -31,7 +31,7 @@ mod nesting_fallback;
 pub(super) mod other_log;
 pub(super) mod other_servers;
 pub(super) mod plan;
-mod pool_environment;
+pub(super) mod pool_environment;
 pub(super) mod refusal;
 pub(super) mod stop_monitor;
 pub(super) mod stop_time;

@@ -141,7 +141,7 @@ fn collision(stem: &str, member: &Member, member_count: usize) -> Option<String>
 }
 
 /// A key, or the name of a pool, as a part of a variable's name.
-fn word(key: &str) -> String {
+pub(crate) fn word(key: &str) -> String {
     key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
 

@@ -8,7 +8,7 @@ use std::future::pending;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{Shutdown, shutdown};
 use nix::unistd::Pid;
 
-use crate::cli::process::exec::OWN_PROGRAM;
+use crate::cli::process::exec::own_command;
 use crate::cli::process::process_list::is_parent_stopped;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
@@ -50,8 +50,8 @@ pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Out
 
 /// The child has a process group of its own, since `kill -STOP %1` stops the whole job.
 fn spawn(connection: OwnedFd) -> io::Result<Child> {
-    let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("distrilock").args([WORD, &Pid::this().to_string()]).process_group(0);
+    let mut command = own_command(WORD);
+    command.arg(Pid::this().to_string()).process_group(0);
     command.stdin(connection).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
 }
 

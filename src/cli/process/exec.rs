@@ -30,6 +30,13 @@ pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 /// stderr.
 const STREAMS_MAX: RawFd = 2;
 
+/// This program, as the inner process that `word` names.
+pub(crate) fn own_command(word: &str) -> Command {
+    let mut command = Command::new(OWN_PROGRAM);
+    command.arg0("distrilock").arg(word);
+    command
+}
+
 /// Leaves a descriptor open in the programs that this process starts or becomes.
 pub(crate) fn make_inheritable(descriptor: impl AsFd) -> Result<(), Errno> {
     fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::empty())).map(drop)

@@ -30,7 +30,7 @@ pub(super) fn member_named(name: &str) -> String {
 
 /// Whether a pool lists a member.
 pub(super) fn has_member(pool: &NameSettings, member: &str) -> bool {
-    pool.members.binary_search_by(|it| it.name.as_str().cmp(member)).is_ok()
+    pool.member(member).is_some()
 }
 
 /// The pools that list a member.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::advice::{argument, has_member, warn};
 use super::change::SettingsError;
 use super::target::Target;
-use crate::cli::lock::lists;
+use crate::cli::lock::{lists, pool_environment};
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
@@ -171,7 +171,7 @@ fn is_one_device(member: &str, one: &NameSettings, other: &NameSettings) -> bool
 fn warn_of_labels(pool: &NameSettings) {
     let mut variables = BTreeMap::new();
     for key in pool.members.iter().flat_map(|member| member.labels.keys()).collect::<BTreeSet<_>>() {
-        let upper = key.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        let upper = pool_environment::word(key);
         if let Some(other) = variables.insert(upper.clone(), key) {
             warn(&format!(
                 "the labels {other} and {key} of {} differ for --where, but both become DISTRILOCK_MEMBER_{upper}; rename one",

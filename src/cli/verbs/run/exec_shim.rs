@@ -5,12 +5,11 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::RawFd;
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::unistd::Pid;
 
-use crate::cli::process::exec::{OWN_PROGRAM, become_program, close_inherited, report_not_run, take_inherited};
+use crate::cli::process::exec::{become_program, close_inherited, own_command, report_not_run, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
@@ -21,8 +20,8 @@ pub(super) const WORD: &str = "run:start";
 /// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it closes
 /// `ready` when only the gate is left, and becomes CMD when the other end of `gate` is closed.
 pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) -> Command {
-    let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("distrilock").args([WORD, &given_signals.to_text()]);
+    let mut command = own_command(WORD);
+    command.arg(given_signals.to_text());
     command.args([ready, gate, Pid::this().as_raw()].map(|number| number.to_string()));
     command
 }

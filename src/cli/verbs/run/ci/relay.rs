@@ -6,8 +6,6 @@ use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -18,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
-use crate::cli::process::exec::{OWN_PROGRAM, close_inherited, open_descriptors, take_inherited};
+use crate::cli::process::exec::{close_inherited, open_descriptors, own_command, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::signals::SignalReader;
 use crate::cli::status;
@@ -36,13 +34,6 @@ pub(crate) const WORD: &str = "run:relay";
 
 /// One read of this size empties a pipe (`pipe-max-size` in pipe(7)).
 const PIPE_BYTES_MAX: usize = 1 << 20;
-
-/// This program, as the inner process that `word` names.
-pub(super) fn own_command(word: &str) -> Command {
-    let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("distrilock").arg(word);
-    command
-}
 
 /// Starts the relay as an orphan: Jenkins signals all descendants of a step. Returns the exit
 /// status, or `None` for invalid arguments.

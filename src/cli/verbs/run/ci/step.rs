@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use super::relay;
 use crate::cli::error::CommandError;
-use crate::cli::process::exec::make_inheritable;
+use crate::cli::process::exec::{make_inheritable, own_command};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::signals::SignalReader;
 use crate::cli::text::output;
@@ -50,7 +50,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         signal,
         cancel_delay: cancel.delay(),
     };
-    let mut command = relay::own_command(relay::DETACH_WORD);
+    let mut command = own_command(relay::DETACH_WORD);
     for mark in MARKS {
         command.env_remove(mark);
     }
