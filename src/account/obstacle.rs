@@ -2,7 +2,7 @@
 //! that an unchanged lock has an unchanged account.
 
 use super::members::{Demand, MemberSet, Members};
-use super::view::{Claimant, LockView, stops};
+use super::view::{Claimant, LockView};
 use crate::base::label_index::LabelIndex;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{Labels, labels_text};
@@ -325,7 +325,7 @@ impl<'a> Queue<'a> {
             (found, _) => format!("{}{}, but it needs {}", self.at_most(), short.are_free(found), short.needed),
         };
         let paused = short.matching.without(&self.members.in_service(applicant.identity));
-        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| stops(pause, applicant.identity));
+        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| pause.stops(applicant.identity));
         Some(lack + &paused_members(first, 1) + &more_paused(paused.count().saturating_sub(1)))
     }
 

@@ -128,12 +128,12 @@ impl LockView {
 
     /// The pause of the whole lock that ends last, of those that stop an identity.
     pub(super) fn pause_for(&self, who: Option<&str>) -> Option<&Pause> {
-        self.settings.pauses.iter().take_while(|pause| pause.member.is_none()).find(|pause| stops(pause, who))
+        self.settings.pauses.iter().take_while(|pause| pause.member.is_none()).find(|pause| pause.stops(who))
     }
 
     /// Whether a pause applies to whoever has asked.
     pub(crate) fn is_stopped_by(&self, pause: &Pause) -> bool {
-        stops(pause, self.settings.allowed_as.as_deref())
+        pause.stops(self.settings.allowed_as.as_deref())
     }
 
     /// Who holds a member of this pool, or the whole pool.
@@ -185,11 +185,6 @@ impl LockView {
             delay.left_ms = delay.left_ms.saturating_sub(passed_ms);
         }
     }
-}
-
-/// Whether a pause applies to an identity; `None` is somebody without one.
-pub(super) fn stops(pause: &Pause, who: Option<&str>) -> bool {
-    pause.allow.iter().all(|allowed| Some(allowed.as_str()) != who)
 }
 
 impl From<SessionInfo> for Claimant {

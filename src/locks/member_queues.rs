@@ -1,5 +1,5 @@
 //! [`MemberQueues`]: between daemons, each member of a pool and each block of members has a queue
-//! of its own, under a name that is derived from the pool's and has no file (decision 41). Like
+//! of its own, under a name that is derived from the pool's and has no file (decision 51). Like
 //! every such queue, it only says who tries next.
 
 use std::collections::{BTreeSet, HashMap};

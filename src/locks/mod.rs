@@ -455,10 +455,7 @@ impl Locks {
     #[inline]
     fn record_past(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) -> Option<Admitted> {
         self.telemetry.counts.past(&past);
-        self.telemetry.history.record(name, past, || {
-            let claim = claim();
-            (self.mailboxes.description(claim.session), claim)
-        })
+        self.telemetry.history.record(name, past, claim, |session| self.mailboxes.description(session))
     }
 
     /// Keeps how a run goes, and whose it is. The stamp alone keeps a job from running twice, so a

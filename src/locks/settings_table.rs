@@ -145,7 +145,7 @@ impl SettingsTable {
     /// Of the pauses of a whole lock that stop this identity, the one that ends last.
     #[must_use]
     pub(crate) fn pause_for(&self, lock: &LockName, identity: Option<&str>) -> Option<Pause> {
-        self.pauses_of(lock).into_iter().find(|pause| !pause.allow.iter().any(|it| Some(it.as_str()) == identity))
+        self.pauses_of(lock).into_iter().find(|pause| pause.stops(identity))
     }
 
     pub(super) fn has_reservations(&self) -> bool {
@@ -158,7 +158,7 @@ impl SettingsTable {
     }
 
     pub(super) fn pass(&self, lock: &LockName, identity: &str) -> Pass {
-        let whole = self.pauses(lock).map(|(_, pause)| pause.allow.iter().any(|it| it == identity)).min() == Some(true);
+        let whole = self.pauses(lock).map(|(_, pause)| !pause.stops(Some(identity))).min() == Some(true);
         let is_named = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
         Pass { whole, identity: is_named.then(|| identity.into()), overtakes: false }
     }

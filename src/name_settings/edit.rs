@@ -8,7 +8,7 @@ use super::refused::{Refused, mismatch, over_limit};
 use super::stored::bytes;
 use crate::limits::{PATTERNS_MAX, SETTINGS_LOGGED_MAX, SETTINGS_NAMES_MAX};
 use distrilock_protocol::limits::{MEMBERS_MAX, NAME_SETTINGS_BYTES_MAX};
-use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, PoolMember, is_pattern};
+use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, is_pattern};
 
 /// All settings, by their names.
 pub(super) type Names = BTreeMap<String, NameSettings>;
@@ -85,11 +85,6 @@ pub(super) fn only_pauses<'a>(names: impl Iterator<Item = &'a NameSettings>) -> 
     names.filter(|settings| !settings.pauses.is_empty()).map(pauses).collect()
 }
 
-/// Finds a member of a pool.
-pub(super) fn member_of<'a>(pool: &'a NameSettings, member: &str) -> Option<&'a PoolMember> {
-    pool.members.binary_search_by(|it| it.name.as_str().cmp(member)).ok().map(|place| &pool.members[place])
-}
-
 fn check_size(NameSettings { name, members, hosts, .. }: &NameSettings) -> Result<(), Refused> {
     if members.len() > MEMBERS_MAX {
         return Err(over_limit(name, MEMBERS_MAX, "members"));
@@ -144,13 +139,13 @@ pub(super) fn describe(old: &NameSettings, new: &NameSettings) -> String {
         );
     }
     for member in &new.members {
-        match member_of(old, &member.name) {
+        match old.member(&member.name) {
             None => parts.push(format!("added {}", member.name)),
             Some(before) if before != member => parts.push(format!("relabelled {}", member.name)),
             Some(_) => {}
         }
     }
-    let removed = old.members.iter().filter(|member| member_of(new, &member.name).is_none());
+    let removed = old.members.iter().filter(|member| new.member(&member.name).is_none());
     parts.extend(removed.map(|member| format!("removed {}", member.name)));
     let whom = |pause: &Pause| pause.member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
     let begun = new.pauses.iter().filter(|pause| !old.pauses_of(pause.member.as_deref()).contains(pause));

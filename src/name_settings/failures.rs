@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::edit::{Names, member_of};
+use super::edit::Names;
 use super::stored;
 use super::write::DAEMON;
 use crate::locks::settings_table::SettingsTable;
@@ -59,7 +59,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
             let failures = pool.failures.remove(member).unwrap_or(0).saturating_add(1).min(limit);
             // Whoever repairs or has reserved a member may fail as often as it takes.
             let is_paused = pool.member_pause(member).is_some() || paused.contains_key(member);
-            if status == 0 || is_paused || member_of(pool, member).is_none() {
+            if status == 0 || is_paused || pool.member(member).is_none() {
                 continue;
             }
             if failures < limit || in_service - paused.len() == 1 || jobs[index].depends_on(member, pool, &paused) {

@@ -2,7 +2,7 @@
 
 use distrilock_protocol::v1::ErrorWord;
 
-/// Why nothing was changed: the word, and the sentence.
+/// Why a change is refused: the word, and the sentence.
 pub(crate) type Refused = (ErrorWord, String);
 
 /// The change does not fit the present settings.

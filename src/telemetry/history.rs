@@ -86,15 +86,16 @@ impl History {
         &self,
         name: &LockName,
         past: Past,
-        describe: impl FnOnce() -> (Description, Claim),
+        claim: impl FnOnce() -> Claim,
+        describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
         if self.marks.may_have(name) {
-            return self.record_marked(name, past, describe());
+            return self.record_marked(name, past, claim(), describe);
         }
         if !reaches(&past, self.from_ms.min(HISTORY_FROM_MS)) {
             return None;
         }
-        self.distribute(name, past, Mark::default(), describe)
+        self.distribute(name, past, Mark::default(), claim, describe)
     }
 
     #[cold]
@@ -102,14 +103,15 @@ impl History {
         &self,
         name: &LockName,
         mut past: Past,
-        (who, mut claim): (Description, Claim),
+        mut claim: Claim,
+        describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
         let is_grant = matches!(past, Past::Granted { .. });
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
         let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
         let (Past::Granted { waited_ms } | Past::Ended { waited_ms, .. } | Past::GaveUp { waited_ms, .. }) = &mut past;
         *waited_ms = waited_ms.saturating_sub(inherited_ms);
-        self.distribute(name, past, mark, || (who, claim))
+        self.distribute(name, past, mark, || claim, describe)
     }
 
     /// Records the exit status of a holder's job. A failure counts however short the hold is.
@@ -125,10 +127,12 @@ impl History {
         name: &LockName,
         past: Past,
         mark: Mark,
-        describe: impl FnOnce() -> (Description, Claim),
+        claim: impl FnOnce() -> Claim,
+        describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
         let event = LazyCell::new(|| {
-            let (who, claim) = describe();
+            let claim = claim();
+            let who = describe(claim.session);
             Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
         });
         let (throttle, is_end) = match past {
@@ -308,7 +312,7 @@ mod tests {
     }
 
     fn record(history: &History, past: Past) -> Option<Admitted> {
-        history.record(&name(), past, || (Description::default(), Claim::new(SessionId(1), Want::PLAIN, 0)))
+        history.record(&name(), past, || Claim::new(SessionId(1), Want::PLAIN, 0), |_| Description::default())
     }
 
     /// A grant, a short hold and a long one: `--audit` selects for the journal and the memory, and
@@ -344,7 +348,7 @@ mod tests {
     fn dropped_events_are_not_created() {
         let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited_ms: 1000, why: WaitEnd::TimedOut });
         assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
-        assert!(history.record(&name(), past, || unreachable!()).is_none());
+        assert!(history.record(&name(), past, || unreachable!(), |_| unreachable!()).is_none());
         assert_eq!(history.backlog.take().missed, 1);
     }
 

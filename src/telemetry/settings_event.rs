@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use distrilock_protocol::v1::{HistoryChange, NameSettings, Pause, PoolMember};
+use distrilock_protocol::v1::{HistoryChange, NameSettings, Pause};
 
 /// How many members or hosts a description names.
 const NAMED_MAX: usize = 8;
@@ -86,12 +86,8 @@ fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<(&'a Paus
     pauses.iter().filter_map(lacking).collect()
 }
 
-fn member<'a>(pool: &'a NameSettings, name: &str) -> Option<&'a PoolMember> {
-    pool.members.binary_search_by(|member| member.name.as_str().cmp(name)).ok().map(|place| &pool.members[place])
-}
-
 fn members_only_in(pool: &NameSettings, other: &NameSettings) -> Vec<String> {
-    pool.members.iter().filter(|it| member(other, &it.name).is_none()).map(|it| it.name.clone()).collect()
+    pool.members.iter().filter(|it| other.member(&it.name).is_none()).map(|it| it.name.clone()).collect()
 }
 
 /// Describes all differences but those of pauses, in a text of limited length.
@@ -101,7 +97,7 @@ fn describe(old: &NameSettings, new: &NameSettings, added: &[String], removed: &
         let was = old.size.map(|size| format!(" (was {size})")).unwrap_or_default();
         parts.push(new.size.map_or_else(|| format!("no size{was}"), |size| format!("size {size}{was}")));
     }
-    let relabelled = new.members.iter().filter(|it| member(old, &it.name).is_some_and(|old| old.labels != it.labels));
+    let relabelled = new.members.iter().filter(|it| old.member(&it.name).is_some_and(|old| old.labels != it.labels));
     let relabelled = Vec::from_iter(relabelled.map(|it| it.name.clone()));
     for (verb, names) in [("added", added), ("removed", removed), ("relabelled", &relabelled[..])] {
         parts.extend((!names.is_empty()).then(|| format!("{verb} {}", some_of(names))));

@@ -59,7 +59,7 @@ struct Group {
     queued: Option<(Position, Vec<u32>)>,
 }
 
-/// Apart from `states`, all of it follows from the waiters.
+/// Apart from `states` and `has_slots_elsewhere`, all of it follows from the waiters.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberQueue {
     pub(crate) states: MemberStates,

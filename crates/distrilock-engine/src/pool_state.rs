@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::contention::Pace;
 use crate::context::Context;
-use crate::limits::{BLOCK_MEMBERS, FALLBACK_MS};
+use crate::limits::FALLBACK_MS;
 use crate::member_order::MemberOrder;
 use crate::member_queue::{Gate, MemberQueue};
 use crate::message::Timer;
@@ -53,7 +54,7 @@ impl PoolState {
         // Timers poll only between takes, and a busy pool may never be there.
         if now_ms >= *self.polled_ms.get_or_insert(now_ms) + FALLBACK_MS {
             self.polled_ms = Some(now_ms);
-            members.poll(BLOCK_MEMBERS / 4);
+            members.poll(Pace::LOCAL.members);
         }
         members.plan(gate, &self.order, &self.held)
     }

@@ -41,16 +41,18 @@ impl QueueOrder {
 
     /// Whether the first waiter leaves the name to the remote waiter.
     pub(crate) fn defers(&self, head: &Waiter, now_ms: u64) -> bool {
+        self.is_behind(head, self.slack_ms(now_ms))
+    }
+
+    fn slack_ms(&self, now_ms: u64) -> u16 {
         let follows = self.remote_waiter.filter(|_| now_ms < self.follow_until_ms);
-        self.is_behind(head, follows.map_or(0, |remote_waiter| remote_waiter.slack_ms))
+        follows.map_or(0, |remote_waiter| remote_waiter.slack_ms)
     }
 
     /// The highest rank with which a waiter for members does not defer to a remote one that wants
     /// the whole name.
     pub(crate) fn member_rank_max(&self, now_ms: u64) -> Option<i64> {
-        let remote_waiter = self.remote_waiter?;
-        let slack_ms = if now_ms < self.follow_until_ms { remote_waiter.slack_ms } else { 0 };
-        Some(remote_waiter.ranks.unshared?.saturating_add(slack_ms.into()))
+        Some(self.remote_waiter?.ranks.unshared?.saturating_add(self.slack_ms(now_ms).into()))
     }
 
     /// Whether the first waiter may be deferring, and a timer is going to end that (I7).

@@ -110,6 +110,9 @@ impl Class {
     }
 }
 
+/// What is added to the rank of a parked request.
+pub(crate) const BEHIND_ALL: i64 = 1 << 60;
+
 impl Entry for Waiter {
     type Class = Class;
 
@@ -118,7 +121,6 @@ impl Entry for Waiter {
     }
 
     fn rank(&self) -> i64 {
-        const BEHIND_ALL: i64 = 1 << 60;
         /// More than any priority and any wait, and less than the lead of a nested request.
         const BEFORE_PAUSED: i64 = 1 << 33;
         let shift = BEHIND_ALL * i64::from(self.is_parked) - BEFORE_PAUSED * i64::from(self.passes);

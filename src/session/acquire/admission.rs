@@ -70,10 +70,11 @@ impl Session {
     /// Whether a part has to wait for a member that is paused, or reserved for others.
     pub(super) fn needs_paused_member(&self, Part { lock, want, labels, .. }: &Part) -> bool {
         let locks = &self.shared.locks;
-        locks.shards.pool(lock).filter(|_| want.mode() == Mode::POOL).is_some_and(|pool| {
-            let identity = locks.identity_for(&locks.name_settings.current(), self.id);
-            !pool.serves(&Share::wanted(want.extent.slots(), labels.clone()), identity.as_deref())
-        })
+        want.mode() == Mode::POOL
+            && locks.shards.pool(lock).is_some_and(|pool| {
+                let identity = locks.identity_for(&locks.name_settings.current(), self.id);
+                !pool.serves(&Share::wanted(want.extent.slots(), labels.clone()), identity.as_deref())
+            })
     }
 
     /// Why the session's host may not hold a lock, if it may not.

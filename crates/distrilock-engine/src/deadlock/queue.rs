@@ -9,10 +9,11 @@ use distrilock_protocol::want::Mode;
 
 use crate::claim::Claim;
 use crate::pool::{Pool, places_of};
+use crate::waiter::BEHIND_ALL;
 
 /// A request for a pool with a higher rank than this has no place in the order for now: it needs a
 /// paused member, or the pool cannot serve it.
-const PARKED: i64 = 1 << 59;
+const PARKED: i64 = BEHIND_ALL / 2;
 
 /// One name that sessions wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]

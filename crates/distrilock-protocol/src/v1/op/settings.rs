@@ -51,6 +51,12 @@ impl NameSettings {
         Self { name: name.into(), ..Self::default() }
     }
 
+    /// Finds a member. They must be sorted by name, as a daemon sends them.
+    #[must_use]
+    pub fn member(&self, name: &str) -> Option<&PoolMember> {
+        self.members.binary_search_by(|it| it.name.as_str().cmp(name)).ok().map(|place| &self.members[place])
+    }
+
     /// The pause of the whole name that ends last.
     #[must_use]
     pub fn pause(&self) -> Option<&Pause> {
@@ -116,6 +122,12 @@ impl Pause {
     #[must_use]
     pub fn new(by: String, reason: String, since_unix_ms: u64) -> Self {
         Self { by, reason, since_unix_ms, ..Self::default() }
+    }
+
+    /// Whether it applies to an identity; `None` is somebody without one.
+    #[must_use]
+    pub fn stops(&self, identity: Option<&str>) -> bool {
+        self.allow.iter().all(|allowed| Some(allowed.as_str()) != identity)
     }
 }
 
