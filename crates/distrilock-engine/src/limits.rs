@@ -124,6 +124,9 @@ pub const DEFERRED_TRY_MS: u64 = 1500;
 /// or a poll checks about this many. That is 5 ms if the file has 10,000 locks.
 pub(crate) const BLOCK_MEMBERS: usize = if cfg!(test) { 4 } else { 64 };
 
+/// How many waiters one take serves with a member each. Other daemons cannot take any meanwhile.
+pub(crate) const BATCH_MAX: usize = if cfg!(test) { 3 } else { 16 };
+
 /// How many waiters one step checks against new settings, and how many changes of a large pool's
 /// queues may be pending: a step stays near a millisecond.
 pub(crate) const POOL_STEP_MAX: usize = if cfg!(test) { 4 } else { 192 };

@@ -16,8 +16,9 @@ use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::pool::{Member, Share};
 
 use crate::admission::Admission;
+use crate::asker::Asker;
 use crate::context::Context;
-use crate::limits::BLOCK_MEMBERS;
+use crate::limits::{BATCH_MAX, BLOCK_MEMBERS};
 use crate::member_order::MemberOrder;
 use crate::member_states::{MemberStates, Status};
 use crate::pool::{Candidate, MEMBERS, MemberSet, Members, Plan, SLOTS, Selection, Supply};
@@ -304,7 +305,7 @@ impl MemberQueue {
             let candidate = self.candidate(position, leader, order, own_slots);
             if candidate.fits(&supply) {
                 offered += candidate.offered().count();
-                candidates.push(candidate);
+                candidates.push(Candidate { batch: self.batch(&candidate, gate, order), ..candidate });
             } else if leader.waits {
                 unready.push(position);
             }
@@ -342,7 +343,34 @@ impl MemberQueue {
             sorted.filter(|index| self.is_first(*index, position, leader, order)).take(most).collect()
         };
         let offers = self.groups[&key].selection.iter().map(|(take, sets)| (*take, offer(sets))).collect();
-        Candidate { asker: leader.asker(), waits: leader.waits, wanted: Arc::clone(&key.1.share), offers }
+        Candidate {
+            asker: leader.asker(),
+            waits: leader.waits,
+            wanted: Arc::clone(&key.1.share),
+            offers,
+            batch: Vec::new(),
+        }
+    }
+
+    /// The first requests of a candidate's group that can share a take. No other request, here or
+    /// at another daemon, is known to stand between them.
+    fn batch(&self, candidate: &Candidate, gate: Gate, order: &MemberOrder) -> Vec<Asker> {
+        let (Some((first, Some(key))), true, 1) =
+            (self.requests.get(&candidate.asker.session), candidate.waits, candidate.wanted.take)
+        else {
+            return Vec::new();
+        };
+        let next_leader = self.leaders.range(first..).nth(1).map(|(position, _)| position);
+        let queues = || candidate.offered().flat_map(|index| self.states.members()[index].queues());
+        let follows = |position: &Position, waiter: &Waiter| {
+            next_leader.is_none_or(|next| position < next)
+                && self.is_before_whole(*position)
+                && !gate.stops(waiter)
+                && queues().all(|queue| order.is_first(queue, waiter))
+        };
+        let waiters = self.groups[key].waiters.iter().take(candidate.offered().count().min(BATCH_MAX));
+        let batch = waiters.take_while(|(at, waiter)| !waiter.fence && (*at == first || follows(at, waiter)));
+        batch.map(|(_, waiter)| waiter.asker()).collect()
     }
 
     /// Whether a request may still have the members that were taken for it: the settings and the

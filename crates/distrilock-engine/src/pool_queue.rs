@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::fault::Fault;
 use crate::limits::{DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
 use crate::member_queue::{Gate, MemberQueue};
-use crate::message::{Answer, FileOp, Outcome, Timer};
+use crate::message::{Answer, Asker, FileOp, Outcome, Timer};
 use crate::pool::{Candidate, Plan, Pool, Supply, places_of};
 use crate::record::{File, Record};
 use crate::state::{Contention, Quantum};
@@ -42,8 +42,8 @@ impl<F> Record<F> {
         let supply = Supply::Slots { size: pool.settings.as_ref()?.size(), own: pool.held().clone() };
         for waiter in self.waiters.iter().take_while(|waiter| !waiter.is_parked && !gate.stops(waiter)) {
             if let Some(wanted) = &waiter.wanted {
-                let wanted = Arc::clone(&wanted.share);
-                let candidate = Candidate { asker: waiter.asker(), waits: waiter.waits, wanted, offers: Vec::new() };
+                let (wanted, offers, batch) = (Arc::clone(&wanted.share), Vec::new(), Vec::new());
+                let candidate = Candidate { asker: waiter.asker(), waits: waiter.waits, wanted, offers, batch };
                 if candidate.fits(&supply) {
                     return Some(Plan { supply, candidates: vec![candidate] });
                 }
@@ -125,7 +125,12 @@ impl<F> Record<F> {
         }
         self.contention = Contention::Clear;
         let (refused, answer): (Vec<_>, _) = match outcome {
-            Outcome::Taken { slots, fence } => return self.took_share(cx, &plan, slots, fence.as_ref()),
+            Outcome::Taken { slots, fence } => {
+                for (asker, share) in plan.divide(slots.share().expect("a take of a pool chooses a share")) {
+                    self.took_share(cx, &plan, asker, share, fence.as_ref());
+                }
+                return;
+            }
             Outcome::Lost(reason) if joins => return self.lose(cx, reason),
             Outcome::Refused => {
                 self.contention = Contention::Refused;
@@ -144,10 +149,10 @@ impl<F> Record<F> {
     }
 
     /// The request for which a share was taken, if it may still have it.
-    fn recipient(&mut self, now_ms: u64, plan: &Plan, share: &Share) -> Option<Waiter> {
+    fn recipient(&mut self, now_ms: u64, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
         // Those whom it was to join may have lost their shares, and be about to stop.
         let gate = self.gate(now_ms).filter(|_| self.stopping.is_none())?;
-        let waiter = self.waiters.of(plan.recipient(share)?).filter(|waiter| !gate.stops(waiter))?.clone();
+        let waiter = self.waiters.of(asker).filter(|waiter| !gate.stops(waiter))?.clone();
         waiter.wanted.as_ref().filter(|it| (it.share.take, &it.share.labels) == (share.take, &share.labels))?;
         let pool = self.waiters.pool.as_deref_mut()?;
         let may_have = match (&plan.supply, &mut pool.members) {
@@ -179,11 +184,18 @@ impl<F> Record<F> {
         is_behind
     }
 
-    /// Grants what was taken, or gives it back.
-    fn took_share(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken, fence: Option<&Result<u64, Fault>>) {
-        let share = taken.share().expect("a take of a pool chooses a share");
-        let waiter = self.recipient(cx.now_ms, plan, share).filter(|waiter| !self.defer_try(cx, waiter, plan, taken));
-        let Some((asker, wants_fence)) = waiter.map(|waiter| (waiter.asker(), waiter.fence)) else {
+    /// Grants what was taken for a request, or gives it back.
+    fn took_share(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        plan: &Plan,
+        asker: Asker,
+        share: Share,
+        fence: Option<&Result<u64, Fault>>,
+    ) {
+        let waiter = self.recipient(cx.now_ms, plan, asker, &share);
+        let taken = &Taken::Pool(share.into());
+        let Some(wants_fence) = waiter.filter(|it| !self.defer_try(cx, it, plan, taken)).map(|it| it.fence) else {
             return self.free(taken);
         };
         let fence = match fence.filter(|_| wants_fence) {

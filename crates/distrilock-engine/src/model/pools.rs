@@ -344,6 +344,13 @@ fn a_queue_for_members() {
     explored(&Scope { daemons, later: (&["a- b", "b", "2"], 1), waits: true, ends: true });
 }
 
+/// One take serves several waiters, any of whom may leave meanwhile, or lose its member to a pause.
+#[test]
+fn batches() {
+    let daemons: Daemons = [("a- b-", &[&[ONE, AN_A], &[ONE]]), ("1", &[])];
+    explored(&Scope { daemons, later: (&["a b", "a- b"], 2), waits: true, ends: true });
+}
+
 /// Sessions of both daemons wait, two of them at one daemon.
 #[test]
 #[ignore = "takes a while"]

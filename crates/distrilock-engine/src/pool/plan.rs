@@ -10,9 +10,9 @@ use distrilock_protocol::pool::{Member, Share, Taken};
 
 use super::matching::assign;
 use super::members::Members;
-use super::places::{PLACES, SLOTS, places_of};
+use super::places::{PLACES, SLOTS, count, places_of};
 use crate::asker::Asker;
-use crate::limits::BLOCK_MEMBERS;
+use crate::limits::{BATCH_MAX, BLOCK_MEMBERS};
 use crate::spans::Spans;
 
 /// What a take may grant.
@@ -39,6 +39,9 @@ pub(crate) struct Candidate {
     /// For each kind: how many members, and those that it may get, the best first. No session here
     /// holds them, and no other candidate may get them.
     pub(crate) offers: Vec<(u32, Vec<usize>)>,
+    /// If it waits for one member and needs no fence: itself, and the equal requests right behind
+    /// it. One take can serve them all.
+    pub(crate) batch: Vec<Asker>,
 }
 
 impl Plan {
@@ -48,11 +51,44 @@ impl Plan {
         if matches!(self.supply, Supply::Slots { .. }) { PLACES } else { SLOTS }
     }
 
-    /// What the first request gets that can be granted. Other daemons hold `elsewhere` of the
-    /// [counted](Self::counted) places, and `is_free` says whether they leave a member's place.
+    /// What a batch gets, or else the first request that can be granted. Other daemons hold
+    /// `elsewhere` of the [counted](Self::counted) places, and `is_free` says whether they leave a
+    /// member's place.
     pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
-        let share = self.candidates.iter().find_map(|candidate| candidate.share(&self.supply, elsewhere, is_free))?;
-        Some(Taken::Pool(share.into()))
+        let share = match &self.supply {
+            Supply::Members { members, own_slots: 0 } if self.is_batch() && elsewhere.count_within(&SLOTS) == 0 => {
+                self.batch_share(members, is_free)
+            }
+            _ => self.first_share(elsewhere, is_free),
+        };
+        Some(Taken::Pool(share?.into()))
+    }
+
+    /// Whether all of its requests wait, and none would find its members free.
+    pub fn only_waits(&self, is_free: &mut dyn FnMut(u32) -> bool) -> bool {
+        self.attempt().is_none() && self.first_share(&Spans::default(), is_free).is_none()
+    }
+
+    fn is_batch(&self) -> bool {
+        self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
+    }
+
+    fn first_share(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
+        self.candidates.iter().find_map(|candidate| candidate.share(&self.supply, elsewhere, is_free))
+    }
+
+    /// One member for each request that finds one.
+    fn batch_share(&self, members: &Members, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
+        let (mut share, mut asked) = (Share::default(), BTreeSet::new());
+        for candidate in &self.candidates {
+            let wanted = candidate.batch.len().min(BATCH_MAX - share.members.len());
+            // Two members can have the same place, and then only one of them may be held.
+            let offered = candidate.offered().map(|index| &members[index]);
+            let free = offered.filter(|it| asked.insert(it.place) && is_free(it.place));
+            share.members.extend(free.take(wanted).map(|it| it.member.clone()));
+        }
+        share.take = count(share.members.len());
+        (share.take > 0).then_some(share)
     }
 
     /// The queues between daemons that decide whether what was taken may be granted.
@@ -88,14 +124,25 @@ impl Plan {
         self.candidates.last().filter(|last| !last.waits).map(|last| last.asker)
     }
 
-    /// The request for which this plan has chosen a share.
-    pub(crate) fn recipient(&self, share: &Share) -> Option<Asker> {
-        let member = match &self.supply {
-            Supply::Slots { .. } => None,
-            Supply::Members { members, .. } => members.named(&share.members.first()?.name),
+    /// Divides what this plan has chosen among the requests that it is for, in their order.
+    pub(crate) fn divide(&self, chosen: &Share) -> Vec<(Asker, Share)> {
+        let Supply::Members { members, .. } = &self.supply else {
+            return vec![(self.candidates[0].asker, chosen.clone())];
         };
-        let has_offer = |it: &&Candidate| member.is_none_or(|member| it.offered().any(|offered| offered == member));
-        self.candidates.iter().find(has_offer).map(|candidate| candidate.asker)
+        let mut left: Vec<usize> = chosen.members.iter().filter_map(|member| members.named(&member.name)).collect();
+        let mut parts = Vec::new();
+        for candidate in &self.candidates {
+            let mut own = left.extract_if(.., |index| candidate.offered().any(|offered| offered == *index));
+            if !self.is_batch() && own.next().is_some() {
+                return vec![(candidate.asker, chosen.clone())];
+            }
+            for (asker, index) in candidate.batch.iter().zip(own) {
+                let mut share = Share::clone(&candidate.wanted);
+                share.members = vec![members[index].member.clone()];
+                parts.push((*asker, share));
+            }
+        }
+        parts
     }
 }
 

@@ -344,3 +344,31 @@ fn each_member_has_a_queue_between_daemons() {
 fn the_place_of_a_member_stays() {
     assert_eq!(places("rig1").iter().next().unwrap().start, 447_346_235);
 }
+
+/// Returns the answers when a paused pool resumes, and how many takes they needed.
+fn resumed(names: &str, requests: &[(u32, &str)]) -> (String, usize) {
+    let mut pool = Pooled::new(members(&format!("{}-", names.replace(' ', "- "))));
+    for (session, (take, wanted)) in (1..).zip(requests) {
+        assert_eq!(pool.wait(session, *take, wanted), "");
+    }
+    let answers = pool.set(members(names));
+    let is_take = |effect: &&Effect<u32>| matches!(effect, Effect::File { op: FileOp::TakeFromPool { .. }, .. });
+    (answers, pool.effects.iter().filter(is_take).count())
+}
+
+/// Waiters for one member each share takes, and get what they would get one by one.
+#[test]
+fn one_take_serves_a_batch() {
+    assert_eq!(resumed("a1 a2 a3 a4", &[(1, ""); 5]), ("1:a1 2:a2 3:a3 4:a4".into(), 2));
+    assert_eq!(resumed("a1 a2 b1", &[(1, "b"), (1, "a"), (1, "a")]), ("1:b1 2:a1 3:a2".into(), 1));
+    assert_eq!(resumed("a1 a2 a3", &[(1, ""), (2, ""), (1, "")]), ("1:a1 2:a2,a3".into(), 2));
+}
+
+/// The release of either would unlock both.
+#[test]
+fn a_batch_has_one_member_of_each_place() {
+    let mut seen = std::collections::HashMap::new();
+    let collides = |name: String| Some((seen.insert(members(&name).members()?[0].place, name.clone())?, name));
+    let (one, other) = (0..1_000_000).map(|n| format!("a{n}")).find_map(collides).unwrap();
+    assert_eq!(resumed(&format!("{one} {other} b1"), &[(1, ""); 3]).0, format!("1:{one} 2:b1"));
+}
