@@ -160,7 +160,7 @@ impl DirectoryHistory {
     /// Waits until something is so, but no longer than until a time.
     fn wait(&self, until: Instant, is_so: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
         let left = until.saturating_duration_since(Instant::now());
-        let waited = self.changed.wait_timeout_while(locked(&self.state), left, |state| !is_so(state));
+        let waited = self.changed.wait_timeout_while(locked(&self.state), left, |it| !left.is_zero() && !is_so(it));
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
@@ -173,8 +173,9 @@ impl DirectoryHistory {
         let mut earliest = Instant::now();
         loop {
             let due = earliest.max(Instant::now() + every);
-            drop(self.wait(earliest, |state| state.closing.is_some()));
-            let mut state = self.wait(due, |state| state.closing.is_some() || state.awaited > state.begun);
+            // In this order, an idle daemon wakes once for each round.
+            drop(self.wait(due, |state| state.closing.is_some() || state.awaited > state.begun));
+            let mut state = self.wait(earliest, |state| state.closing.is_some());
             let closing = state.closing.take();
             state.begun += 1;
             drop(state);

@@ -95,8 +95,9 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
         io::Result::Ok(Exchange::new(daemon, file, blank.clone(), &heads))
     };
     let (mut exchange, mut again_ms, mut has_lacked_page) = (None::<Exchange<_, QueueFile<'_>>>, None, false);
+    let mut earliest = Instant::now();
     loop {
-        let (work, begun, mut next_ms) = (queue.begin_round(), Instant::now(), None);
+        let (work, begun, mut next_ms) = (queue.begin_round(earliest), Instant::now(), None);
         if again_ms.is_none_or(|again_ms| now_ms() >= again_ms) {
             let round = || {
                 let mut open = exchange.take().filter(|it| it.table.file.is_valid()).map_or_else(open, Ok)?;
@@ -121,7 +122,7 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
             next_ms = again_ms.filter(|_| daemon.is_replaceable() || queue.state().has_shown());
         }
         queue.state().end_round(next_ms);
-        thread::sleep(begun.elapsed().min(PAUSE_MAX));
+        earliest = Instant::now() + begun.elapsed().min(PAUSE_MAX);
     }
 }
 

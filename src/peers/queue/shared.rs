@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::state::{Reading, Round, State, key_of};
 use crate::base::clock::now_ms;
@@ -124,18 +124,22 @@ impl Queue {
 
 /// The side of the thread.
 impl Queue {
-    /// Waits until a round is due.
-    pub(super) fn begin_round(&self) -> Round {
+    /// Waits until a round is due, and at least until `earliest`.
+    pub(super) fn begin_round(&self, earliest: Instant) -> Round {
         let mut state = self.state();
         loop {
             state = match state.due_ms.map(|due_ms| due_ms.saturating_sub(now_ms())) {
-                Some(0) => return state.begin_round(now_ms()),
+                Some(0) => break,
                 Some(ms) => {
                     self.due.wait_timeout(state, Duration::from_millis(ms)).unwrap_or_else(PoisonError::into_inner).0
                 }
                 None => self.due.wait(state).unwrap_or_else(PoisonError::into_inner),
             };
         }
+        drop(state);
+        // Only now, so that an idle daemon wakes once for each round.
+        earliest.checked_duration_since(Instant::now()).into_iter().for_each(std::thread::sleep);
+        self.state().begin_round(now_ms())
     }
 
     /// Keeps what is known of other daemons. Returns what the engine has to learn.
