@@ -1,6 +1,7 @@
 //! Lock names. A [`LockName`] is valid by construction, so it can go into a path, a log line or a
 //! reply without another check.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,8 +23,31 @@ const IN_NAMES: [bool; 256] = {
 };
 
 /// The name of a lock: 1 to 251 bytes of `[A-Za-z0-9._-]`. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct LockName(Arc<str>);
+
+/// The order of their bytes. A new name is compared some hundred times on its way through the
+/// daemon, and for so few bytes a call of memcmp(3) costs more than the comparison.
+impl Ord for LockName {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (one, other) = (self.0.as_bytes(), other.0.as_bytes());
+        let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.iter().cmp(other) };
+        let word = |bytes: &[u8], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
+        let mut at = 0;
+        while at < last && word(one, at) == word(other, at) {
+            at = last.min(at + 8);
+        }
+        (word(one, at), one.len()).cmp(&(word(other, at), other.len()))
+    }
+}
+
+impl PartialOrd for LockName {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// Why bytes are not a lock name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -161,6 +185,15 @@ impl std::borrow::Borrow<str> for LockName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        /// Maps of names are also searched by text.
+        #[test]
+        fn names_sort_like_their_text(prefix in "[ab]{1,20}", one in "[ab]{0,10}", other in "[ab]{0,10}") {
+            let [one, other] = [one, other].map(|end| LockName::parse((prefix.clone() + &end).as_bytes()).unwrap());
+            proptest::prop_assert_eq!(one.cmp(&other), one.as_str().cmp(other.as_str()));
+        }
+    }
 
     /// The original's pattern is `[A-Za-z0-9._-]+` in full: dots alone are fine, a trailing newline
     /// is not.
