@@ -49,9 +49,13 @@ impl MemberQueues {
         }
         drop(taken);
         let members = locked(&self.pools).get(&hash(pool)).and_then(|(_, pool)| pool.members().cloned());
-        if let Some((peers, members)) = peers.zip(members) {
-            let queues = free.into_iter().flat_map(|place| members.queues_at(place));
-            queues.for_each(|queue| peers.freed(&queue_name(pool, queue)));
+        let Some((peers, members)) = peers.zip(members) else { return };
+        for place in free {
+            let own = queue_name(pool, place);
+            for block in members.queues_at(place).filter(|queue| *queue != place) {
+                peers.freed_in_block(&own, &queue_name(pool, block));
+            }
+            peers.freed(&own);
         }
     }
 

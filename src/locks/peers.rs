@@ -30,6 +30,9 @@ pub(crate) trait Peers: Debug + Send + Sync {
     /// This daemon has released a name, wholly or in part.
     fn freed(&self, name: &LockName);
 
+    /// This daemon has released one member of a block. Both are given by the names of their queues.
+    fn freed_in_block(&self, member: &LockName, block: &LockName);
+
     /// This daemon has a new request that replaces older ones, or may be replaced.
     fn replacements_changed(&self);
 }

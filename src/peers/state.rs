@@ -62,6 +62,13 @@ impl Peers for PeerState {
         self.queue.freed(name);
     }
 
+    fn freed_in_block(&self, member: &LockName, block: &LockName) {
+        // A wake-up for the block has all its members tested, which pays only in a burst.
+        if !(self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {member}\n"))) {
+            self.queue.freed(block);
+        }
+    }
+
     fn replacements_changed(&self) {
         self.queue.refresh();
     }

@@ -37,6 +37,11 @@ impl Files {
             let outcome = if is_peek { Outcome::Peeked { locked: true } } else { Outcome::Refused };
             return Performed { file, outcome, gone_while_held: false, leaves_file: false };
         }
+        if let (None, Some(open), Some(search)) = (self.network(), &file, search)
+            && open.lacks_members(op, search)
+        {
+            return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
+        }
         if op == FileOp::Retire && self.network().is_none() && self.roster.withheld_ms(name).is_some() {
             // The file is only closed: it shows a daemon that starts which name is delayed.
             let outcome = Outcome::Unlocked { file_gone: false };

@@ -1,14 +1,15 @@
 //! The system calls by which a daemon takes a part of a pool. For slots, their number depends on
 //! how many ranges other daemons hold. For members, it is one for each member that is tried.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::lock_file::OpenFile;
 use super::ranges::{GUARDS, SLOTS, places};
 use distrilock_engine::pool::{Plan, places_of};
 use distrilock_engine::steps::call::CallResult;
-use distrilock_engine::{Mode, Spans, Taken};
+use distrilock_engine::{FileOp, Mode, Spans, Taken};
 
 /// How many guards are tried. With a thousand daemons in a pool, one in 260 is taken.
 const GUARD_TRIES_MAX: usize = 8;
@@ -17,16 +18,28 @@ const GUARD_TRIES_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     plan: &'a Plan,
-    busy: RefCell<Vec<u32>>,
+    /// In the order in which they were found, and as a set.
+    busy: RefCell<(Vec<u32>, BTreeSet<u32>)>,
+    /// Whether a test before the turn has found enough for a request.
+    has_found_free: Cell<bool>,
 }
 
 impl<'a> Search<'a> {
     pub(crate) fn new(plan: &'a Plan) -> Self {
-        Self { plan, busy: RefCell::default() }
+        Self { plan, busy: RefCell::default(), has_found_free: Cell::new(false) }
     }
 
     pub(crate) fn into_busy(self) -> Vec<u32> {
-        self.busy.into_inner()
+        self.busy.into_inner().0
+    }
+
+    fn is_busy(&self, place: u32) -> bool {
+        self.busy.borrow().1.contains(&place)
+    }
+
+    fn found_busy(&self, place: u32) {
+        let (list, set) = &mut *self.busy.borrow_mut();
+        list.extend(set.insert(place).then_some(place));
     }
 }
 
@@ -38,9 +51,26 @@ impl OpenFile {
         answers.find(|answer| *answer != CallResult::No).unwrap_or(CallResult::No)
     }
 
+    /// Whether a take from a large pool on a local file system would leave all its requests
+    /// waiting. Finding that out needs no turn, which costs more than the tests and keeps other
+    /// daemons out. A member that is freed meanwhile causes a wake-up, as it would during a turn.
+    pub(super) fn lacks_members(&self, op: FileOp, search: &Search<'_>) -> bool {
+        if !matches!(op, FileOp::TakeFromPool { joins: true, is_long: true, .. }) {
+            return false;
+        }
+        // After a failure, and if the file was deleted, the take has more to report.
+        let lacks = search.plan.only_waits(&mut |place| self.is_free(place, search).unwrap_or(true));
+        search.has_found_free.set(!lacks);
+        lacks && self.check() == CallResult::Yes
+    }
+
     /// Locks what the plan chooses, or nothing. This process has the turn, so others can only give
     /// places back meanwhile.
     pub(super) fn lock_share(&self, search: &Search<'_>) -> CallResult {
+        let has_no_slots = || self.held_elsewhere(search.plan.counted()).is_ok_and(|slots| slots.is_empty());
+        if search.has_found_free.get() && search.plan.is_batch() && has_no_slots() {
+            return self.lock_batch(search);
+        }
         let taken = match self.choose(search) {
             Ok(Some(taken)) => taken,
             Ok(None) => return CallResult::No,
@@ -59,22 +89,43 @@ impl OpenFile {
         CallResult::Slots(taken)
     }
 
-    fn choose(&self, Search { plan, busy }: &Search<'_>) -> Result<Option<Taken>, CallResult> {
+    /// A batch keeps every member that is free, so the lock can be its test. A failure ends the
+    /// batch, and is reported if nothing was locked before it.
+    fn lock_batch(&self, search: &Search<'_>) -> CallResult {
         let mut failure = None;
-        let mut is_free = |place: u32| {
-            match failure.is_none().then(|| self.ask(Mode::Exclusive, places(&(place..place + 1)))) {
-                Some(Ok(None)) => return true,
-                Some(Ok(Some(_))) => busy.borrow_mut().push(place),
-                Some(Err(answer)) => failure = Some(answer),
+        let mut lock = |place: u32| {
+            let is_worth_a_try = failure.is_none() && !search.is_busy(place);
+            match is_worth_a_try.then(|| self.set(Some(Mode::Exclusive), places(&(place..place + 1)))) {
+                Some(CallResult::Yes) => return true,
+                Some(CallResult::No) => search.found_busy(place),
+                Some(answer) => failure = Some(answer),
                 None => {}
             }
             false
+        };
+        let taken = search.plan.choose(&Spans::default(), &mut lock);
+        taken.map(CallResult::Slots).or(failure).unwrap_or(CallResult::No)
+    }
+
+    /// Whether other processes leave a member's place. A search tests a busy one only once.
+    fn is_free(&self, place: u32, search: &Search<'_>) -> Result<bool, CallResult> {
+        let is_busy = search.is_busy(place) || self.ask(Mode::Exclusive, places(&(place..place + 1)))?.is_some();
+        if is_busy {
+            search.found_busy(place);
+        }
+        Ok(!is_busy)
+    }
+
+    fn choose(&self, search: &Search<'_>) -> Result<Option<Taken>, CallResult> {
+        let (plan, mut failure) = (search.plan, None);
+        let mut is_free = |place: u32| {
+            failure.is_none() && self.is_free(place, search).map_err(|answer| failure = Some(answer)) == Ok(true)
         };
         // Slots elsewhere can only take choices away, so a search that finds nothing need not ask.
         let mut taken = plan.choose(&Spans::default(), &mut is_free);
         let elsewhere = if taken.is_some() { self.held_elsewhere(plan.counted())? } else { Spans::default() };
         if let Some(span) = elsewhere.iter().next() {
-            busy.borrow_mut().push(span.start);
+            search.found_busy(span.start);
             taken = plan.choose(&elsewhere, &mut is_free);
         }
         failure.map_or(Ok(taken), Err)

@@ -450,3 +450,24 @@ fn old_slots_leave_room_among_many_members() {
     let _last = tries(&one.tcp(), json!({"op": "acquire", "lock": POOL, "mode": "pool", "wait_ms": null}), "a0");
     tries(&one.tcp(), want(1, ""), "busy");
 }
+
+/// The waiters of two daemons are served in batches when a large pool resumes. Each member goes to
+/// one of them, and the release of one frees no other.
+#[test]
+fn batches_at_two_daemons_exclude_each_other() {
+    let daemons = two();
+    let servers = daemons.each_ref().map(Daemon::tcp);
+    let mut names: Vec<String> = (0..80).map(|n| format!("a{n}")).collect();
+    add_members(&servers[0], &names.iter().map(String::as_str).collect::<Vec<_>>());
+    configure(&servers[0], json!({"do": "pause", "reason": "repairs"}));
+    let mut sessions: Vec<V1> = (0..80).map(|n| waits(&servers[n / 20 % 2], want(1, ""))).collect();
+    configure(&servers[0], json!({"do": "resume"}));
+    let mut granted: Vec<String> = sessions.iter_mut().map(|session| got(&session.receive())).collect();
+    let mut late = waits(&servers[1], want(1, ""));
+    sessions[3].release(POOL);
+    assert_eq!(got(&late.receive()), granted[3]);
+    tries(&servers[1], want(1, ""), "busy");
+    granted.sort();
+    names.sort();
+    assert_eq!(granted, names);
+}

@@ -127,6 +127,14 @@ pub(crate) const BLOCK_MEMBERS: usize = if cfg!(test) { 4 } else { 64 };
 /// How many waiters one take serves with a member each. Other daemons cannot take any meanwhile.
 pub(crate) const BATCH_MAX: usize = if cfg!(test) { 3 } else { 16 };
 
+/// With this many members held here, the kernel's list of locks makes each take slow. Waiters that
+/// come within [`POOL_TELL_MS`] of a take are then collected for the next batch.
+pub(crate) const COLLECT_FROM_HELD: usize = if cfg!(test) { 2 } else { 1024 };
+
+/// For how many milliseconds other daemons are not told of waiters that such a batch may serve.
+/// Daemons that knew would take turns, with one member in each take.
+pub(crate) const COLLECT_UNTOLD_MS: u64 = 25;
+
 /// How many waiters one step checks against new settings, and how many changes of a large pool's
 /// queues may be pending: a step stays near a millisecond.
 pub(crate) const POOL_STEP_MAX: usize = if cfg!(test) { 4 } else { 192 };

@@ -97,7 +97,7 @@ impl<F> Record<F> {
     }
 
     /// Whether there are requests that do not wait.
-    fn has_tries(&self) -> bool {
+    pub(crate) fn has_tries(&self) -> bool {
         self.waiters.has(|class| !class.waits)
     }
 

@@ -85,6 +85,7 @@ impl<F> Engine<F> {
         if self.config.tells_heads {
             record.tell_pool_heads(cx, true);
         }
+        record.waiters.pool.iter_mut().for_each(|pool| pool.collects = false);
         self.settle(cx);
     }
 

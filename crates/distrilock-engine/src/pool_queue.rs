@@ -8,7 +8,7 @@ use distrilock_protocol::want::Mode;
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::limits::{DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
+use crate::limits::{BATCH_MAX, COLLECT_FROM_HELD, COLLECT_UNTOLD_MS, DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
 use crate::member_queue::{Gate, MemberQueue};
 use crate::message::{Answer, Asker, FileOp, Outcome, Timer};
 use crate::pool::{Candidate, Plan, Pool, Supply, places_of};
@@ -24,7 +24,8 @@ impl<F> Record<F> {
 
     /// Which requests may be granted now; `None` if none may.
     pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
-        let is_open = self.waiters.pool.as_ref()?.unchecked.is_empty() && !self.defers(now_ms);
+        let pool = self.waiters.pool.as_ref()?;
+        let is_open = pool.unchecked.is_empty() && (!pool.collects || self.has_tries()) && !self.defers(now_ms);
         let yields = self.turn == Quantum::Yielding;
         let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms)).unwrap_or(i64::MAX);
         is_open.then_some(Gate { admission: self.admission, fence_is_busy: self.fence_is_busy, yields, rank_max })
@@ -63,19 +64,27 @@ impl<F> Record<F> {
 
     /// Says who is first here in each queue of a pool. A large one waits until that `is_due`.
     pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
-        let is_due = is_due || self.waiters.is_empty();
+        let (is_due, awaits_batch) = (is_due || self.waiters.is_empty(), self.awaits_batch(cx.now_ms));
         let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
         // A request whose first take is under way does not wait yet.
         let is_trying = self.file.is_in_flight() && pool.order.told().next().is_none();
         match &mut pool.members {
             Some(members) if members.states.members().is_large() => match members.untold() {
                 0 => {}
-                1..POOL_STEP_MAX if !is_due => pool.arm(cx, POOL_TELL_MS),
+                1..POOL_STEP_MAX if !is_due || awaits_batch => pool.arm(cx, POOL_TELL_MS),
                 _ => members.tell(cx, &mut pool.order),
             },
             Some(members) if !is_trying => members.tell(cx, &mut pool.order),
             _ => {}
         }
+    }
+
+    /// Whether the waiters have only just come, and their take is under way or about to begin.
+    fn awaits_batch(&self, now_ms: u64) -> bool {
+        let Some(pool) = self.waiters.pool.as_ref().filter(|it| it.order.told().next().is_none()) else { return false };
+        self.holders.len() >= COLLECT_FROM_HELD
+            && (pool.collects || self.file.is_in_flight() || self.contention.is_disturbed())
+            && self.waiters.front().is_some_and(|head| now_ms < head.since_ms + COLLECT_UNTOLD_MS)
     }
 
     /// The take that comes next, if any. Otherwise the requests that do not wait are refused.
@@ -91,7 +100,7 @@ impl<F> Record<F> {
         match (self.waiters.pool.as_deref_mut(), plan) {
             (Some(pool), _) if !pool.unchecked.is_empty() => return None,
             (Some(pool), Some(plan)) if !is_contended || pool.tried.as_deref() != Some(&plan) => {
-                pool.tried = Some(plan.into());
+                (pool.tried, pool.collects) = (Some(plan.into()), false);
                 pool.members.iter_mut().for_each(|members| members.states.hinted.clear());
                 self.contention.due();
                 return Some(FileOp::TakeFromPool { joins: !self.holders.is_empty(), fence, is_long });
@@ -129,7 +138,7 @@ impl<F> Record<F> {
                 for (asker, share) in plan.divide(slots.share().expect("a take of a pool chooses a share")) {
                     self.took_share(cx, &plan, asker, share, fence.as_ref());
                 }
-                return;
+                return self.collect_batch(cx, &plan, slots);
             }
             Outcome::Lost(reason) if joins => return self.lose(cx, reason),
             Outcome::Refused => {
@@ -145,6 +154,15 @@ impl<F> Record<F> {
         };
         for waiter in refused.into_iter().filter_map(|asker| self.waiters.remove(asker)) {
             cx.answer(waiter.asker(), answer.clone());
+        }
+    }
+
+    /// Delays the next take if a batch had room for more waiters.
+    fn collect_batch(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken) {
+        let had_room = plan.is_batch() && (taken.count() as usize) < BATCH_MAX;
+        if let Some(pool) = self.waiters.pool.as_mut().filter(|_| had_room && self.holders.len() >= COLLECT_FROM_HELD) {
+            pool.collects = true;
+            pool.arm(cx, POOL_TELL_MS);
         }
     }
 

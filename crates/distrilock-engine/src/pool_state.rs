@@ -24,6 +24,8 @@ pub(crate) struct PoolState {
     /// The tickets of the requests that have yet to be checked against the settings. Nothing is
     /// granted until then.
     pub(crate) unchecked: VecDeque<u64>,
+    /// Waiters are collected for a batch until [`Timer::Pool`] runs out, or a try comes.
+    pub(crate) collects: bool,
     /// Whether [`Timer::Pool`] is armed.
     pub(crate) is_armed: bool,
     /// The earliest time for which a [`Timer::Misfit`] is armed.

@@ -56,7 +56,7 @@ impl Plan {
     /// member's place.
     pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
         let share = match &self.supply {
-            Supply::Members { members, own_slots: 0 } if self.is_batch() && elsewhere.count_within(&SLOTS) == 0 => {
+            Supply::Members { members, .. } if self.is_batch() && elsewhere.count_within(&SLOTS) == 0 => {
                 self.batch_share(members, is_free)
             }
             _ => self.first_share(elsewhere, is_free),
@@ -69,8 +69,12 @@ impl Plan {
         self.attempt().is_none() && self.first_share(&Spans::default(), is_free).is_none()
     }
 
-    fn is_batch(&self) -> bool {
-        self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
+    /// Whether it is for waiters that want one member each. If no slots are held elsewhere,
+    /// [`choose`](Self::choose) then picks every member that it finds free.
+    #[must_use]
+    pub fn is_batch(&self) -> bool {
+        matches!(self.supply, Supply::Members { own_slots: 0, .. })
+            && self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
     }
 
     fn first_share(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {

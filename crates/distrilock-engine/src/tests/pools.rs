@@ -372,3 +372,25 @@ fn a_batch_has_one_member_of_each_place() {
     let (one, other) = (0..1_000_000).map(|n| format!("a{n}")).find_map(collides).unwrap();
     assert_eq!(resumed(&format!("{one} {other} b1"), &[(1, ""); 3]).0, format!("1:{one} 2:b1"));
 }
+
+/// While many members are held, waiters that follow a take closely share the next one. A try is
+/// not delayed, and does not pass them.
+#[test]
+fn waiters_are_collected_for_a_batch() {
+    for has_try in [false, true] {
+        let mut pool = Pooled::new(members("a1 a2 a3 a4 a5 a6"));
+        let want = Want { extent: Extent::new(Mode::POOL, 1), ..Want::PLAIN };
+        let waits = |session| Input::acquire(asked(session), want, true, board(""));
+        assert_eq!(pool.wait(1, 1, ""), "1:a1");
+        pool.n.input(waits(2));
+        pool.complete(FileOp::TakeFromPool { joins: true, fence: false, is_long: true });
+        for effect in [3, 4].into_iter().flat_map(|session| pool.n.input(waits(session))) {
+            assert!(!matches!(effect, Effect::File { .. } | Effect::MemberHead(..)), "{effect:?}");
+        }
+        if has_try {
+            assert_eq!(pool.ask(5, 1, "", false), "3:a3 4:a4 5:a5");
+        } else {
+            assert_eq!(pool.input(Input::Elapsed(Timer::Pool(name("n")))), "3:a3 4:a4");
+        }
+    }
+}
