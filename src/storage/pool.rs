@@ -14,19 +14,23 @@ use distrilock_engine::{FileOp, Mode, Spans, Taken};
 /// How many guards are tried. With a thousand daemons in a pool, one in 260 is taken.
 const GUARD_TRIES_MAX: usize = 8;
 
+/// A request with more members to choose from tests them during its turn. Daemons that search at
+/// the same time spin on the kernel's lock of the file, which costs more than taking turns.
+const EARLY_TESTS_MAX: usize = 32;
+
 /// The plan of a take, and places that it has found held by other processes.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     plan: &'a Plan,
     /// In the order in which they were found, and as a set.
     busy: RefCell<(Vec<u32>, BTreeSet<u32>)>,
-    /// Whether a test before the turn has found enough for a request.
-    has_found_free: Cell<bool>,
+    /// Whether a batch may lock its members without testing them first.
+    may_skip_tests: Cell<bool>,
 }
 
 impl<'a> Search<'a> {
     pub(crate) fn new(plan: &'a Plan) -> Self {
-        Self { plan, busy: RefCell::default(), has_found_free: Cell::new(false) }
+        Self { plan, busy: RefCell::default(), may_skip_tests: Cell::new(false) }
     }
 
     pub(crate) fn into_busy(self) -> Vec<u32> {
@@ -51,24 +55,25 @@ impl OpenFile {
         answers.find(|answer| *answer != CallResult::No).unwrap_or(CallResult::No)
     }
 
-    /// Whether a take from a large pool on a local file system would leave all its requests
+    /// Whether a few tests show that a take from a large local pool would leave all its requests
     /// waiting. Finding that out needs no turn, which costs more than the tests and keeps other
     /// daemons out. A member that is freed meanwhile causes a wake-up, as it would during a turn.
     pub(super) fn lacks_members(&self, op: FileOp, search: &Search<'_>) -> bool {
         if !matches!(op, FileOp::TakeFromPool { joins: true, is_long: true, .. }) {
             return false;
         }
+        search.may_skip_tests.set(true);
         // After a failure, and if the file was deleted, the take has more to report.
-        let lacks = search.plan.only_waits(&mut |place| self.is_free(place, search).unwrap_or(true));
-        search.has_found_free.set(!lacks);
-        lacks && self.check() == CallResult::Yes
+        search.plan.first_offers() <= EARLY_TESTS_MAX
+            && search.plan.only_waits(&mut |place| self.is_free(place, search).unwrap_or(true))
+            && self.check() == CallResult::Yes
     }
 
     /// Locks what the plan chooses, or nothing. This process has the turn, so others can only give
     /// places back meanwhile.
     pub(super) fn lock_share(&self, search: &Search<'_>) -> CallResult {
         let has_no_slots = || self.held_elsewhere(search.plan.counted()).is_ok_and(|slots| slots.is_empty());
-        if search.has_found_free.get() && search.plan.is_batch() && has_no_slots() {
+        if search.may_skip_tests.get() && search.plan.is_batch() && has_no_slots() {
             return self.lock_batch(search);
         }
         let taken = match self.choose(search) {

@@ -64,6 +64,12 @@ impl Plan {
         Some(Taken::Pool(share?.into()))
     }
 
+    /// From how many members its first request may choose.
+    #[must_use]
+    pub fn first_offers(&self) -> usize {
+        self.candidates.iter().take(1).flat_map(Candidate::offered).count()
+    }
+
     /// Whether all of its requests wait, and none would find its members free.
     pub fn only_waits(&self, is_free: &mut dyn FnMut(u32) -> bool) -> bool {
         self.attempt().is_none() && self.first_share(&Spans::default(), is_free).is_none()
