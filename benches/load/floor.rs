@@ -18,7 +18,8 @@
 //! open for warm names, and deletes them on release for cold ones.
 //!
 //! With the default linger, the daemon makes a few calls more: it unlocks a file that has a place
-//! among those that are kept, and locks it again before it looks and deletes.
+//! among those that are kept, and locks it again before it looks and deletes. It also writes each
+//! new name into its roster, and the floor has none.
 //!
 //! The floor cannot wait, and does not release what a lost connection held. Any request that the
 //! benchmark would not send ends it.
