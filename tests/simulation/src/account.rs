@@ -80,7 +80,12 @@ pub(crate) fn check_obstacles() {
     for node in cluster::nodes() {
         let mut client = Client::connect_as(plan().any_user(), "auditor", node);
         let request = Request::of(Part::plain(name), 0);
-        let shown = peek(&mut client, name).unwrap_or_default();
+        let mut shown = peek(&mut client, name).unwrap_or_default();
+        // The time of a revoked holder must not run out between the peek and the try.
+        if shown["delay"]["left_ms"].as_u64().is_some_and(|left_ms| left_ms < 1000) {
+            sleep(SECOND + BOARD_LAG_US);
+            shown = peek(&mut client, name).unwrap_or_default();
+        }
         // A lock without settings that is simply held has no obstacle.
         let looks_free = shown["obstacle"].is_null() && (shown["locked"] == false || !shown["pool"].is_null());
         let reply = client.call(request.to_json()).unwrap_or_default();
