@@ -128,7 +128,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         let may_be_awaited = !freed.is_empty() && (!is_quiet || self.table.file.is_local());
         let is_due = self.reading_ms().is_some_and(|due_ms| begun_ms >= due_ms);
         if *is_asked || !heads.is_empty() || !self.unplaced.is_empty() || may_be_awaited || is_due {
-            self.read(heads)?;
+            self.read(heads, *is_asked)?;
             self.wake_next(freed, &mut woken);
         }
         self.write(begun_ms)?;
@@ -186,7 +186,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     }
 
     /// The engine is told again about the keys of `heads`: it forgets while nobody waits.
-    fn read(&mut self, heads: &[(u64, Option<QueueHead>)]) -> io::Result<()> {
+    fn read(&mut self, heads: &[(u64, Option<QueueHead>)], is_asked: bool) -> io::Result<()> {
         self.read_ms = self.host.now_ms();
         self.table.read()?;
         if self.others.read(&self.table) {
@@ -203,7 +203,11 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         self.unwritten.extend(self.unplaced.drain());
         let is_owned = |page| self.table.file.is_owned(page).unwrap_or(false);
         if self.table.file.is_local() {
-            self.others.probe(is_owned);
+            self.others.probe(self.read_ms, 0, is_owned);
+        } else if is_asked {
+            // A request for members also defers in queues where it has no head, and there `judge`
+            // would never find that a daemon has ended.
+            self.others.probe(self.read_ms, REST_MS_MAX, |page| self.table.file.is_owned(page).unwrap_or(true));
         }
         if self.host.is_replaceable() {
             self.others.news().for_each(|page| self.host.hear(page, ahead_ms));
@@ -366,7 +370,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             let concerns_all = |this: &Self| is_for_all || this.unwritten.iter().any(|key| this.concerns_all(*key));
             if !concerns_all(self) {
                 // The first waiter may have left just before this page was written.
-                self.read(&[])?;
+                self.read(&[], false)?;
             }
             if concerns_all(self) {
                 self.host.wake(None, &[WakeUp::Look]);

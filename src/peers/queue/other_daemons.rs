@@ -10,7 +10,7 @@ use super::page_table::PageTable;
 use crate::limits::QUEUE_OVERFLOW_BYTES_MAX;
 use crate::storage::queue_file::PageFile;
 
-/// How many daemons a reading of a local file asks whether they have ended.
+/// How many daemons a reading asks whether they have ended.
 const PROBES: usize = 4;
 
 /// The pages of other daemons, by their numbers.
@@ -36,6 +36,8 @@ struct OtherDaemon {
     has_lived: bool,
     /// By when it has to write again, since waiters here defer to it and it is next.
     due_ms: Option<u64>,
+    /// From when on it may be probed again.
+    probe_ms: u64,
     /// It has ended or hangs: what it says does not count, until it writes again.
     is_gone: bool,
 }
@@ -170,15 +172,18 @@ impl OtherDaemons {
         self.daemons.values().any(|other| other.has_failed && !other.is_gone)
     }
 
-    /// Asks of a few daemons, in turn, whether they have ended.
-    pub(super) fn probe(&mut self, is_owned: impl Fn(usize) -> bool) {
-        let mut numbers: Vec<_> =
-            self.daemons.iter().filter(|(_, it)| !it.is_gone && !it.page.is_empty()).map(|(n, _)| *n).collect();
+    /// Asks of a few daemons, in turn, whether they have ended; of each, once in `interval_ms`.
+    pub(super) fn probe(&mut self, now_ms: u64, interval_ms: u64, is_owned: impl Fn(usize) -> bool) {
+        let is_due = |other: &OtherDaemon| !other.is_gone && !other.page.is_empty() && other.probe_ms <= now_ms;
+        let mut numbers: Vec<_> = self.daemons.iter().filter(|(_, it)| is_due(it)).map(|(n, _)| *n).collect();
         let asked = numbers.partition_point(|number| *number <= self.probed);
         numbers.rotate_left(asked);
         for number in numbers.into_iter().take(PROBES) {
             self.probed = number;
-            self.daemons.entry(number).and_modify(|other| other.set_gone(number, &mut self.lines, !is_owned(number)));
+            self.daemons.entry(number).and_modify(|other| {
+                other.probe_ms = now_ms + interval_ms;
+                other.set_gone(number, &mut self.lines, !is_owned(number));
+            });
         }
     }
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 
+use super::super::backoff::REST_MS_MAX;
 use super::super::exchange::{Exchange, Host};
 use super::super::page::{News, QueuePage};
 use super::super::state::{QueueConfig, Reading, State, key_of};
@@ -13,7 +14,9 @@ use super::server::{File, Server};
 use crate::limits::QUEUE_FRESH_MS;
 use crate::peers::clock::{Clock, ServerClock};
 use crate::peers::wake::message::WakeUp;
-use distrilock_engine::{Answer, Config, Effect, Engine, FileOp, Input, Mode, Outcome, Pace, SessionId, Timer};
+use distrilock_engine::{
+    Answer, Config, Effect, Engine, FileOp, Input, Mode, Outcome, Pace, QueueHead, Ranks, SessionId, Timer,
+};
 use distrilock_protocol::name::LockName;
 
 /// By how much a reading of the server's clock is wrong at most, in milliseconds.
@@ -214,4 +217,24 @@ impl Daemon {
             op => unreachable!("no simulated request needs {op:?}"),
         }
     }
+}
+
+/// Nobody waits behind a killed daemon in its own queue, as with a member that others want by its
+/// block. Its page must not count for ever, or they would never get that member.
+#[test]
+fn a_killed_daemon_stops_counting_with_nobody_behind_it() {
+    let (server, name) = (Rc::new(RefCell::new(Server::new(1, false, 0))), LockName::parse(b"n").unwrap());
+    let [mut killed, mut other] = [0, 1].map(|number| Daemon::new(number, &server, QueueConfig::NETWORK));
+    let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since_ms: 0 };
+    killed.inside.state.borrow_mut().set_head(name.clone(), Some(head), killed.inside.now_ms());
+    killed.round();
+    let mut counts = || {
+        server.borrow_mut().now_ms += REST_MS_MAX;
+        other.hear(WakeUp::Look);
+        other.round();
+        other.inside.state.borrow().is_awaited(key_of(&name))
+    };
+    assert!(counts() && counts());
+    server.borrow_mut().forget(0);
+    assert!(!counts());
 }
