@@ -47,7 +47,8 @@ fn a_failure_prints_the_command_that_repeats_it() {
     let (passed, printed) = simulate("0 --count 500", "stop");
     let (before, command) = printed.split_once("\n  to repeat it: ").expect(&printed);
     let failure = before.split_once("): at ").expect(&printed).1;
-    assert!(!passed && failure.contains("overlap"), "{printed}");
+    // If the jobs that overlap have slots, the check of the size reports it.
+    assert!(!passed && [" overlap: ", " size: "].iter().any(|check| failure.contains(check)), "{printed}");
     let (passed, repeated) = simulate(command.trim_end().split_once(" -- ").unwrap().1, "stop");
     assert!(!passed && repeated.contains(failure), "{failure}");
 }
