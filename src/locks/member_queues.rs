@@ -51,11 +51,8 @@ impl MemberQueues {
         let members = locked(&self.pools).get(&hash(pool)).and_then(|(_, pool)| pool.members().cloned());
         let Some((peers, members)) = peers.zip(members) else { return };
         for place in free {
-            let own = queue_name(pool, place);
-            for block in members.queues_at(place).filter(|queue| *queue != place) {
-                peers.freed_in_block(&own, &queue_name(pool, block));
-            }
-            peers.freed(&own);
+            let blocks = members.queues_at(place).filter(|queue| *queue != place).map(|it| queue_name(pool, it));
+            peers.freed(&queue_name(pool, place), &Vec::from_iter(blocks));
         }
     }
 

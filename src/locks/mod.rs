@@ -447,7 +447,7 @@ impl Locks {
     /// Wakes the daemons that wait for a name.
     fn freed(&self, name: &LockName) {
         if let Some(peers) = self.consulted_peers() {
-            peers.freed(name);
+            peers.freed(name, &[]);
         }
     }
 

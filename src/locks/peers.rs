@@ -27,11 +27,9 @@ pub(crate) trait Peers: Debug + Send + Sync {
     /// Sessions wait for a name that another process holds.
     fn contended(&self, name: LockName);
 
-    /// This daemon has released a name, wholly or in part.
-    fn freed(&self, name: &LockName);
-
-    /// This daemon has released one member of a block. Both are given by the names of their queues.
-    fn freed_in_block(&self, member: &LockName, block: &LockName);
+    /// This daemon has released a name, wholly or in part. A member of a pool goes by the name of
+    /// its queue, and may also be wanted in the queues of `blocks`.
+    fn freed(&self, name: &LockName, blocks: &[LockName]);
 
     /// This daemon has a new request that replaces older ones, or may be replaced.
     fn replacements_changed(&self);

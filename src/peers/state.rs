@@ -58,15 +58,14 @@ impl Peers for PeerState {
         }
     }
 
-    fn freed(&self, name: &LockName) {
-        self.queue.freed(name);
-    }
-
-    fn freed_in_block(&self, member: &LockName, block: &LockName) {
-        // A wake-up for the block has all its members tested, which pays only in a burst.
-        if !(self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {member}\n"))) {
-            self.queue.freed(block);
+    fn freed(&self, name: &LockName, blocks: &[LockName]) {
+        for block in blocks {
+            // A wake-up for the block has all its members tested, which pays only in a burst.
+            if !(self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"))) {
+                self.queue.freed(block);
+            }
         }
+        self.queue.freed(name);
     }
 
     fn replacements_changed(&self) {
