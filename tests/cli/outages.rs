@@ -37,8 +37,9 @@ fn a_wait_moves_to_another_directory() {
     let mut holder = V1::connect(&first.tcp());
     holder.acquire("x");
     let servers = format!("{},{}", first.tcp(), second.tcp());
-    let mut waiting = Running::start(command(&servers, &["run", "--retry", "1m", "x", "echo", "ran"]));
-    eventually("it waits", || holder.request(serde_json::json!({"op": "peek", "lock": "x"}))["waiters"] == 1);
+    let mut waiting = Running::start(command(&servers, &["run", "-v", "--retry", "1m", "x", "echo", "ran"]));
+    // A peek can show the waiter before its `hello` is answered, which names the directory.
+    eventually("it waits", || waiting.err().contains("waiting for x"));
     first.kill();
     let run = waiting.end();
     assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"), "{}", run.err);
