@@ -39,7 +39,10 @@ pub(crate) fn observe() {
             assert!(shown["locked"] == true && is_named, "account: {record} works, but {} says {shown}", node.name());
         }
         for holder in holders {
-            let may_hold = all.clone().any(|record| *holder == record.job && record.gone_us >= known_us(record));
+            // A session that has ended during the peek is shown without its name.
+            let has_ended = |record: &witness::Record| record.node == node && record.gone_us != NEVER;
+            let is_meant = |record: &witness::Record| *holder == record.job || holder.is_null() && has_ended(record);
+            let may_hold = all.clone().any(|record| is_meant(record) && record.gone_us >= known_us(record));
             assert!(may_hold, "account: {holder} has left, but {} says {shown}", node.name());
         }
     });
