@@ -157,3 +157,6 @@ pub(crate) const REFUSALS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 /// Up to this many holders or waiters are a plain list; beyond it they have indexes. Below it, a
 /// search costs no more than an index does.
 pub(crate) const SHORT_LINE_MAX: usize = if cfg!(test) { 1 } else { 64 };
+
+/// What is added to the rank of a parked request.
+pub(crate) const BEHIND_ALL: i64 = 1 << 60;

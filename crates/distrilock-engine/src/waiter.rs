@@ -9,6 +9,7 @@ use distrilock_protocol::want::{Extent, Mode, Want, rank};
 use crate::asker::Asker;
 use crate::claim::Claim;
 use crate::deadlock::Waiting;
+use crate::limits::BEHIND_ALL;
 use crate::pool::Pool;
 use crate::wait_list::Entry;
 
@@ -109,9 +110,6 @@ impl Class {
         held.disagrees_with(self.mode) && !(self.mode == Mode::POOL && self.waits)
     }
 }
-
-/// What is added to the rank of a parked request.
-pub(crate) const BEHIND_ALL: i64 = 1 << 60;
 
 impl Entry for Waiter {
     type Class = Class;

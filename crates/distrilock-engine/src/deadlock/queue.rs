@@ -8,8 +8,8 @@ use distrilock_protocol::pool::{Labels, Share, Taken};
 use distrilock_protocol::want::Mode;
 
 use crate::claim::Claim;
+use crate::limits::BEHIND_ALL;
 use crate::pool::{Pool, places_of};
-use crate::waiter::BEHIND_ALL;
 
 /// A request for a pool with a higher rank than this has no place in the order for now: it needs a
 /// paused member, or the pool cannot serve it.
