@@ -115,7 +115,8 @@ pub(crate) struct Mailbox {
 struct Inbox {
     notices: Vec<Notice>,
     waker: Option<Waker>,
-    introduction: Option<Box<Introduction>>,
+    /// Shared with the events of the history, one of which lasts as long as each hold.
+    introduction: Option<Arc<Introduction>>,
     host_names: Option<Arc<[String]>>,
     /// Where the session connected from, for logs.
     peer: Option<Arc<str>>,
@@ -168,7 +169,7 @@ impl Mailbox {
 
     /// How the session introduced itself.
     #[must_use]
-    pub(crate) fn introduction(&self) -> Option<Box<Introduction>> {
+    pub(crate) fn introduction(&self) -> Option<Arc<Introduction>> {
         self.inbox().introduction.clone()
     }
 
@@ -248,7 +249,7 @@ impl Mailbox {
 
     /// Keeps how the session introduces itself.
     pub(crate) fn introduce(&self, introduction: Box<Introduction>) {
-        self.inbox().introduction = Some(introduction);
+        self.inbox().introduction = Some(introduction.into());
     }
 }
 
@@ -329,7 +330,7 @@ impl Mailboxes {
         self.open.fetch_add(1, Ordering::SeqCst);
         self.next.fetch_max(session.0 + 1, Ordering::Relaxed);
         let mailbox: Arc<Mailbox> = Arc::default();
-        mailbox.inbox().introduction = introduction;
+        mailbox.inbox().introduction = introduction.map(Arc::from);
         self.shard(session).insert(session.0, Arc::clone(&mailbox));
         mailbox
     }

@@ -115,7 +115,7 @@ impl Locks {
             return Host::named(&names);
         }
         let own = self.name_settings.own_host();
-        let said = description.introduction.and_then(|it| it.host).map(|name| Host::named(&[name]));
+        let said = description.introduction.and_then(|it| it.host.clone()).map(|name| Host::named(&[name]));
         said.filter(|said| said.name() != own.name()).unwrap_or(own)
     }
 }

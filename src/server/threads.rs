@@ -216,6 +216,7 @@ mod tests {
     use super::*;
     use crate::locks::mailbox::Mailbox;
     use crate::storage::OpenFile;
+    use crate::telemetry::history_event::HistoryEvent;
 
     /// What an idle session with a lock keeps stays small: put what few sessions need in a box. The
     /// benchmark `load` measures all of it.
@@ -226,5 +227,7 @@ mod tests {
         assert!(size <= 536, "the task has grown to {size} bytes");
         let sizes = [size_of::<Mailbox>(), size_of::<OpenFile>()];
         assert!(sizes.iter().sum::<usize>() <= 256, "mailbox and file have grown to {sizes:?} bytes");
+        let size = size_of::<HistoryEvent>();
+        assert!(size <= 232, "the event of a hold has grown to {size} bytes");
     }
 }

@@ -107,7 +107,7 @@ impl Session {
     fn describe_itself(&self) -> String {
         let description = self.mailbox.description();
         let (identity, peer) = (self.mailbox.identity(), description.peer.as_deref().unwrap_or("unknown"));
-        match description.introduction.and_then(|introduction| introduction.name) {
+        match description.name() {
             Some(name) => format!("{identity} ({name}, {peer})"),
             None => format!("{identity} ({peer})"),
         }

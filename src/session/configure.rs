@@ -139,8 +139,8 @@ impl Session {
     fn describe_as_author(&self) -> String {
         let (said, identity) = (self.mailbox.introduction().unwrap_or_default(), self.mailbox.identity().to_string());
         let host = said.host.as_deref().unwrap_or(&self.shared.node);
-        match said.user {
-            Some(user) if identity.strip_prefix("unix:") == Some(&user) => format!("{user}@{host}"),
+        match &said.user {
+            Some(user) if identity.strip_prefix("unix:") == Some(user) => format!("{user}@{host}"),
             Some(user) => format!("{user}@{host} ({identity})"),
             None => format!("{identity} at {host}"),
         }

@@ -12,7 +12,7 @@ use distrilock_protocol::v1::Introduction;
 /// is, and whether somebody has ended it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Description {
-    pub(crate) introduction: Option<Box<Introduction>>,
+    pub(crate) introduction: Option<Arc<Introduction>>,
     /// What it has sent in `host_names`.
     pub(crate) host_names: Option<Arc<[String]>>,
     pub(crate) peer: Option<Arc<str>>,
@@ -25,6 +25,11 @@ pub(crate) struct Description {
 pub(crate) type Aliases = BTreeMap<LockName, LockName>;
 
 impl Description {
+    /// Returns the name that the session has given itself.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.introduction.as_ref()?.name.as_deref()
+    }
+
     /// Returns who the session verifiably is, if more than its address is known.
     pub(crate) fn known_identity(&self) -> Option<String> {
         self.identity.as_ref().filter(|identity| identity.is_known()).map(ToString::to_string)

@@ -265,7 +265,7 @@ fn log_event(event: &HistoryEvent) {
         Some(_) => (session.as_str(), None, identity),
         None => (peer.unwrap_or("unknown"), peer.or(Some("")), identity.or(Some("anyone"))),
     };
-    let holder = label_parts(introduction, fallback).join(", ");
+    let holder = label_parts(&introduction.clone().unwrap_or_default(), fallback).join(", ");
     let (ms, ago_ms) = (waited_ms.unwrap_or(0), orphan.as_ref().map(|orphan| orphan.ago_ms));
     let (id, what) = match (ended, held_ms, ago_ms) {
         (None, ..) => (ids::LOCK_GRANTED, format!("was granted the lock {name} after {ms} ms")),

@@ -17,7 +17,7 @@ pub(crate) struct HistoryEvent {
     pub(crate) is_alias: bool,
     /// Its times are on the clock of the process that had the session.
     pub(crate) claim: Claim,
-    pub(crate) introduction: Introduction,
+    pub(crate) introduction: Option<Arc<Introduction>>,
     /// Who the session verifiably is, if more than its address is known.
     pub(crate) identity: Option<String>,
     pub(crate) peer: Option<Arc<str>>,
@@ -50,7 +50,7 @@ impl HistoryEvent {
         Self {
             is_alias: who.alias_of(&name).is_some(),
             identity: who.known_identity(),
-            introduction: who.introduction.map(|introduction| *introduction).unwrap_or_default(),
+            introduction: who.introduction,
             peer: who.peer,
             at_ms: now_ms(),
             waited_ms: Some(claim.waited_ms),

@@ -27,7 +27,7 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
     let description = locks.mailboxes.description(claim.session);
     SessionInfo {
         session: claim.session.to_string(),
-        introduction: description.introduction.map(|introduction| *introduction).unwrap_or_default(),
+        introduction: description.introduction.map(Arc::unwrap_or_clone).unwrap_or_default(),
         identity: description.identity.filter(|identity| identity.is_known()).map(|identity| identity.to_string()),
         mode: claim.mode().into(),
         slots,

@@ -43,8 +43,9 @@ struct ShownShard<L> {
     is_young: bool,
     locks: Vec<L>,
     unlisted: usize,
-    /// The holders, and their lock delays: these begin without a change in the shard.
-    delays: BTreeMap<SessionId, Option<Delay>>,
+    /// The holders, and their lock delays: these begin without a change in the shard. Boxed: most
+    /// holders have none.
+    delays: BTreeMap<SessionId, Option<Box<Delay>>>,
 }
 
 impl<L> Default for ShownShard<L> {
@@ -69,7 +70,8 @@ impl<L: CachedLock> ShownShards<L> {
         let mut differs = false;
         for (index, shown) in Shards::all().zip(&mut self.shards) {
             let changes = locks.shards.changes(index);
-            let is_stale = |(holder, delay): (&SessionId, &Option<Delay>)| locks.mailboxes.delay(*holder) != *delay;
+            let is_stale =
+                |(holder, delay): (&SessionId, &Option<_>)| locks.mailboxes.delay(*holder).map(Box::new) != *delay;
             if changes != shown.changes || shown.is_young || shown.delays.iter().any(is_stale) {
                 let new = ShownShard { changes, ..shown_of(locks, index, locks_max, self.after_ms, &shown.locks) };
                 differs |= new.locks != shown.locks || new.unlisted != shown.unlisted;
@@ -129,7 +131,8 @@ fn shown_name<L>(
     shown.is_young |= !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved);
     claims().find(old_enough)?;
     let delay = last_delay(view.holders.iter().filter_map(|holder| {
-        shown.delays.entry(holder.session).or_insert_with(|| locks.mailboxes.delay(holder.session)).clone()
+        let read = || locks.mailboxes.delay(holder.session).map(Box::new);
+        shown.delays.entry(holder.session).or_insert_with(read).as_deref().cloned()
     }));
     let withheld = withheld(locks, name).filter(|_| view.holders.is_empty());
     let delay = delay.or(withheld.map(|delay| LockDelay::new(delay.cause, now_ms() + delay.left_ms)));

@@ -153,7 +153,7 @@ impl Waits {
             let job = locks.jobs.member(session).as_deref().cloned();
             let has_deadline = locks.mailboxes.has_deadline(session);
             // One that was told to stop releases its locks in any case.
-            let name = description.introduction.and_then(|introduction| introduction.name);
+            let name = description.name().map(str::to_owned);
             description.revocation.is_none().then_some(Party { session, name, job, holds, waits, has_deadline })
         };
         let mut sessions: Vec<Party> = parties.into_iter().filter_map(party).collect();

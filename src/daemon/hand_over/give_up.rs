@@ -183,7 +183,7 @@ pub(super) fn report(telemetry: &Telemetry, state: State) {
         for holder in holders {
             let (introduction, identity) = sessions.get(&holder.session).cloned().unwrap_or_default();
             telemetry.history.record_orphan(HistoryEvent {
-                introduction,
+                introduction: Some(introduction.into()),
                 identity,
                 held_ms: Some(now_ms().saturating_sub(holder.since_ms)),
                 ended: Some("the restart of its daemon failed".to_owned()),

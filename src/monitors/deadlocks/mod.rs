@@ -159,10 +159,8 @@ impl Deadlocks {
         let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
         let may_hide = (has_strangers || !limited.is_empty()) && !found.is_empty();
         let more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide;
-        let called = |session: SessionId| {
-            let name = self.locks.mailboxes.description(session).introduction.and_then(|said| said.name);
-            called(name.as_deref(), &session.to_string())
-        };
+        let called =
+            |session: SessionId| called(self.locks.mailboxes.description(session).name(), &session.to_string());
         for Deadlock { victim, cycle, .. } in found {
             let message = describe(&cycle, &self.access, &self.identity(victim.session), called);
             self.withdraw(victim, message);

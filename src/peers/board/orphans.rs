@@ -41,7 +41,7 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
     Some(HistoryEvent {
         is_alias: lock.alias_of.is_some(),
         orphan: Some(Orphan { node: Some(orphaned.board.node.clone()), ago_ms }),
-        introduction: holder.introduction.clone(),
+        introduction: Some(holder.introduction.clone().into()),
         identity: holder.identity.clone(),
         held_ms: Some(holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms))),
         waited_ms: None,

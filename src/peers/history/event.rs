@@ -55,7 +55,8 @@ impl Encoder<'_> {
         let mut stored = v1::HistoryEvent::default();
         (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
         stored.node = orphan.as_ref().and_then(|orphan| orphan.node.as_deref()).unwrap_or(self.node).to_owned();
-        (stored.introduction, stored.identity) = (event.introduction.clone(), event.identity.clone());
+        stored.introduction = event.introduction.as_deref().cloned().unwrap_or_default();
+        stored.identity = event.identity.clone();
         (stored.peer, stored.ended) = (event.peer.as_deref().map(str::to_owned), event.ended.clone());
         stored.asked_at_ms = since_ms.saturating_sub(claim.waited_ms);
         stored.granted_at_ms = held_ms.map(|_| since_ms);

@@ -85,7 +85,7 @@ impl Session {
 
     /// Who the session is, for people on any host. They know its identity, which is their own.
     fn describe_to_replaced(&self) -> String {
-        let said = self.mailbox.introduction().unwrap_or_default();
+        let said = self.mailbox.introduction().as_deref().cloned().unwrap_or_default();
         let name = said.name.unwrap_or_else(|| format!("session {} at {}", self.id, self.shared.node));
         let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.note.filter(|note| !note.is_empty())];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")

@@ -138,7 +138,8 @@ impl Session {
     /// Its state for the next process.
     #[must_use]
     pub(crate) fn hand_over(self) -> HandedSession {
-        let (introduction, since_ms) = (self.mailbox.introduction(), self.mailbox.facts.since_ms());
+        let introduction = self.mailbox.introduction().as_deref().cloned().map(Box::new);
+        let since_ms = self.mailbox.facts.since_ms();
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since_ms = self.mailbox.silent_since_ms();
         let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
