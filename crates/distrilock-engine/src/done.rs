@@ -99,7 +99,7 @@ impl<F> Record<F> {
             && !self.defers(cx.now_ms)
             && head.mode() == mode
             && (mode == Mode::Shared || self.holders.is_empty())
-            && (!head.fence || fence.is_some())
+            && (!head.fence || fence.is_some() && self.head_may_have_fence(mode))
         {
             left -= 1;
             let fence = if head.fence { fence.take() } else { None };
@@ -114,6 +114,13 @@ impl<F> Record<F> {
             self.refuse_fenced(cx, fault);
         }
         self.enter(cx, mode, fence.as_ref().ok().copied());
+    }
+
+    /// Whether the first waiter may have the fence that the completed operation took. Unless the
+    /// lock is exclusive, other daemons may have granted higher ones since, so a request that came
+    /// during the operation needs a new one.
+    fn head_may_have_fence(&self, mode: Mode) -> bool {
+        mode == Mode::Exclusive || self.waiters.is_first_tried()
     }
 
     /// Grants to the first waiter.
@@ -190,7 +197,9 @@ impl<F> Record<F> {
             _ if self.stopping.is_some() => self.free(slots),
             _ if self.defers(cx.now_ms) => self.free(slots),
             (Some(false), _) => self.grant(cx, slots.clone(), None),
-            (Some(true), Some(Ok(fence))) => self.grant(cx, slots.clone(), Some(*fence)),
+            (Some(true), Some(Ok(fence))) if self.head_may_have_fence(Mode::Slots(of)) => {
+                self.grant(cx, slots.clone(), Some(*fence));
+            }
             (Some(true), Some(Err(fault))) => {
                 self.free(slots);
                 if fault.is_fence_busy() {
@@ -200,7 +209,7 @@ impl<F> Record<F> {
                 }
             }
             // The waiter they were for has left, or another one is first now.
-            (Some(true), None) | (None, _) => self.free(slots),
+            (Some(true) | None, _) => self.free(slots),
         }
     }
 

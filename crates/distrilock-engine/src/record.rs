@@ -389,6 +389,9 @@ impl<F> Record<F> {
                 (stamps, queries) = std::mem::take(&mut self.queries).into_iter().partition(Query::is_about_stamp);
                 self.queries = stamps;
                 self.probe_turn = if self.queries.is_empty() { ProbePriority::Others } else { ProbePriority::Stamp };
+                if op == FileOp::ProbeFence(Mode::Shared) {
+                    self.waiters.all_are_tried();
+                }
             }
             FileOp::Stamp(..) => {
                 let place = self.queries.iter().position(Query::is_about_stamp);

@@ -279,6 +279,35 @@ fn slots_with_fences() {
     assert_eq!(n.done(outcome), [says(2, Answer::Storage(fault())), give]);
 }
 
+/// A request leaves while its fence is being taken, and another one comes. Holders at other daemons
+/// may have had higher fences by then, so the newcomer gets its own.
+#[test]
+fn a_fence_is_not_older_than_its_request() {
+    let shared = || Answer::Granted { mode: Shared, already: false, slots: Taken::default(), fence: Some(9) };
+    for joins in [false, true] {
+        let mut n = Scenario::new();
+        if joins {
+            n.held(1, Shared);
+        }
+        n.asks(2, fenced(Shared.into()), true);
+        n.leave(2);
+        n.asks(3, fenced(Shared.into()), true);
+        let again = if joins { FileOp::ProbeFence(Shared) } else { FileOp::TryFence(Shared) };
+        assert_eq!(n.done(Outcome::Fenced(Ok(7))).last(), Some(&file(again)));
+        assert_eq!(n.done(Outcome::Fenced(Ok(9))), [says(3, shared())]);
+    }
+
+    let mut n = Scenario::new();
+    let slot_with = |fence| Outcome::Taken { slots: [1].into(), fence: Some(Ok(fence)) };
+    n.has_slots(1, &[0]);
+    n.asks(2, fenced(some(1)), true);
+    n.leave(2);
+    n.asks(3, fenced(some(1)), true);
+    assert_eq!(n.done(slot_with(7)).last(), Some(&file(FileOp::Give { of: 4, first: 1, count: 1 })));
+    n.done(Outcome::Given);
+    assert_eq!(n.done(slot_with(9)), [has(3, &[1], Some(9))]);
+}
+
 /// Another process is paused while it takes a fence. A request that may wait leaves the file alone,
 /// and is granted after a later try; one that may not is refused.
 #[test]
