@@ -134,20 +134,7 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
              granted for {delay_ms} ms, until its holders have stopped"
         );
     }
-    match files.create_keeper_file(shared.settings.default_delay_ms()) {
-        Ok(file) => {
-            let file = Arc::new(file);
-            file.sync_soon();
-            shared.locks.keeper_file.set(file).expect("the daemon starts only once");
-        }
-        Err(error) => {
-            tracing::warn!(
-                "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, a successor \
-                 of an earlier release does not wait for the holders"
-            );
-            shared.telemetry.problems.set(Problem::KeeperFile, Some(format!("it cannot be created: {error}")));
-        }
-    }
+    shared.locks.create_keeper_file(shared.settings.default_delay_ms());
     crashed
 }
 

@@ -20,7 +20,6 @@ use crate::storage::network::presence::{DaemonInfo, Presence, PresenceLock};
 use crate::storage::network::timing::Timing;
 use crate::systemd::ids;
 use crate::systemd::notify::Notifier;
-use crate::telemetry::problem::Problem;
 use distrilock_engine::Input;
 use distrilock_protocol::name::LockName;
 
@@ -131,14 +130,8 @@ impl LeaseWatch {
             Ok(node) => {
                 node.path().clone_into(&mut locked(&self.place));
                 daemon_dir::remove(std::mem::replace(&mut self.node, node).path());
-                if let Some(own) = self.locks.keeper_file.get() {
-                    let renewed = self.locks.with_room(|| self.locks.storage.files.renew_keeper_file(own));
-                    let failure = renewed.err().map(|error| format!("cannot create a new keeper file: {error}"));
-                    self.locks
-                        .telemetry
-                        .problems
-                        .set(Problem::KeeperFile, failure.inspect(|why| tracing::warn!("{why}")));
-                }
+                // The next daemon would take an unlocked file for that of a killed one.
+                self.locks.renew_keeper_file();
             }
             Err(error) => {
                 tracing::error!(MESSAGE_ID = ids::STORAGE_FAULT, "cannot write into the lock directory: {error}")

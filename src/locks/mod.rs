@@ -23,6 +23,7 @@ mod fast_path;
 pub(crate) mod gathering;
 mod hand_over;
 pub(crate) mod jobs;
+mod keeper_file;
 pub(crate) mod lease_watch;
 pub(crate) mod mailbox;
 mod member_queues;

@@ -44,6 +44,11 @@ impl Reader {
     /// Looks for changes, and puts them in force. Returns when to do it again.
     pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
         let (files, begun_ms) = (&locks.storage.files, now_ms());
+        // Before the poll, so that a change either is read there or waits for this daemon. Without
+        // the folder, the directory may be unmounted.
+        if locks.lacks_keeper_file() && files.settings().has_folder() {
+            locks.renew_keeper_file();
+        }
         let polled = self.poll(locks);
         match &polled {
             Ok(()) => self.known_ms = Some(begun_ms),

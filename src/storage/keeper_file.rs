@@ -80,10 +80,11 @@ impl KeeperRecord {
 }
 
 /// This daemon's own keeper file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct KeeperFile {
-    /// `None` once it is removed.
+    /// `None` until it is created, and once it is removed.
     file: Mutex<Option<OwnedFile>>,
+    is_removed: AtomicBool,
     delay_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
     settings: AtomicU64,
@@ -143,7 +144,8 @@ impl KeeperFile {
         }
     }
 
-    fn write_and_sync(&self) {
+    /// Brings the file up to date, and saves it. This may wait for the disk or a file server.
+    pub(crate) fn write_and_sync(&self) {
         self.write();
         self.sync();
     }
@@ -191,6 +193,7 @@ impl KeeperFile {
 
     /// No holder is left, or the next process has them all.
     pub(crate) fn remove(&self) {
+        self.is_removed.store(true, Ordering::SeqCst);
         let own = locked(&self.file).take();
         own.into_iter().for_each(give_up);
     }
@@ -317,35 +320,28 @@ pub(super) struct OtherKeeperFile {
 }
 
 impl Files {
-    /// Creates this daemon's keeper file.
+    /// This daemon's keeper file, before it is created.
+    pub(crate) fn keeper_file(&self, delay_ms: u64) -> KeeperFile {
+        KeeperFile {
+            delay_ms: delay_ms.into(),
+            in_roster: self.is_in_roster().into(),
+            unused: self.is_unused().into(),
+            ..KeeperFile::default()
+        }
+    }
+
+    /// Creates this daemon's keeper file, in place of any that it has.
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
-    pub(crate) fn create_keeper_file(&self, delay_ms: u64) -> io::Result<KeeperFile> {
-        Ok(KeeperFile {
-            file: Some(self.locked_keeper_file(delay_ms)?).into(),
-            delay_ms: delay_ms.into(),
-            settings: 0.into(),
-            in_roster: self.is_in_roster().into(),
-            unused: self.is_unused().into(),
-            retry_at_ms: 0.into(),
-        })
-    }
-
-    /// Replaces a keeper file whose lock the file server has dropped: the next daemon that starts
-    /// would take it for that of a killed one.
-    ///
-    /// # Errors
-    /// If the new one cannot be created, locked or written.
-    pub(crate) fn renew_keeper_file(&self, own: &KeeperFile) -> io::Result<()> {
+    pub(crate) fn create_keeper_file(&self, own: &KeeperFile) -> io::Result<()> {
         let fresh = self.locked_keeper_file(own.delay_ms.load(Ordering::Relaxed))?;
-        let spare = match &mut *locked(&own.file) {
-            Some(old) => std::mem::replace(old, fresh),
-            None => fresh,
-        };
-        give_up(spare);
-        // The delay may have risen meanwhile.
-        own.write_and_sync();
+        let mut file = locked(&own.file);
+        // Another thread may have been faster, with a file of a later lease.
+        let is_wanted = !own.is_removed.load(Ordering::SeqCst) && file.iter().all(|old| old.epoch <= fresh.epoch);
+        let spare = if is_wanted { file.replace(fresh) } else { Some(fresh) };
+        drop(file);
+        spare.into_iter().for_each(give_up);
         Ok(())
     }
 

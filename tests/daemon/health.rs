@@ -155,6 +155,22 @@ fn a_missing_roster_is_shown() {
     watched.becomes_healthy();
 }
 
+/// A file is in the place of `.distrilock` when the daemon starts. Once that is fixed, the daemon
+/// creates its keeper file, and other daemons wait for it to confirm a pause.
+#[test]
+fn a_keeper_file_is_created_later() {
+    let directory = TempDir::new().expect("a directory");
+    let folder = directory.path().join(".distrilock");
+    fs::write(&folder, "").expect("it is ours");
+    let watched = Watched::start(Daemon::setup().directory(directory.path()));
+    assert!(watched.problem("keeper_file").is_some());
+    fs::remove_file(&folder).expect("it is ours");
+    let other = Watched::start(Daemon::setup().directory(directory.path()));
+    eventually("the keeper file is created", || watched.problem("keeper_file").is_none());
+    other.must(&["pause", "job", "--reason", "a test"]);
+    assert_eq!(watched.run(&["run", "-n", "job", "true"]).code(), 1);
+}
+
 /// Safeguards go, one after the other, and the daemon stays ready. `status` also shows them for a
 /// server that is named second.
 #[test]

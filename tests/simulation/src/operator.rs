@@ -160,8 +160,7 @@ fn submit(node: Node, request: Value) -> Option<u64> {
     if reply["unconfirmed"][0].is_null() {
         return is_done.then(now_us);
     }
-    // A daemon that could not create its keeper file never confirms.
-    assert!(!is_calm_since(0), "the operator got {reply}, although no daemon has had a fault");
+    assert!(!is_calm, "the operator got {reply}, although all daemons work");
     // Only on NFS does a daemon stop granting when its settings are 5 s old (decision 40).
-    (is_calm || plan().is_nfs).then(|| now_us() + 5 * SECOND)
+    plan().is_nfs.then(|| now_us() + 5 * SECOND)
 }
