@@ -277,9 +277,8 @@ impl Record {
         let known_after_us = if self.node != other.node && plan().is_nfs { 2 * SECOND } else { 100 * MS };
         let waited_in_line = self.request.parts.len() == 1 && self.arrived_us != NEVER;
         // Daemons learn of a reservation at different times, and then let its owner go first.
-        let is_changing = |key| may_be(key, 0, self.asked_us) && may_be(key, 1, self.asked_us);
         let may_jump = other.context.is_nested
-            || self.node != other.node && is_changing(Key::Reserved(self.part.name, other.user))
+            || self.node != other.node && self.may_see_reservation_change(other.user)
             || other.request.replace.is_some()
             || other.request.tries()
             || other.request.priority > self.request.priority;
@@ -292,6 +291,11 @@ impl Record {
             count("checks of the order");
             assert!(other.asked_us < self.arrived_us + known_after_us, "order: {other} overtook {self}");
         }
+    }
+
+    /// Whether a user's reservation of the name may have begun or ended during this request.
+    fn may_see_reservation_change(&self, user: &'static str) -> bool {
+        [0, 1].into_iter().all(|value| may_be(Key::Reserved(self.part.name, user), value, self.asked_us))
     }
 
     fn may_be_reserved(&self, name: &'static str) -> bool {
@@ -325,7 +329,8 @@ impl Record {
         let is_blocked = rivals.clone().count() > 0 || [name, "*"].map(Key::Paused).into_iter().any(may_be_on);
         let is_blocked = is_blocked || self.may_be_reserved(name) || self.may_lack_units();
         match error {
-            "busy" => request.tries() && is_blocked,
+            // A reservation stops its owner too while a daemon puts it in force (decision 50).
+            "busy" => request.tries() && (is_blocked || self.may_see_reservation_change(self.user)),
             "timeout" => request.wait_ms.is_some_and(|ms| {
                 let due_us = self.asked_us + ms * MS;
                 (due_us - MS..due_us + REPLY_US_MAX).contains(&now_us()) && (is_blocked || ms * MS < SECOND)
