@@ -53,6 +53,13 @@ pub(crate) fn observe() {
     assert!(is_true, "account: {} is wrong about the pause: {shown}", node.name());
 }
 
+/// Puts into the trace who holds and who waits, as each daemon sees it.
+pub(crate) fn trace_locks() {
+    for node in cluster::nodes() {
+        Client::connect("auditor", node).call(json!({"op": "list"}));
+    }
+}
+
 /// When all jobs have ended: every name can be taken whole.
 pub(crate) fn check_nothing_is_left() {
     for name in &plan().names {

@@ -59,7 +59,10 @@ fn await_jobs(clients: &Actors) {
         || witness::records(|all| all.iter().filter(|it| it.gone_us == NEVER).map(ToString::to_string).collect());
     let (mut left, mut changed_us): (Vec<String>, _) = (open(), now_us());
     while !(left.is_empty() && clients.have_ended()) {
-        assert!(now_us() < changed_us + PROGRESS_US_MAX, "liveness: these never end: {}", left.join(", "));
+        if now_us() >= changed_us + PROGRESS_US_MAX {
+            account::trace_locks();
+            panic!("liveness: these never end: {}", left.join(", "));
+        }
         sleep(SECOND);
         if left != open() {
             (left, changed_us) = (open(), now_us());
