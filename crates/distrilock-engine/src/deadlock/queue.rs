@@ -117,6 +117,7 @@ fn share_of(claim: &Claim) -> Option<Arc<Share>> {
 pub(super) struct Kept {
     pub(super) holders: usize,
     exclusive: usize,
+    shared: usize,
     of_pool: usize,
     slots: u64,
 }
@@ -125,6 +126,7 @@ impl Kept {
     pub(super) fn add(&mut self, holder: &Holder) {
         self.holders += 1;
         self.exclusive += usize::from(holder.mode == Mode::Exclusive);
+        self.shared += usize::from(holder.mode == Mode::Shared);
         self.of_pool += usize::from(holder.mode == Mode::POOL);
         self.slots += u64::from(holder.slots);
     }
@@ -132,6 +134,7 @@ impl Kept {
     pub(super) fn remove(&mut self, holder: &Holder) {
         self.holders -= 1;
         self.exclusive -= usize::from(holder.mode == Mode::Exclusive);
+        self.shared -= usize::from(holder.mode == Mode::Shared);
         self.of_pool -= usize::from(holder.mode == Mode::POOL);
         self.slots -= u64::from(holder.slots);
     }
@@ -144,7 +147,9 @@ impl Kept {
     pub(super) fn excludes(self, mode: Mode, take: u32, room: Option<u32>) -> bool {
         match mode {
             Mode::Exclusive => self.holders > 0,
-            Mode::Shared => self.exclusive > 0,
+            // A poll does not show that another daemon's holders have slots by now, so a reader can
+            // wait for them instead of being refused.
+            Mode::Shared => self.holders > self.shared,
             Mode::POOL => self.holders > self.of_pool || room.is_some_and(|room| self.slots > room.into()),
             Mode::Slots(of) => self.exclusive > 0 || self.slots + u64::from(take) > of.into(),
         }

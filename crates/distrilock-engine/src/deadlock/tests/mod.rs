@@ -104,6 +104,12 @@ fn slots_need_all_holders_stuck() {
     assert_eq!(found(&["b: 3 < 1 2", "f: f1 f2 < f3"]), ["3f1 1b3"]);
 }
 
+/// A reader began to wait behind a writer at another daemon, whose next holder has slots.
+#[test]
+fn a_reader_waits_for_slots() {
+    assert_eq!(found(&["b: 3 < 1", "f: f1 < s3"]), ["3f1 1b3"]);
+}
+
 /// A session with two waits continues if one of them ends.
 #[test]
 fn one_wait_of_two_ends() {
