@@ -116,9 +116,9 @@ impl<F> Record<F> {
         self.enter(cx, mode, fence.as_ref().ok().copied());
     }
 
-    /// Whether the first waiter may have the fence that the completed operation took. Unless the
-    /// lock is exclusive, other daemons may have granted higher ones since, so a request that came
-    /// during the operation needs a new one.
+    /// Whether the first waiter may have the fence that the completed operation took. If the lock
+    /// is shared, other daemons may have granted higher ones since, so a request that came during
+    /// the operation needs a new one.
     fn head_may_have_fence(&self, mode: Mode) -> bool {
         mode == Mode::Exclusive || self.waiters.is_first_tried()
     }
@@ -192,14 +192,15 @@ impl<F> Record<F> {
             Extent::Slots { of: wanted, take } => wanted == of && usize::from(take) == slots.len(),
             Extent::Shared | Extent::Pool(_) | Extent::Exclusive => false,
         };
-        match (self.waiters.front().filter(fits).map(|head| head.fence), fence) {
+        // A request that came during the take needs its own: the fence is older than it, and its
+        // session's release of this name may still have to be answered.
+        let head = self.waiters.front().filter(|_| self.waiters.is_first_tried());
+        match (head.filter(fits).map(|head| head.fence), fence) {
             // Those whom it was to join have lost their slots, and may be about to stop.
             _ if self.stopping.is_some() => self.free(slots),
             _ if self.defers(cx.now_ms) => self.free(slots),
             (Some(false), _) => self.grant(cx, slots.clone(), None),
-            (Some(true), Some(Ok(fence))) if self.head_may_have_fence(Mode::Slots(of)) => {
-                self.grant(cx, slots.clone(), Some(*fence));
-            }
+            (Some(true), Some(Ok(fence))) => self.grant(cx, slots.clone(), Some(*fence)),
             (Some(true), Some(Err(fault))) => {
                 self.free(slots);
                 if fault.is_fence_busy() {
@@ -209,7 +210,7 @@ impl<F> Record<F> {
                 }
             }
             // The waiter they were for has left, or another one is first now.
-            (Some(true) | None, _) => self.free(slots),
+            (Some(true), None) | (None, _) => self.free(slots),
         }
     }
 

@@ -308,6 +308,26 @@ fn a_fence_is_not_older_than_its_request() {
     assert_eq!(n.done(slot_with(9)), [has(3, &[1], Some(9))]);
 }
 
+/// A session releases its slot and asks again, while a take for a waiter that has left is under
+/// way. The release is answered first; otherwise the session would think it had lost the grant.
+#[test]
+fn a_release_is_answered_before_the_next_grant() {
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1]);
+    assert_eq!(n.asks(3, some(1), true), [file(take(1, true))]);
+    n.leave(3);
+    n.release(1);
+    n.asks(1, some(1), true);
+    let mut effects = n.done(taken(&[2]));
+    while effects.last() != Some(&file(take(1, true))) {
+        effects.extend(n.done(Outcome::Given));
+    }
+    effects.extend(n.done(taken(&[0])));
+    effects.retain(|effect| matches!(effect, Effect::Answer { .. }));
+    assert_eq!(effects, [released(1), has(1, &[0], None)]);
+}
+
 /// Another process is paused while it takes a fence. A request that may wait leaves the file alone,
 /// and is granted after a later try; one that may not is refused.
 #[test]
