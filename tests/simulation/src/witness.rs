@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::cluster::{self, DEAD_AFTER_US, Node, REPLY_US_MAX, is_calm_since};
+use crate::faults::calls_may_have_failed_since;
 use crate::members::{self, MEMBERS};
 use crate::plan::plan;
 use crate::request::{Mode, Part, Request};
@@ -266,7 +267,9 @@ impl Record {
             }
             (None, None) if self.user == other.user && self.request.replace.and(other.request.replace).is_some() => {
                 let is_older = self.arrived_us.saturating_add(REPLY_US_MAX) < other.asked_us;
-                assert!(!is_older, "replace: {self} was granted after the newer {other}");
+                // Without a number, a record that cannot be kept refuses nobody (decision 37).
+                let is_unrecorded = calls_may_have_failed_since(self.asked_us);
+                assert!(!is_older || is_unrecorded, "replace: {self} was granted after the newer {other}");
             }
             _ => {}
         }
