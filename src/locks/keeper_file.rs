@@ -10,9 +10,11 @@ use crate::telemetry::problem::Problem;
 impl Locks {
     /// Creates the file when the daemon starts, with the delay that holders need by default.
     pub(crate) fn create_keeper_file(&self, delay_ms: u64) {
-        let files = &self.storage.files;
-        let own = self.keeper_file.get_or_init(|| files.keeper_file(delay_ms).into());
-        if self.record_creation(files.create_keeper_file(own)) {
+        let own = Arc::new(self.storage.files.keeper_file(delay_ms));
+        let created = self.storage.files.create_keeper_file(&own);
+        // Not earlier: the file would lack a revision that is confirmed during its creation.
+        self.keeper_file.set(Arc::clone(&own)).expect("the daemon starts only once");
+        if self.record_creation(created) {
             own.sync_soon();
         }
     }
