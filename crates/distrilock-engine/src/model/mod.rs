@@ -838,7 +838,7 @@ impl World {
 }
 
 /// A scope with more states than this takes too long to explore.
-const STATES_MAX: usize = 6_000_000;
+const STATES_MAX: usize = 8_000_000;
 
 /// Represents a state, since there are too many states to keep. Among some millions, no two will
 /// have the same 128 bits.
