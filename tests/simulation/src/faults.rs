@@ -1,6 +1,6 @@
 //! Makes daemons stall, die, restart and hand over, and their file calls slow or fail.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use kernel::host::LEASE_US;
 use kernel::libc::{SIGTERM, SIGUSR2};
@@ -15,11 +15,12 @@ use crate::trace;
 /// How long the effects of a fault may outlast it: a stop or a restart, and a lock delay.
 const RECOVERY_US: u64 = 2 * DEAD_AFTER_US;
 
-thread_local!(static CALLS_FAIL_UNTIL_US: Cell<u64> = const { Cell::new(0) });
+thread_local!(static CALLS_FAIL_UNTIL_US: RefCell<Vec<(Node, u64)>> = RefCell::default());
 
-/// Whether file calls of some daemon may have failed since this time.
-pub(crate) fn calls_may_have_failed_since(since_us: u64) -> bool {
-    CALLS_FAIL_UNTIL_US.get() > since_us
+/// Whether file calls of one of these daemons may have failed since this time.
+pub(crate) fn calls_may_have_failed_since(nodes: &[Node], since_us: u64) -> bool {
+    CALLS_FAIL_UNTIL_US
+        .with_borrow(|all| all.iter().any(|(node, until_us)| nodes.contains(node) && *until_us > since_us))
 }
 
 /// Injects one fault after a while, and returns when it is over.
@@ -36,7 +37,7 @@ pub(crate) fn inject() {
     node.disturb(lasts_us + RECOVERY_US);
     let (host, until_us) = (node.0.get(), now_us() + lasts_us);
     if matches!(fault, Fault::FailingCalls | Fault::FullDisk) {
-        CALLS_FAIL_UNTIL_US.set(CALLS_FAIL_UNTIL_US.get().max(until_us));
+        CALLS_FAIL_UNTIL_US.with_borrow_mut(|all| all.push((node, until_us)));
     }
     match fault {
         Fault::Stall => node.daemon().stop_until(until_us),

@@ -268,7 +268,7 @@ impl Record {
             (None, None) if self.user == other.user && self.request.replace.and(other.request.replace).is_some() => {
                 let is_older = self.arrived_us.saturating_add(REPLY_US_MAX) < other.asked_us;
                 // Without a number, a record that cannot be kept refuses nobody (decision 37).
-                let is_unrecorded = calls_may_have_failed_since(self.asked_us);
+                let is_unrecorded = calls_may_have_failed_since(&[self.node, other.node], self.asked_us);
                 assert!(!is_older || is_unrecorded, "replace: {self} was granted after the newer {other}");
             }
             _ => {}
