@@ -1,5 +1,4 @@
-//! Creates this daemon's keeper file, and tries again until that succeeds. Without the file, other
-//! daemons do not wait for this one to confirm a pause.
+//! Creates this daemon's keeper file, and tries again until that succeeds.
 
 use std::io;
 use std::sync::Arc;

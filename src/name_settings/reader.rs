@@ -16,6 +16,7 @@ use crate::limits::{
 use crate::locks::Locks;
 use crate::locks::settings_table::SettingsTable;
 use crate::storage::settings_file::{Content, Copies, FileVersion};
+use crate::storage::unlisted_daemons::RevisionLock;
 use crate::systemd::ids;
 
 /// What is known of the files.
@@ -30,6 +31,8 @@ pub(super) struct Reader {
     /// When the version was last known to be the one that was read.
     known_ms: Option<u64>,
     next_end_unix_ms: Option<u64>,
+    /// Stands in for a keeper file that cannot be created.
+    revision_lock: Option<RevisionLock>,
     /// Of the settings that were read last.
     pieces: Arc<Pieces>,
     /// What is in force, for sessions, which cannot wait for the reader.
@@ -44,12 +47,8 @@ impl Reader {
     /// Looks for changes, and puts them in force. Returns when to do it again.
     pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
         let (files, begun_ms) = (&locks.storage.files, now_ms());
-        // Before the poll, so that a change either is read there or waits for this daemon. Without
-        // the folder, the directory may be unmounted.
-        if locks.lacks_keeper_file() && files.settings().has_folder() {
-            locks.renew_keeper_file();
-        }
-        let polled = self.poll(locks);
+        // In this order, a change either is read by the poll or waits for this daemon.
+        let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
             Ok(()) => self.known_ms = Some(begun_ms),
             // Calls on lock files fail as well then, and say why.
@@ -72,6 +71,7 @@ impl Reader {
             locks.settings_checked(begun_ms);
         }
         locks.keeper_file.get().inspect(|file| file.confirm_settings(table.revision));
+        self.revision_lock.as_ref().inspect(|lock| lock.confirm(table.revision));
         let every_ms = match polled {
             Err(_) if !is_on_network => SETTINGS_RETRY_MS,
             _ if is_on_network => SETTINGS_NETWORK_POLL_MS,
@@ -84,6 +84,22 @@ impl Reader {
     /// This daemon has changed the files.
     pub(super) fn unsettle(&mut self) {
         self.is_settled = false;
+    }
+
+    /// Makes changes wait for this daemon: by its keeper file if possible, and otherwise by a lock.
+    fn register(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
+        let files = &locks.storage.files;
+        // Without the folder, the directory may be unmounted.
+        if locks.lacks_keeper_file() && files.settings().has_folder() {
+            locks.renew_keeper_file();
+        }
+        if !locks.lacks_keeper_file() {
+            self.revision_lock = None;
+        } else if self.revision_lock.is_none() {
+            // Changes may have returned since the last poll, so a failure counts at once.
+            self.revision_lock = files.lock_revisions().inspect_err(|_| self.known_ms = None)?;
+        }
+        Ok(())
     }
 
     fn poll(&mut self, locks: &Arc<Locks>) -> io::Result<()> {

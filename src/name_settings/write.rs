@@ -94,21 +94,22 @@ fn log(changed: &BTreeSet<&String>, old: &SettingsTable, new: &Names, by: &str) 
 /// Waits until the daemons that run honour a revision. Returns those that are not known to.
 pub(super) fn await_daemons(files: &Files, revision: u64) -> Vec<Unconfirmed> {
     let begun = Instant::now();
-    let Ok(daemons) = files.live_daemons() else {
-        return vec![Unconfirmed::new(String::new(), None, Unconfirmed::NO_ANSWER)];
-    };
+    let pause_ms = if files.network().is_some() { 400 } else { 20 };
+    let unknown = || Unconfirmed::new(String::new(), None, Unconfirmed::NO_ANSWER);
+    // First, since such a daemon may create its keeper file at any time.
+    let unlisted = (!files.await_unlisted_daemons(revision, SETTINGS_CONFIRMED_WITHIN_MS, pause_ms)).then(unknown);
+    let Ok(daemons) = files.live_daemons() else { return vec![unknown()] };
     let (earlier, mut behind): (Vec<_>, Vec<_>) = daemons.into_iter().partition(|daemon| daemon.version.is_none());
-    let pause = Duration::from_millis(if files.network().is_some() { 400 } else { 20 });
     loop {
         behind.retain(|daemon| daemon.settings_revision < revision);
         if behind.is_empty() || begun.elapsed() > Duration::from_millis(SETTINGS_CONFIRMED_WITHIN_MS) {
             break;
         }
-        std::thread::sleep(pause);
+        std::thread::sleep(Duration::from_millis(pause_ms));
         behind = behind.into_iter().filter_map(|daemon| files.daemon_again(daemon)).collect();
     }
     let named = |daemons: Vec<LiveDaemon>, cause| {
         daemons.into_iter().take(LIST_SESSIONS_MAX).map(move |it| Unconfirmed::new(it.node, it.pid, cause))
     };
-    named(earlier, Unconfirmed::EARLIER_RELEASE).chain(named(behind, Unconfirmed::NO_ANSWER)).collect()
+    named(earlier, Unconfirmed::EARLIER_RELEASE).chain(named(behind, Unconfirmed::NO_ANSWER)).chain(unlisted).collect()
 }

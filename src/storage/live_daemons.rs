@@ -34,8 +34,7 @@ impl Files {
     pub(crate) fn live_daemons(&self) -> io::Result<Vec<LiveDaemon>> {
         // A daemon's socket comes after its keeper file and goes before it.
         let names = self.dir.names(&[""])?;
-        let keepers = self.dir.names(&[KEEPER_PREFIX])?;
-        let mut daemons: Vec<LiveDaemon> = keepers.into_iter().filter_map(|file| self.daemon_of(file)).collect();
+        let mut daemons = self.daemons_with_keeper_files()?;
         let earlier = |node, pid| LiveDaemon { node, pid, ..LiveDaemon::default() };
         if self.network().is_none() {
             // Daemons in containers may have the same process number.
@@ -58,6 +57,10 @@ impl Files {
             daemons.extend(without_version.map(|info| earlier(info.node, Some(info.pid))));
         }
         Ok(daemons)
+    }
+
+    pub(super) fn daemons_with_keeper_files(&self) -> io::Result<Vec<LiveDaemon>> {
+        Ok(self.dir.names(&[KEEPER_PREFIX])?.into_iter().filter_map(|file| self.daemon_of(file)).collect())
     }
 
     /// What a daemon of this release says now; `None` if it has ended.

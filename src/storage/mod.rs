@@ -42,6 +42,7 @@ pub(crate) mod settings_file;
 mod slots;
 mod system_calls;
 pub(crate) mod trial_lock;
+pub(crate) mod unlisted_daemons;
 mod withheld;
 
 pub(crate) use collect::{Collected, User};

@@ -171,6 +171,24 @@ fn a_keeper_file_is_created_later() {
     assert_eq!(watched.run(&["run", "-n", "job", "true"]).code(), 1);
 }
 
+/// A daemon has neither a keeper file nor a socket, and hangs. A pause does not report success
+/// until that daemon follows it.
+#[test]
+fn a_pause_waits_for_a_daemon_without_files() {
+    let directory = TempDir::new().expect("a directory");
+    let folder = directory.path().join(".distrilock");
+    fs::write(&folder, "").expect("it is ours");
+    let unlisted = Watched::start(Daemon::setup().directory(directory.path()));
+    unlisted.daemon.signal(Signal::SIGSTOP);
+    fs::remove_file(&folder).expect("it is ours");
+    let other = Watched::start(Daemon::setup().directory(directory.path()));
+    let paused = other.run(&["pause", "job", "--reason", "a test"]);
+    unlisted.daemon.signal(Signal::SIGCONT);
+    assert_eq!(paused.code(), 68, "{}", paused.err);
+    other.must(&["pause", "job", "--reason", "a test"]);
+    assert_eq!(unlisted.run(&["run", "-n", "job", "true"]).code(), 1);
+}
+
 /// Safeguards go, one after the other, and the daemon stays ready. `status` also shows them for a
 /// server that is named second.
 #[test]

@@ -18,7 +18,7 @@ use super::Network;
 use crate::base::host::host_name;
 use crate::base::shortage::{is_shortage, unless_short};
 use crate::storage::daemon_dir::{
-    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_one_of, names_in, refresh, unique_name,
+    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, names_in, refresh, unique_name,
 };
 use crate::storage::ranges::ALL;
 use distrilock_engine::Mode;
@@ -218,6 +218,24 @@ pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> 
         thread::sleep(LOOK_PAUSE);
     }
     Ok(Others { running, is_complete: false })
+}
+
+/// The processes whose files are locked, except those of releases that have no keeper files.
+pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
+    let mut pids = Vec::new();
+    for name in if_exists(dir.names(&[PRESENCE_PREFIX]))?.unwrap_or_default() {
+        let file = match dir.open(&name) {
+            Err(error) if is_no_file(&error) => continue,
+            file => file?,
+        };
+        if file.is_locked(ALL)?
+            && let Ok(info) = serde_json::from_slice::<DaemonInfo>(&file.read_all(0, PRESENCE_BYTES_MAX)?)
+            && !info.version.is_empty()
+        {
+            pids.push(info.pid);
+        }
+    }
+    Ok(pids)
 }
 
 /// Whether the daemon of a file runs.
