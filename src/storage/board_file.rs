@@ -300,18 +300,25 @@ fn death_ms(board: &SharedFile, name: &str) -> Option<i64> {
 }
 
 impl<C: BoardContent> BoardFile<C> {
-    /// Reads it again if it is torn, and nothing of it is known from before.
+    /// Reads it again if it is torn. What is known from before is the last resort, since it can be
+    /// of any age.
     fn read_with_retries(&mut self, bytes_left: &mut usize, read: &mut ReadBoards<C>) -> io::Result<()> {
         let room = *bytes_left;
-        let attempt = |earlier: u32| {
+        let attempt = |earlier: u32| -> io::Result<_> {
             if earlier > 0 {
-                let size = usize::try_from(self.file.metadata()?.size()).unwrap_or(usize::MAX);
+                let metadata = self.file.metadata()?;
+                let size = usize::try_from(metadata.size()).unwrap_or(usize::MAX);
+                self.written = (metadata.mtime(), metadata.mtime_nsec());
                 (self.bytes, *bytes_left) = (size.min(FILE_BYTES_MAX), room);
             }
             self.read(bytes_left, read)?;
             Ok((!self.is_missed() || self.is_left_out).then_some(()))
         };
-        reread(READ_ATTEMPTS, attempt).map(drop)
+        reread(READ_ATTEMPTS, attempt)?;
+        if self.board.is_none() && self.is_ours && self.bytes > 0 && !self.is_left_out {
+            self.board = read.known.get(&self.name).map(|known| Arc::clone(&known.board));
+        }
+        Ok(())
     }
 
     /// Reads what it shows, unless that is known, or there is no room for it: what is known takes
@@ -331,15 +338,9 @@ impl<C: BoardContent> BoardFile<C> {
             return Ok(());
         }
         *bytes_left -= self.bytes;
-        match content_of(HEAD, &content).and_then(C::read) {
-            Some(new) => {
-                let new = Arc::new(new);
-                let board = Arc::clone(&new);
-                read.known.insert(self.name.clone(), ReadBoard { written: self.written, board });
-                self.board = Some(new);
-            }
-            // It is being written: what it said a moment ago will do.
-            None => self.board = known.filter(|_| self.is_ours).map(|known| Arc::clone(&known.board)),
+        self.board = content_of(HEAD, &content).and_then(C::read).map(Arc::new);
+        if let Some(board) = self.board.clone() {
+            read.known.insert(self.name.clone(), ReadBoard { written: self.written, board });
         }
         Ok(())
     }
@@ -400,6 +401,24 @@ mod tests {
             matches!(&found[..], [FoundBoard { runs: false, .. }])
         };
         assert!((0..2000).find(is_over).is_some(), "a board whose daemon is gone seems to have one");
+    }
+
+    /// A board grows after a reader has learnt its size, and is later torn for good.
+    #[test]
+    fn an_earlier_reading_counts_only_if_the_board_stays_torn() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = files(directory.path());
+        let (own, mut read) = (files.create_board().unwrap(), ReadBoards::default());
+        let date = |seconds| own.0.file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
+        own.write(b"first").and_then(|()| date(1)).unwrap();
+        look(&files, &mut read);
+        own.write(b"second").and_then(|()| date(2)).unwrap();
+        let mut opened = files.open_board(own.name().to_owned()).unwrap();
+        own.write(b"the third").and_then(|()| date(3)).unwrap();
+        opened.read_with_retries(&mut 1000, &mut read).unwrap();
+        assert_eq!((opened.board.unwrap().as_str(), opened.written), ("the third", (3, 0)));
+        own.0.file.set_len(HEAD.len() as u64).unwrap();
+        assert_eq!(*look(&files, &mut read)[0].board, "the third");
     }
 
     /// A board whose daemon is gone is removed after a day, or if there are too many, or if it says
