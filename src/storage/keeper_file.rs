@@ -473,6 +473,8 @@ impl Files {
         // Asked before it is read: a daemon that ends in between has emptied it.
         let is_locked = file.is_locked(ALL)?;
         let bytes = file.read_all(0, BYTES_MAX)?;
+        // And after: a daemon that starts in between has locked it, and then written it.
+        let is_locked = is_locked || !bytes.is_empty() && file.is_locked(ALL)?;
         let written_ms = modified_ms(&file.metadata()?);
         let content = bytes.split(|byte| *byte == b'\n').next().and_then(|line| serde_json::from_slice(line).ok());
         Ok(OtherKeeperFile { file, is_locked, is_empty: bytes.is_empty(), written_ms, content })
