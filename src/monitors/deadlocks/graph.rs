@@ -90,6 +90,7 @@ impl<'a> Graph<'a> {
                     wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
                     since_ms,
                     rank,
+                    is_tied: false,
                 };
                 let new = || Queue { name: wait.lock.clone(), holders: Vec::new(), waiters: Vec::new() };
                 queues.entry(&wait.lock).or_insert_with(new).waiters.push(waiter);
@@ -106,7 +107,7 @@ impl<'a> Graph<'a> {
             let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
             let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
             queue.waiters.sort_by_key(|waiter| waiter.rank.saturating_add(doubt(waiter)));
-            park_ties(&mut queue.waiters);
+            mark_ties(&mut queue.waiters);
         }
         queues.into_values().collect()
     }
@@ -114,11 +115,10 @@ impl<'a> Graph<'a> {
 
 /// Boards do not say which of two requests with the same rank is first. If they select different
 /// members, neither counts as keeping them from the other.
-fn park_ties(waiters: &mut [Waiting]) {
+fn mark_ties(waiters: &mut [Waiting]) {
     for tied in waiters.chunk_by_mut(|one, other| one.rank == other.rank) {
         if tied.iter().all(|it| it.wanted.is_some()) && tied.iter().any(|it| it.labels() != tied[0].labels()) {
-            tied.iter_mut().for_each(|waiter| waiter.rank = i64::MAX);
+            tied.iter_mut().for_each(|waiter| waiter.is_tied = true);
         }
     }
-    waiters.sort_by_key(|waiter| waiter.rank == i64::MAX);
 }

@@ -50,6 +50,7 @@ fn queues(texts: &[&str]) -> Vec<Queue> {
             wanted: None,
             since_ms,
             rank: 0,
+            is_tied: false,
         };
         Queue {
             name: name(named),
@@ -215,6 +216,7 @@ fn any_queues() -> impl Strategy<Value = Vec<Queue>> {
                         wanted: None,
                         since_ms: clock,
                         rank: 0,
+                        is_tied: false,
                     }
                 })
                 .collect();
