@@ -38,6 +38,10 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// A file younger than this belongs to a daemon that runs, locked or not.
 const YOUNG_SECONDS: i64 = 60;
 
+/// A file that stays empty for this long is of a process that ended or stalled while creating it.
+/// If that one serves at all, it still has its previous file.
+const UNWRITTEN_SECONDS: i64 = 10;
+
 /// The longest content of a file that is read.
 const PRESENCE_BYTES_MAX: u64 = 4096;
 
@@ -268,6 +272,9 @@ fn look_at(dir: &DaemonDir, name: &str, now: i64) -> io::Result<Option<DaemonSta
         dir.remove(name);
         return Ok(Some(DaemonState::Ended));
     }
+    if text.is_empty() && now - metadata.mtime() >= UNWRITTEN_SECONDS {
+        return Ok(Some(DaemonState::Ended));
+    }
     Ok(serde_json::from_slice(&text).ok().map(DaemonState::Runs))
 }
 
@@ -310,6 +317,17 @@ mod tests {
         assert_eq!(known::<u64>(Err(Errno::EMFILE.into())).unwrap_err().raw_os_error(), Some(Errno::EMFILE as i32));
         assert_eq!(known::<u64>(Err(Errno::ENOENT.into())).unwrap(), 0);
         assert_eq!(known(Ok(7)).unwrap(), 7);
+    }
+
+    /// A daemon is killed before it has written its file. That leaves others in doubt only briefly.
+    #[test]
+    fn a_file_that_stays_empty_hides_no_daemon() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = DaemonDir::new(directory.path(), &crate::storage::mount::Mount::Local);
+        dir.create().unwrap();
+        let created = fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap().mtime();
+        let after = |seconds| look_at(&dir, "node-1", created + seconds).unwrap();
+        assert!(matches!([1, UNWRITTEN_SECONDS].map(after), [None, Some(DaemonState::Ended)]));
     }
 
     /// A file that an older daemon wrote is read.
