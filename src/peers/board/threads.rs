@@ -142,8 +142,9 @@ impl BoardThread {
                 boards.watchers.wake();
             }
             let earliest = Instant::now() + rest_after(begun.elapsed());
+            // A reading between two writings does not postpone the second one.
+            let due = earliest.max(looked.unwrap_or(begun) + every);
             // Only a reading delays the next one: what is known may be of any age otherwise.
-            let due = earliest.max(begun + every);
             rest(&boards, if reads { earliest } else { begun }, due, || {
                 boards.shown.is_wanted() || boards.watchers.has_new_watcher() && !boards.is_fresh()
             });
