@@ -323,6 +323,10 @@ impl Record {
             || self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| can_use(name) && is_out(name))
     }
 
+    fn may_hold_while_waiting(&self) -> bool {
+        self.context.is_nested || self.context.holds_others || self.request.parts.len() > 1
+    }
+
     fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
         let (name, request) = (self.part.name, &self.request);
         let may_be_on = |key| may_be(key, 1, self.asked_us);
@@ -341,7 +345,13 @@ impl Record {
             "cancelled" => self.is_cancelled,
             "closing" => may_be_on(Key::Drained(self.node)),
             "wrong_host" => self.node == cluster::nodes()[0] && may_be_on(Key::Restricted(name)),
-            "deadlock" => self.context.is_nested || self.context.holds_others || request.parts.len() > 1,
+            "deadlock" => {
+                // A job that holds nothing is waited for by those whom it has overtaken.
+                let is_overtaken =
+                    |other: &Self| other.request.priority < request.priority && other.work_began_us > self.asked_us;
+                self.may_hold_while_waiting()
+                    || rivals.any(|other| is_overtaken(other) && other.may_hold_while_waiting())
+            }
             "replaced" => {
                 request.replace.is_some() && rivals.any(|other| other.request.replace.is_some())
                     || request.sequence.is_some() && others.any(|other| other.request.sequence > request.sequence)
