@@ -60,6 +60,28 @@ fn detector_has_looked(address: &str, name: &str) {
     is_refused(&mut b, &one);
 }
 
+/// A session that holds nothing closes a cycle, by overtaking a waiter that holds another lock.
+#[test]
+fn a_cycle_that_a_priority_closes() {
+    let daemon = Daemon::start();
+    let [mut holder, mut bystander, mut overtaken, mut urgent] = sessions(&daemon.tcp());
+    let slot = json!({"id": "x", "op": "acquire", "lock": "x", "wait_ms": null, "slots": 2});
+    for client in [&mut holder, &mut bystander] {
+        client.send(&slot);
+        is_granted(client, "x");
+    }
+    overtaken.acquire("y");
+    waits(&mut overtaken, &slot);
+    waits(&mut holder, &wish("y"));
+    detector_has_looked(&daemon.tcp(), "chain");
+
+    urgent.send(&json!({"id": "x", "op": "acquire", "lock": "x", "wait_ms": null, "priority": 1}));
+    is_refused(&mut urgent, "x");
+    bystander.release("x");
+    is_granted(&mut overtaken, "x");
+    still_waits(&mut holder);
+}
+
 /// Three sessions wait for each other, each for what the next one holds: the youngest request is
 /// refused and told who waits for whom, the others keep their places, and are granted.
 #[test]

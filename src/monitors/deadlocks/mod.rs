@@ -7,8 +7,8 @@
 //! looks like one is read a second time, and a session that has changed meanwhile is not stuck.
 //! Afterwards the detector rests for a multiple of the time that it took.
 //!
-//! While a session may be part of a cycle, the detector also looks at what other daemons show, and
-//! decides what has lasted (`lasting`; docs/internals/decisions/0035).
+//! While a session may be part of a cycle, the detector repeats the search, looks at what other
+//! daemons show, and decides what has lasted (`lasting`; docs/internals/decisions/0035).
 
 mod cycles;
 mod graph;
@@ -124,6 +124,10 @@ impl Deadlocks {
             let begun = Instant::now();
             if due.is_some_and(|due| due <= begun) {
                 let is_entangled = !self.ended.load(Ordering::SeqCst) && self.judge(&mut lasting, boards);
+                // A session that holds nothing asks for no search, but may overtake one that does.
+                if is_entangled && self.refuse() {
+                    self.look();
+                }
                 let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
                 let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
                 due = is_entangled.then(|| Instant::now() + pause.max(begun.elapsed() * DEADLOCK_REST_FACTOR));
