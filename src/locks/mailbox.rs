@@ -486,7 +486,8 @@ impl Mailboxes {
     }
 }
 
-fn deliver(mailbox: &Mailbox, notice: Notice) -> Option<Waker> {
+/// Adds a notice. The caller has to wake the session.
+pub(super) fn deliver(mailbox: &Mailbox, notice: Notice) -> Option<Waker> {
     let mut inbox = mailbox.inbox();
     inbox.notices.push(notice);
     inbox.waker.take()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use super::mailbox::{Notice, Verdict};
+use super::mailbox::{Notice, Verdict, deliver};
 use super::replacements::{Consenting, Supersede, Vacated};
 use super::{Locks, Source};
 use crate::base::time_slice::TimeSlice;
@@ -15,29 +15,28 @@ use distrilock_engine::{Asked, Input, Mode, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
 impl Locks {
-    /// Tells sessions that they end. The main thread does it in pieces, since thousands can share a
-    /// lock.
+    /// Revokes the sessions that are still open. Each finds the notice before any request that
+    /// arrives after this call. The main thread logs and wakes them in pieces, since thousands can
+    /// share a lock.
     pub(crate) fn revoke(self: &Arc<Self>, sessions: Vec<SessionId>, revocation: Revocation) {
-        let (mut sessions, revocation) = (sessions.into_iter(), Arc::new(revocation));
+        let revocation = Arc::new(revocation);
+        let post = |session| {
+            let mailbox = self.mailboxes.find(session)?;
+            let waker = deliver(&mailbox, Notice::Revoked(Arc::clone(&revocation)));
+            Some((session, mailbox, waker))
+        };
+        let mut posted = Vec::from_iter(sessions.into_iter().filter_map(post)).into_iter();
         self.on_main_thread(move |locks| {
             let mut slice = TimeSlice::begin();
-            for session in sessions.by_ref() {
-                locks.revoke_one(session, &revocation);
+            for (session, mailbox, waker) in posted.by_ref() {
+                locks.telemetry.history.revoked(session, &mailbox.description(), &revocation);
+                waker.into_iter().for_each(Waker::wake);
                 if slice.is_over() {
                     return true;
                 }
             }
             false
         });
-    }
-
-    fn revoke_one(&self, session: SessionId, revocation: &Arc<Revocation>) {
-        // It may have ended meanwhile.
-        if self.mailboxes.is_open(session) {
-            self.telemetry.history.revoked(session, &self.mailboxes.description(session), revocation);
-            let notice = Notice::Revoked(Arc::clone(revocation));
-            self.mailboxes.post(session, notice).into_iter().for_each(Waker::wake);
-        }
     }
 
     /// A session's request for these locks replaces the older ones at this daemon, and soon those

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Context;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -492,21 +494,34 @@ fn a_list_of_what_may_be_seen() {
     assert_eq!((seen.len(), seen.last().map(String::as_str)), (30, Some("n297")));
 }
 
+/// A waker that records its use.
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl std::task::Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
 /// A lock is kicked that many may share, and the daemon is drained: the session that asks for it is
-/// answered, and leaves it to the main thread to inform the others.
+/// answered, and leaves it to the main thread to wake the others.
 #[test]
-fn others_are_informed_by_the_main_thread() {
+fn others_are_woken_by_the_main_thread() {
     let table = Table::new();
     table.follow("[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\", \"kick\", \"admin\"]\n");
     let (mut holder, mut admin) = (table.session(), table.session());
     assert_eq!(holder.ask(r#"{"op":"acquire","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
-    let kicked = admin.ask(r#"{"op":"kick","lock":"a","reason":"x"}"#);
-    assert!(kicked[0].contains(r#""ok":true,"sessions":["s-1"]"#), "{kicked:?}");
     admin.ask(r#"{"op":"drain"}"#);
     let mut out = Vec::new();
     admin.work(&mut TimeSlice::endless(), &mut out);
-    assert!(holder.0.mailbox.is_empty());
+    let woken = Arc::new(Woken::default());
+    assert!(holder.0.mailbox.poll(&Context::from_waker(&Arc::clone(&woken).into())).is_pending());
+    let kicked = admin.ask(r#"{"op":"kick","lock":"a","reason":"x"}"#);
+    assert!(kicked[0].contains(r#""ok":true,"sessions":["s-1"]"#), "{kicked:?}");
+    assert!(!woken.0.load(Ordering::SeqCst));
     table.timers.block_on(table.shared.locks.effects_done());
+    assert!(woken.0.load(Ordering::SeqCst));
     let read = holder.read();
     assert!(read.len() == 2 && read[0].contains(r#""event":"revoke""#), "{read:?}");
     assert!(read[1].starts_with(r#"{"event":"lost","lock":"a","reason":"#), "clients of release 0.2: {read:?}");
@@ -870,5 +885,23 @@ fn a_grant_that_is_held_back() {
         assert_eq!(client.0.held.contains(&name("b")), holds, "{locks} {meanwhile}");
         assert_eq!(table.shared.locks.shards.holds(&name("b")), holds, "{locks} {meanwhile}");
         assert!(!table.shared.locks.shards.holds(&name("a")), "{locks} {meanwhile}");
+    }
+}
+
+/// A session asks for a lock after the reply to its kick, but before the main thread has woken it.
+#[test]
+fn a_kicked_session_is_granted_nothing_after_the_reply() {
+    for mode in ["", r#","mode":"shared""#] {
+        let table = Table::new();
+        table.follow("[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\", \"kick\"]\n");
+        let (mut idle, mut admin) = (table.session(), table.session());
+        idle.ask(r#"{"op":"ping"}"#);
+        let kicked = admin.ask(r#"{"op":"kick","session":"s-1","reason":"x"}"#);
+        assert!(kicked[0].contains(r#""ok":true,"sessions":["s-1"]"#), "{kicked:?}");
+        let (request, mut out) = (format!("{{\"op\":\"acquire\",\"lock\":\"a\"{mode}}}\n"), Vec::new());
+        idle.0.turn(Wake::Input, &mut request.as_bytes(), &mut TimeSlice::endless(), &mut out);
+        let read = lines(&out);
+        assert!(read.len() == 2 && read[0].contains(r#""event":"revoke""#), "{read:?}");
+        assert!(read[1].contains(r#""error":"closing""#), "{read:?}");
     }
 }

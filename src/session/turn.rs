@@ -53,8 +53,9 @@ impl Session {
     /// Has a turn. Takes every whole message from the front of `input`, unless it has to wait.
     pub(crate) fn turn(&mut self, wake: Wake, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> Next {
         match wake {
-            Wake::Input => {}
-            Wake::Notices => self.read_notices(slice, out),
+            Wake::Input if self.mailbox.is_empty() => {}
+            // A notice may have come after the mailbox was polled, and still before the input.
+            Wake::Input | Wake::Notices => self.read_notices(slice, out),
             Wake::Deadline => self.expire(Instant::now(), slice, out),
             Wake::Work => self.go_on(slice, out),
         }
