@@ -12,20 +12,23 @@ use crate::telemetry::description::Revocation;
 use distrilock_engine::fault::Fault;
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::{Asked, Input, Mode, RequestId, SessionId};
+use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::name::LockName;
 
 impl Locks {
-    /// Revokes the sessions that are still open. Each finds the notice before any request that
-    /// arrives after this call. The main thread logs and wakes them in pieces, since thousands can
-    /// share a lock.
+    /// Revokes the sessions that are still open. The first [`LIST_SESSIONS_MAX`], which the reply
+    /// to a kick lists, have their notice when this returns. The main thread posts the others, and
+    /// logs and wakes all of them, in pieces: thousands can share a lock.
     pub(crate) fn revoke(self: &Arc<Self>, sessions: Vec<SessionId>, revocation: Revocation) {
         let revocation = Arc::new(revocation);
-        let post = |session| {
-            let mailbox = self.mailboxes.find(session)?;
-            let waker = deliver(&mailbox, Notice::Revoked(Arc::clone(&revocation)));
+        let (locks, why) = (Arc::clone(self), Arc::clone(&revocation));
+        let mut posting = sessions.into_iter().filter_map(move |session| {
+            let mailbox = locks.mailboxes.find(session)?;
+            let waker = deliver(&mailbox, Notice::Revoked(Arc::clone(&why)));
             Some((session, mailbox, waker))
-        };
-        let mut posted = Vec::from_iter(sessions.into_iter().filter_map(post)).into_iter();
+        });
+        let listed: Vec<_> = posting.by_ref().take(LIST_SESSIONS_MAX).collect();
+        let mut posted = listed.into_iter().chain(posting);
         self.on_main_thread(move |locks| {
             let mut slice = TimeSlice::begin();
             for (session, mailbox, waker) in posted.by_ref() {

@@ -10,6 +10,7 @@ use crate::limits::{BOARD_QUESTIONS_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_
 use crate::locks::CountFrom;
 use crate::locks::mailbox::Ticket;
 use crate::shared::Budgets;
+use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 
 /// A daemon's lock table over a directory of its own.
 struct Table {
@@ -904,4 +905,21 @@ fn a_kicked_session_is_granted_nothing_after_the_reply() {
         assert!(read.len() == 2 && read[0].contains(r#""event":"revoke""#), "{read:?}");
         assert!(read[1].contains(r#""error":"closing""#), "{read:?}");
     }
+}
+
+/// More sessions share a lock than the reply to its kick lists.
+#[test]
+fn a_kick_leaves_unlisted_sessions_to_the_main_thread() {
+    let table = Table::new();
+    table.follow("[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\", \"kick\"]\n");
+    let mut holders: Vec<_> = (0..LIST_SESSIONS_MAX + 3).map(|_| table.session()).collect();
+    for holder in &mut holders {
+        holder.ask(r#"{"op":"acquire","lock":"a","mode":"shared"}"#);
+    }
+    let kicked = table.session().ask(r#"{"op":"kick","lock":"a","reason":"x"}"#);
+    for holder in &holders {
+        assert_eq!(kicked[0].contains(&format!("\"{}\"", holder.0.id)), !holder.0.mailbox.is_empty());
+    }
+    table.timers.block_on(table.shared.locks.effects_done());
+    assert!(holders.iter_mut().all(|holder| holder.read()[0].contains(r#""event":"revoke""#)));
 }
