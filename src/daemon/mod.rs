@@ -324,8 +324,8 @@ impl Daemon {
         if let Ok(id) = shared.locks.storage.files.shared_id() {
             shared.locks.storage.shared_id.set(id).expect("the daemon starts only once");
         }
-        if let Some(left) = left {
-            hand_over::take_over(&shared, &threads, left);
+        if let Some((store, left)) = store.as_ref().zip(left) {
+            notifier.while_starting(|| hand_over::take_over(&shared, &threads, store, left));
             // The previous process may have had other rules and settings.
             shared.locks.enforce_hosts();
             shared.locks.identities_changed();

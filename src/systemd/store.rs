@@ -29,6 +29,7 @@ use rustix::net::{
 use super::notify::Notifier;
 use crate::base::clock::millis;
 use crate::base::sync::locked;
+use distrilock_keeper::set_peeks_advance;
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.
 pub(crate) const NAME: &str = "store";
@@ -63,6 +64,8 @@ pub(crate) struct Store {
 
 fn pair(stored: Vec<(String, OwnedFd)>) -> Option<[OwnedFd; 2]> {
     let ends: Vec<OwnedFd> = stored.into_iter().filter(|(name, _)| name == NAME).map(|(_, end)| end).collect();
+    // A process may have died in `copy`. What is no socket fails when it is read.
+    ends.iter().for_each(|end| _ = set_peeks_advance(end.as_fd(), false));
     ends.try_into().ok()
 }
 
@@ -211,7 +214,7 @@ impl Store {
     /// # Errors
     /// If the system refuses.
     pub(crate) fn hang_up(&self, free_at_ms: u64) -> io::Result<()> {
-        let Some(end) = self.ends.iter().find(|end| matches!(peek(end), Ok(Some(_)))) else { return Ok(()) };
+        let Some(end) = self.filled_end() else { return Ok(()) };
         let _ = set_socket_send_buffer_size(end, QUEUE_BYTES);
         send(end, &[UNTIL, &free_at_ms.to_le_bytes()].concat(), &[])?;
         // Lock files stay where they are: those that this process may not open would be closed.
@@ -235,48 +238,37 @@ impl Store {
         }
     }
 
-    /// Takes what the previous process left, if anything. The queue is empty afterwards, even if
-    /// this fails.
+    /// Returns copies of the sockets and lock files that the previous process left. They stay in
+    /// the store until [`Self::clear`], so a process that dies before that frees no lock.
     ///
     /// # Errors
-    /// If it is incomplete.
-    pub(crate) fn take(&self) -> Result<Option<Vec<OwnedFd>>, StoreError> {
-        let mut messages = Vec::new();
-        let mut failed = None;
-        for end in &self.ends {
-            loop {
-                match receive(end, RecvFlags::empty()) {
-                    Ok(Received { word, descriptors, whole: true }) => messages.push((word, descriptors)),
-                    // Continues: descriptors that stay in the queue stay open and locked.
-                    Ok(_) => failed = Some(StoreError::Descriptors),
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(error) => {
-                        failed = Some(error.into());
-                        break;
-                    }
-                }
-            }
+    /// If they are incomplete.
+    pub(crate) fn copy(&self) -> Result<Vec<OwnedFd>, StoreError> {
+        let end = self.filled_end().ok_or(StoreError::Cut)?;
+        set_peeks_advance(end.as_fd(), true).map_err(io::Error::from)?;
+        let copies = copy_all(end);
+        // The option outlives this process, and earlier releases do not reset it.
+        set_peeks_advance(end.as_fd(), false).map_err(io::Error::from)?;
+        copies
+    }
+
+    fn filled_end(&self) -> Option<&OwnedFd> {
+        self.ends.iter().find(|end| matches!(peek(end), Ok(Some(_))))
+    }
+}
+
+/// Peeks at one message after the other.
+fn copy_all(end: &OwnedFd) -> Result<Vec<OwnedFd>, StoreError> {
+    peek(end)?.and_then(Received::into_memory).ok_or(StoreError::Cut)?;
+    let mut copies = Vec::new();
+    loop {
+        let Received { word, descriptors, whole } = peek(end)?.ok_or(StoreError::Cut)?;
+        match &word[..] {
+            _ if !whole => return Err(StoreError::Descriptors),
+            MORE => copies.extend(descriptors),
+            END if peek(end)?.is_none() => return Ok(copies),
+            _ => return Err(StoreError::Cut),
         }
-        if let Some(fault) = failed {
-            return Err(fault);
-        }
-        let mut messages = messages.into_iter();
-        let Some((word, begun)) = messages.next() else { return Ok(None) };
-        if word != BEGIN || begun.is_empty() {
-            return Err(StoreError::Cut);
-        }
-        let (mut descriptors, mut ended) = (Vec::new(), false);
-        for (word, some) in messages {
-            if ended || (word != MORE && word != END) {
-                return Err(StoreError::Cut);
-            }
-            ended = word == END;
-            descriptors.extend(some);
-        }
-        if !ended {
-            return Err(StoreError::Cut);
-        }
-        Ok(Some(descriptors))
     }
 }
 
@@ -359,13 +351,13 @@ mod tests {
         Store::with([one, other])
     }
 
-    /// Bytes and descriptors arrive once and in order, over several messages, and the pair can be
-    /// used again.
+    /// Bytes and descriptors arrive in order, over several messages. They stay until the store is
+    /// cleared, and the pair can be used again.
     #[test]
     fn left_and_taken() {
         let store = store();
         for round in 0..3 {
-            assert!(store.take().unwrap().is_none());
+            assert_eq!(store.look().unwrap(), Contents::Nothing);
             let files: Vec<File> = (0..600).map(|_| tempfile::tempfile().unwrap()).collect();
             for (n, mut file) in files.iter().enumerate() {
                 write!(file, "{n}").unwrap();
@@ -374,8 +366,10 @@ mod tests {
             store.leave(&bytes, &[], &files.into_iter().map(OwnedFd::from).collect::<Vec<_>>(), None).unwrap();
             assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
             assert_eq!([store.note_start(), store.note_start()], [false, true]);
+            assert_eq!(store.copy().unwrap().len(), 600);
             assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
-            let left = store.take().unwrap().unwrap();
+            let left = store.copy().unwrap();
+            store.clear();
             let text = |descriptor: OwnedFd| {
                 let (mut file, mut text) = (File::from(descriptor), String::new());
                 file.rewind().unwrap();
@@ -400,12 +394,26 @@ mod tests {
         store.send(MORE, &[listener.as_fd()]).unwrap();
         drop(listener);
         UnixStream::connect(&path).expect("the queue keeps it open");
-        assert!(matches!(store.take(), Err(StoreError::Cut)));
+        assert!(matches!(store.copy(), Err(StoreError::Cut)));
+        UnixStream::connect(&path).expect("a failed copy closes nothing");
+        store.clear();
         UnixStream::connect(&path).expect_err("it is closed");
-        assert!(store.take().unwrap().is_none());
+        assert_eq!(store.look().unwrap(), Contents::Nothing);
         store.leave(b"x", &[], &[], None).unwrap();
         assert!(matches!(store.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
-        assert!(store.take().unwrap().is_some());
+        assert!(store.copy().is_ok());
+    }
+
+    /// A process dies after it has peeked past the first message.
+    #[test]
+    fn the_next_process_peeks_from_the_front() {
+        let store = store();
+        store.leave(b"x", &[], &[tempfile::tempfile().unwrap().into()], None).unwrap();
+        set_peeks_advance(store.ends[1].as_fd(), true).unwrap();
+        peek(&store.ends[1]).unwrap();
+        let next = Store::of(store.ends.map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
+        assert!(matches!(next.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
+        assert_eq!(next.copy().unwrap().len(), 1);
     }
 
     /// After hanging up, clients have seen the end of their connections, and everything else stays

@@ -14,6 +14,8 @@ use rustix::process::{Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::delays::{has_ended, keeper_of_process};
+
 fn connect(manager: &Manager) -> V1 {
     V1::connect(&manager.address())
 }
@@ -124,6 +126,41 @@ fn a_restart_that_is_fixed_in_time() {
     });
     holder.release("nightly");
     manager.stop();
+}
+
+/// The next process has opened what was left, and is killed while it waits for the storage, with
+/// or without its keeper. The lock stays held, and the process after that continues the session.
+#[test]
+fn a_kill_during_the_take_over_frees_no_lock() {
+    for kills_keeper in [false, true] {
+        let mut manager = Manager::start_with(&["tcp"], vec!["--dead-after=1h".to_owned()]);
+        let mut holder = connect(&manager);
+        holder.acquire("nightly");
+        manager.leave();
+        // A start waits for a writer of the settings.
+        let settings = manager.locks().join(".distrilock/settings");
+        fs::write(&settings, "half").unwrap();
+        let writer = File::options().write(true).open(&settings).unwrap();
+        assert!(lock_file(&writer, F_WRLCK));
+        let mut child = manager.spawn("");
+        eventually("it has the lock file", || {
+            let open = fs::read_dir(format!("/proc/{}/fd", child.id())).unwrap().flatten();
+            open.flat_map(|entry| fs::read_link(entry.path())).any(|path| path.ends_with("nightly.lck"))
+        });
+        let keeper = keeper_of_process(child.id());
+        if kills_keeper {
+            kill(keeper, Signal::SIGKILL).unwrap();
+        }
+        child.kill().and_then(|()| child.wait()).unwrap();
+        eventually("the keeper ends", || has_ended(keeper));
+        assert!(!is_free(&manager, "nightly"));
+        fs::remove_file(settings).unwrap();
+        manager.run("");
+        assert_eq!(holder.request(json!({"op": "verify", "lock": "nightly"}))["ok"], true);
+        holder.release("nightly");
+        eventually("the lock is free", || is_free(&manager, "nightly"));
+        manager.stop();
+    }
 }
 
 /// A process starts just after one that could not has ended the sessions: it does not cut their

@@ -6,6 +6,8 @@
 //! no system call. The keeper sleeps until the daemon is gone, and then gets the tagged
 //! descriptors. This crate does not know what a tag means, and has all unsafe code of the daemon.
 
+mod peek;
+
 use std::fs;
 use std::num::NonZeroUsize;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -20,6 +22,8 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, setpgid};
+
+pub use peek::set_peeks_advance;
 
 /// The most descriptors that can have a tag. Only pages with tags take memory.
 const DESCRIPTORS_MAX: usize = 1 << 24;

@@ -1,7 +1,8 @@
 //! The hand-over: sessions and locks go to the next process of the daemon, and clients notice only
 //! a short pause (docs/internals/decisions/0016). First every connection's task stops between two
 //! messages, then the engine comes to rest, then everything goes into the [`Store`]. The next
-//! process takes it out before it accepts connections.
+//! process copies it before it accepts connections, and empties the store only when its keeper and
+//! the roster know the holders.
 
 mod downgrade;
 mod give_up;
@@ -18,6 +19,7 @@ use tokio::time::timeout;
 use super::STORAGE_REST;
 use crate::base::clock::{millis, now_ms};
 use crate::base::host::{descriptors_max, open_descriptors};
+use crate::base::omit::is_omitted;
 use crate::locks::Source;
 use crate::server::{Frozen, HandedConnection, SessionThreads, resume};
 use crate::shared::Shared;
@@ -221,7 +223,7 @@ pub(super) struct Taken {
     epoch: Option<u64>,
 }
 
-/// Takes what the previous process left, if anything. If this process cannot continue it, the
+/// Opens what the previous process left, if anything. If this process cannot continue it, the
 /// sessions end, and this returns when their holders have had their time to stop.
 pub(super) fn take(shared: &Shared, store: &Store, directory_id: FileId) -> Option<Taken> {
     read(shared, store, directory_id)
@@ -250,16 +252,15 @@ fn check<'a>(shared: &Shared, bytes: &'a [u8], directory_id: FileId) -> Result<(
     Ok((state, tail))
 }
 
-/// Whether this process may open so many more descriptors. The kernel closes those that a receiver
-/// has no room for (unix(7)), which would free their locks.
+/// Whether this process may open so many more descriptors. If it tried, its other threads would
+/// run out of them.
 fn has_room_for(count: usize) -> bool {
     let limit = descriptors_max().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     // The memory file and the board come as well.
     open_descriptors().unwrap_or(0) + count + 2 <= limit
 }
 
-/// Reads what was left, and takes over what is known of the file server. As much as possible is
-/// checked while it is still in the store.
+/// Reads what was left, and takes over what is known of the file server. The store keeps it all.
 fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<Taken>, UnusableError> {
     let bytes = match store.look().map_err(StoreError::from)? {
         Contents::Nothing => return Ok(None),
@@ -277,7 +278,10 @@ fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<T
     if !has_room_for(count) {
         return Err(StoreError::Descriptors.into());
     }
-    let descriptors = store.take()?.unwrap_or_default();
+    let descriptors = store.copy()?;
+    if is_omitted("take-over") {
+        store.clear();
+    }
     board.inspect(|board| shared.locks.storage.files.remove_board(board));
     if descriptors.len() != count {
         return Err(UnusableError::Count);
@@ -302,7 +306,7 @@ fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<T
 }
 
 /// Continues the sessions and locks where the previous process has stopped.
-pub(super) fn take_over(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, taken: Taken) {
+pub(super) fn take_over(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, store: &Store, taken: Taken) {
     let Taken { connections, bytes, locks, next_session, epoch } = taken;
     let mut bytes = &bytes[..];
     let revive = |(mut connection, socket): (HandedConnection, OwnedFd)| {
@@ -310,6 +314,10 @@ pub(super) fn take_over(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, tak
         connection.revive(shared, mailbox, socket, &mut bytes)
     };
     let frozen: Vec<Frozen> = connections.into_iter().map(revive).collect();
+    // The roster reports a failure, or is joined again.
+    let _ = shared.locks.storage.files.write_roster_delay();
+    // The keeper and the roster now protect the holders, and no lock or socket has been used yet.
+    store.clear();
     shared.locks.mailboxes.number_from(next_session);
     let held: Vec<LockName> = locks.iter().filter(|lock| lock.locked.is_some()).map(|it| it.name.clone()).collect();
     let (sessions, locked) = (frozen.len(), held.len());

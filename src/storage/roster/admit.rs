@@ -113,7 +113,7 @@ impl Files {
 
     /// Writes the delay that this daemon's holders need, if it has risen.
     #[inline]
-    pub(in crate::storage) fn write_roster_delay(&self) -> io::Result<()> {
+    pub(crate) fn write_roster_delay(&self) -> io::Result<()> {
         let roster = &self.roster;
         let has_risen = roster.delay_ms.load(Ordering::SeqCst) > roster.written_delay_ms.load(Ordering::SeqCst);
         if has_risen && roster.is_used() { self.write_registration(None) } else { Ok(()) }

@@ -96,12 +96,16 @@ fn next_event(session: &mut V1, event: &str) -> Value {
 }
 
 pub(crate) fn keeper_of(daemon: &Daemon) -> Pid {
-    let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", daemon.pid())).expect("it lives");
+    keeper_of_process(daemon.pid())
+}
+
+pub(crate) fn keeper_of_process(pid: impl std::fmt::Display) -> Pid {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).expect("it lives");
     Pid::from_raw(children.trim().parse().expect("the daemon has one child"))
 }
 
 /// Whether a process has ended, even if nobody has waited for it.
-fn has_ended(process: Pid) -> bool {
+pub(crate) fn has_ended(process: Pid) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat")).map_or(true, |stat| stat.contains(") Z "))
 }
 

@@ -22,6 +22,8 @@ pub struct Socket {
     is_hung_up: Cell<bool>,
     path: RefCell<Option<PathBuf>>,
     peer_uid: Cell<u32>,
+    /// The message that the next peek returns, if peeks advance.
+    peek_index: Cell<Option<usize>>,
     changed: WaitQueue,
 }
 
@@ -124,19 +126,27 @@ pub fn send(fd: Fd, bytes: &[u8], rights: &[Fd]) -> Result<usize> {
 pub fn receive_message(fd: Fd, into: &mut [u8], peeks: bool) -> Result<(usize, Vec<Fd>)> {
     let socket = socket(fd)?;
     let mut messages = socket.messages.borrow_mut();
-    let Some((bytes, objects)) = messages.front_mut() else {
+    let index = socket.peek_index.get().filter(|_| peeks).unwrap_or(0);
+    let Some((bytes, objects)) = messages.get_mut(index) else {
         return if socket.is_hung_up.get() { Ok((0, Vec::new())) } else { Err(Errno::EAGAIN) };
     };
     let count = bytes.len().min(into.len());
     into[..count].copy_from_slice(&bytes[..count]);
     let rights = objects.iter().cloned().map(descriptor::open).collect();
-    if !peeks {
+    if peeks {
+        socket.peek_index.update(|index| index.map(|index| index + 1));
+    } else {
         bytes.drain(..count);
         if bytes.is_empty() {
             messages.pop_front();
         }
     }
     Ok((count, rights))
+}
+
+/// SO_PEEK_OFF of socket(7), 0 or -1, for peeks at whole messages.
+pub fn set_peeks_advance(fd: Fd, advances: bool) -> Result<()> {
+    socket(fd).map(|socket| socket.peek_index.set(advances.then_some(0)))
 }
 
 /// recv(2): as much of the stream as fits.

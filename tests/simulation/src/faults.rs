@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use kernel::host::LEASE_US;
 use kernel::libc::{SIGTERM, SIGUSR2};
 use kernel::process::{self, Pid};
-use kernel::random::{pick, within};
+use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND, now_us, sleep};
 
 use crate::cluster::{DEAD_AFTER_US, Node};
@@ -23,10 +23,24 @@ pub(crate) fn calls_may_have_failed_since(nodes: &[Node], since_us: u64) -> bool
         .with_borrow(|all| all.iter().any(|(node, until_us)| nodes.contains(node) && *until_us > since_us))
 }
 
-/// Injects one fault after a while, and returns when it is over.
+/// Injects a fault after a while, and returns when it is over. A hand-over is so short that a
+/// second fault has to be aimed at it: at the old process, or at the start of the next.
 pub(crate) fn inject() {
     sleep(within(0..8 * SECOND));
     let (node, fault) = (Node::any(), pick(&plan().faults));
+    let old = node.daemon();
+    inject_at(node, fault);
+    if fault == Fault::HandOver && one_in(2) {
+        let until_us = now_us() + pick(&[0, SECOND, SECOND]);
+        while node.daemon() == old && now_us() < until_us {
+            sleep(MS);
+        }
+        sleep(within(0..pick(&[2 * MS, 15 * MS, 60 * MS])));
+        inject_at(node, pick(&plan().faults));
+    }
+}
+
+fn inject_at(node: Node, fault: Fault) {
     let lasts_us = match fault {
         Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver => 0,
         Fault::Outage if plan().is_nfs => within(0..pick(&[3 * SECOND, 2 * LEASE_US])),

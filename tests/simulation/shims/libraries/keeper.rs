@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kernel::process::Pid;
 use kernel::thread::pid;
-use sim_std::os::fd::{OwnedFd, RawFd};
+use sim_std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 thread_local! {
     /// By process and descriptor.
@@ -22,6 +22,10 @@ pub fn tags() -> impl Iterator<Item = (RawFd, u32)> {
 
 fn tags_of(daemon: Pid) -> BTreeMap<RawFd, u32> {
     TAGS.with_borrow(|tags| tags.get(&daemon.0).cloned().unwrap_or_default())
+}
+
+pub fn set_peeks_advance(socket: BorrowedFd<'_>, advances: bool) -> nix::Result<()> {
+    kernel::socket::set_peeks_advance(socket.as_raw_fd(), advances)
 }
 
 #[derive(Debug)]
