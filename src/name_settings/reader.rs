@@ -51,8 +51,9 @@ impl Reader {
         let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
             Ok(()) => self.known_ms = Some(begun_ms),
-            // Calls on lock files fail as well then, and say why.
-            Err(_) if !files.is_searchable() => {}
+            // Calls on lock files fail as well then, and say why. They may work again before the
+            // next round, so the pauses have to be known.
+            Err(_) if self.known_ms.is_some() && !files.is_searchable() => {}
             Err(_) if self.known_ms.is_some_and(|known_ms| begun_ms - known_ms < SETTINGS_FAULT_AFTER_MS) => {}
             Err(error) => {
                 let path = files.settings().path(0);

@@ -923,3 +923,22 @@ fn a_kick_leaves_unlisted_sessions_to_the_main_thread() {
     table.timers.block_on(table.shared.locks.effects_done());
     assert!(holders.iter_mut().all(|holder| holder.read()[0].contains(r#""event":"revoke""#)));
 }
+
+/// The lock directory fails when the settings are first read, and works at the first request.
+#[test]
+fn nothing_is_granted_before_the_settings_were_read() {
+    let table = Table::new();
+    let directory = table.shared.locks.storage.files.directory();
+    let aside = directory.with_extension("aside");
+    std::fs::rename(directory, &aside).unwrap();
+    // A link to itself stops root, too.
+    std::os::unix::fs::symlink(directory, directory).unwrap();
+    table.shared.settings_store.read();
+    std::fs::remove_file(directory).unwrap();
+    std::fs::rename(&aside, directory).unwrap();
+    let acquire = || table.session().ask(r#"{"op":"acquire","lock":"a"}"#).concat();
+    let refusal = acquire();
+    assert!(refusal.contains(r#""error":"storage""#) && refusal.contains("any lock may be paused"), "{refusal}");
+    table.shared.settings_store.read();
+    assert_eq!(acquire(), r#"{"ok":true,"lock":"a"}"#);
+}
