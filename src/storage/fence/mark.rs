@@ -289,7 +289,15 @@ impl Mark {
         if used.is_some() {
             return Err(Cause::MarkMissing.into());
         }
-        self.start()?;
+        self.create()
+    }
+
+    /// Creates the file of a mark that was not found, unless fences were granted.
+    fn create(&self) -> Result<SharedFile, MarkFailure> {
+        if let Err(failure) = self.start() {
+            // Another daemon may have created it and granted the first fence meanwhile.
+            return if_exists(self.dir.open(FENCE_MARK)).map_err(failed(Operation::Open))?.ok_or(failure);
+        }
         Ok(self.dir.create_file(FENCE_MARK).map_err(failed(Operation::Create))?.0)
     }
 
@@ -459,6 +467,15 @@ mod tests {
         assert_eq!(refused(&directory.mark(), None), Cause::ForeignMark);
     }
 
+    /// Another daemon grants the first fence after this one has found no mark.
+    #[test]
+    fn a_mark_that_has_just_been_created_is_not_missing() {
+        let directory = Directory::new();
+        assert_eq!(directory.mark().next(None, LOCK_FILE), Ok(1));
+        let file = directory.mark().create().map_err(|failure| failure.cause).unwrap();
+        assert_eq!(read_copy(&file, SECOND_COPY).unwrap(), Some(1));
+    }
+
     /// At the highest numbers fences are refused, and nothing is written.
     #[test]
     fn the_end_of_the_numbers() {
@@ -586,6 +603,7 @@ mod tests {
         let begun = std::time::Instant::now();
         let fences = together(None);
         assert!(fences.iter().all(|fence| fence.as_ref().is_err_and(|fault| fault.cause == Cause::MarkBusy)));
+        assert!(begun.elapsed() > Duration::from_millis(MARK_WAIT_MS_MAX / 2), "they did not wait");
         let alone = THREADS * MARK_WAIT_MS_MAX;
         assert!(begun.elapsed() < Duration::from_millis(alone), "each waited by itself: {:?}", begun.elapsed());
         drop(file);
