@@ -254,6 +254,12 @@ impl Arena {
         let linger = configuration.linger;
         let witness = Witness::default();
         let daemons = [0, 1].map(|side| start(directory.path(), linger, &witness, side, 1));
+        if env::var_os(BESIDE).is_some() && matches!(configuration.kind, Kind::Fences | Kind::SlotFences) {
+            // Daemons up to 0.5.0 can take the fence mark for lost while another one creates it.
+            let reply =
+                V1::connect(&daemons[0].tcp()).request(json!({"op": "acquire", "lock": "name0", "fence": true}));
+            assert_eq!(reply["fence"], 1, "{reply}");
+        }
         Self { name: configuration.name(), directory, linger, witness, daemons, starts: [1, 1] }
     }
 
@@ -647,6 +653,21 @@ impl Fighter {
         }
     }
 
+    /// A try gives up on its fence if the other daemon takes long to write one, as on a busy disk
+    /// (protocol.md, chapter 7). The same request must then be granted if it waits.
+    fn acquire(&self, session: &mut V1, mut request: Value) -> io::Result<Value> {
+        let mut reply = session.try_request(request.clone())?;
+        let message = reply["message"].as_str().unwrap_or_default();
+        let is_fence_busy = message.contains("/.distrilock/fence: device or resource busy")
+            || message.starts_with("wait for the fence of ");
+        if is_fence_busy && reply["error"] == "storage" && request["fence"] == true && request["wait_ms"] == 0 {
+            request["wait_ms"] = (PATIENCE.as_secs() * 1000 / 2).into();
+            reply = session.try_request(request)?;
+            assert!(reply["fence"].is_u64(), "{self:?} has waited for its fence: {reply}");
+        }
+        Ok(reply)
+    }
+
     fn rounds(&self, session: &mut V1, judge: &mut impl Judge, claim: &Claim, dice: &mut Dice) -> io::Result<()> {
         while !judge.stopped() {
             let wait_ms = [0, 0, 5, 200][usize::try_from(dice.below(4)).expect("it is small")];
@@ -654,7 +675,7 @@ impl Fighter {
             self.want(&mut request, dice);
             let slots = request["slots"].is_u64();
             let is_new = request["priority"].is_u64();
-            let reply = session.try_request(request)?;
+            let reply = self.acquire(session, request)?;
             // A holder that was replaced needs a new session.
             if self.kind == Kind::Queue && (reply["error"] == "replaced" || reply["error"] == "closing") {
                 return Ok(());
