@@ -27,10 +27,10 @@ def _timing(stage: Stage) -> Message:
     return timings[0]
 
 
-def _stays_open(stage: Stage) -> None:
+def _stays_open(stage: Stage, seconds: float = QUIET) -> None:
     """The program has not released its lock, so the client neither does that nor closes."""
     try:
-        while request := stage.peer.request(QUIET):
+        while request := stage.peer.request(seconds):
             assert request["op"] in ("ping", "stopping"), f"the program still works, and the client sends {request}"
     except TimeoutError:
         return
@@ -152,6 +152,19 @@ def no_close_beyond_the_stop_time(stage: Stage) -> None:
     stage.peer.end(_timing(stage)["stop_ms"] / 1000 + LATE, but="bye")
 
 
+def no_close_within_the_time_of_a_kick(stage: Stage) -> None:
+    """A kick gives the program more than its stop time, and then the daemon dies. The keeper would
+    take the client's close for the end of the work, so the client waits for the longer time."""
+    stage.hold(lock_delay_ms=DELAY_MS, directory="nfs4", stop_ms=200, valid_ms_min=4000)
+    stage.peer.say({"event": "revoke", "after_ms": 600_000, "reason": "maintenance", "by": "root"}, LOST)
+    stage.peer.yes(stage.peer.expect("stopping", LATE))
+    stage.client.lost(LATE)
+    stage.peer.stream.shutdown(socket.SHUT_WR)
+    _stays_open(stage, _timing(stage)["stop_ms"] / 1000 + QUIET)
+    stage.client.do("release", "lost")
+    stage.peer.end(LATE, but="bye")
+
+
 def no_close_after_nonsense(stage: Stage) -> None:
     """The daemon sends nonsense. The connection stays until the program has stopped."""
     stage.hold(lock_delay_ms=DELAY_MS)
@@ -192,6 +205,7 @@ def bye_at_the_end_of_the_program(stage: Stage) -> None:
 
 SCENARIOS = [
     no_close_beyond_the_stop_time,
+    no_close_within_the_time_of_a_kick,
     bye_after_the_deadline,
     timing_is_sent,
     timing_names_both_ends,

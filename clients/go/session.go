@@ -27,7 +27,7 @@ type session struct {
 	earliest  instant // no lock expires by its storage before this
 	nextPing  instant
 	pinging   bool
-	stoppedBy instant // until then, the program may be stopping its work after the end
+	stoppedBy instant // until then, the program may be stopping its work after a revocation or the end
 	owesBye   bool    // the session has ended with locks that the daemon may still keep
 
 	pausedAt, resumedAt instant // the last time during which the process did not run
@@ -167,7 +167,7 @@ func (s *session) end(why error, timeLeft time.Duration) {
 	if s.ended != nil {
 		return
 	}
-	s.stoppedBy = s.now + s.timing.stopWithin
+	s.stoppedBy = maxOf(s.stoppedBy, s.now+s.timing.stopWithin)
 	s.owesBye = s.timing.lockDelay && len(s.names) > 0 && s.closed == nil
 	if s.ended = s.closed; s.ended == nil {
 		s.ended = s.disconnected(why)
@@ -306,6 +306,7 @@ func (s *session) revoke(m *message) {
 	if s.now-s.resumedAt < pauseMin { // The event may have lain unread during the pause.
 		left = maxOf(left-(s.resumedAt-s.pausedAt), 0)
 	}
+	s.stoppedBy = s.now + left
 	s.revoked = &LostError{
 		Server: s.server, Reason: fmt.Sprintf("revoked by %s: %s", m.text("by"), m.text("reason")),
 		TimeLeft: left, Revoked: true, Replaced: member[bool](m, "replaced"), By: m.text("by"),

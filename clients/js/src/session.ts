@@ -223,7 +223,8 @@ export class Session {
   end(why: string, timeLeft = 0): void {
     if (this.ended) return;
     this.ended = this.#disconnected(why);
-    this.#stoppedBy = Math.max(this.#now, this.present) + this.timing.stopWithin;
+    // A revocation may have promised the program more than its stop time.
+    this.#stoppedBy = Math.max(this.#stoppedBy, Math.max(this.#now, this.present) + this.timing.stopWithin);
     // A loss that the program has not seen yet must not promise more time than the end leaves.
     for (const { lost } of this.losses) {
       if (!lost || lost.timeLeftMs <= timeLeft) continue;
@@ -534,6 +535,7 @@ export class Session {
 
   #revoke(message: Message): void {
     const after = this.#left(unsigned(message.after_ms ?? 0, "after_ms"), this.#now);
+    this.#stoppedBy = Math.max(this.#now, this.present) + after;
     const by = printable(message.by, "the daemon");
     const text =
       `${this.server}: the locks of this client are revoked by ${by}: ${printable(message.reason, "no reason is given")}; ` +

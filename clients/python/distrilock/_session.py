@@ -161,6 +161,8 @@ class Session:
         self.ended: Optional[DisconnectedError] = None
         #: Until when the program may be stopping its work, once the session has ended.
         self._stopped_by = -math.inf
+        #: Until when a revocation has promised the program its locks.
+        self._promised_until = -math.inf
         #: The daemon has been told this client's times, and so has a lock delay for it.
         self._has_lock_delay = False
         #: The session has ended with locks that the daemon may still keep.
@@ -318,7 +320,7 @@ class Session:
         if not self.ended or not self.held or self._is_closed:
             return 0.0
         if self._stopped_by == -math.inf:
-            self._stopped_by = now + self.timing.stop_within
+            self._stopped_by = max(now + self.timing.stop_within, self._promised_until)
         return max(self._stopped_by - now, 0.0)
 
     def final_bye(self, has_exited: bool = False) -> bytes:
@@ -681,6 +683,7 @@ class Session:
         after a while, so nothing new begins."""
         after = unsigned(message.get("after_ms", 0), "after_ms") / 1000
         after = max(after - self.unread_for, 0.0)
+        self._promised_until = now + after
         who = printable(str(message["by"])) if message.get("by") else None
         by = f" by {who}" if who else ""
         reason = printable(str(message.get("reason") or "no reason is given"))

@@ -34,9 +34,9 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
 }
 
 /// The keeper of a daemon that has died waits for this end of the connection. A program that never
-/// releases its lost locks does not keep it waiting beyond the stop time.
+/// releases its lost locks does not keep it waiting beyond its time to stop.
 async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
-    let over = BootTime::now() + shared.with(|session, _| session.stop_within());
+    let over = shared.with(|session, _| session.closes_at(BootTime::now()));
     while shared.with(|session, _| session.is_waited_for()) {
         tokio::select! {
             () = shared.wake.notified() => {}

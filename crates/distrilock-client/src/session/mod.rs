@@ -135,6 +135,8 @@ struct Revocation {
     stop_by: BootTime,
     /// When it can be over at the earliest: the daemon sent the word after its last reply.
     stop_by_min: BootTime,
+    /// Until when the program was told that it keeps its locks, which may be beyond its stop time.
+    promised_until: BootTime,
 }
 
 /// Why an acquire cannot start now.
@@ -224,6 +226,16 @@ impl ClientSession {
     /// Whether the daemon has ended its side, and waits for the client's end to free the locks.
     pub(crate) fn is_waited_for(&self) -> bool {
         matches!(self.lock_delay, LockDelay::Asked) && self.ended == Some(DisconnectedError::Closed) && !self.is_over()
+    }
+
+    /// When to close a connection that has ended just `now`, if the program keeps its locks. That
+    /// frees them, so it must not be within the time that a revocation has promised.
+    pub(crate) fn closes_at(&self, now: BootTime) -> BootTime {
+        let stopped_by = now + self.stop_within();
+        match &self.revoked {
+            Some(revoked) => stopped_by.max(revoked.promised_until),
+            None => stopped_by,
+        }
     }
 
     /// What to send before the connection is closed, once the session is over. Without it, a daemon

@@ -95,7 +95,7 @@ impl ClientSession {
             self.send(now, &RequestObject::from(&Op::Stopping), Kind::Notice);
         }
         let stop_by_min = before.map_or(stop_by, |before| before.stop_by_min).min(self.proof + after);
-        self.revoked = Some(Revocation { lost, stop_by, stop_by_min });
+        self.revoked = Some(Revocation { lost, stop_by, stop_by_min, promised_until: now + after });
     }
 
     /// What the program watches has changed.
