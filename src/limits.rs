@@ -422,8 +422,8 @@ pub(crate) const PEERS_MAX: usize = QUEUE_PAGES_MAX;
 /// Entries of `.distrilock/` that are looked at: anyone who can write the directory can fill it.
 pub(crate) const FOLDER_ENTRIES_MAX: usize = 16_384;
 
-/// Locks of a dead daemon of which others show why they are closed: a quarter of a MiB of names.
-pub(crate) const KEPT_NAMES_MAX: usize = 1024;
+/// How many names are read from a keeper's file, whatever it says: sixteen times [`LOCKS_MAX`].
+pub(crate) const KEPT_NAMES_MAX: usize = 1 << 22;
 
 /// How long the holders of a killed daemon are waited for if its keeper file does not say, in
 /// milliseconds: the default of `--dead-after`, within which every client stops.

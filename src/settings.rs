@@ -12,6 +12,7 @@ use clap::{Arg, ArgAction, CommandFactory, Parser, ValueEnum};
 
 use crate::base::clock::millis;
 use crate::base::human_values::{self, HumanValueError};
+use crate::base::omit::is_omitted;
 use crate::base::origin::Origins;
 use crate::limits;
 use distrilock_client::names;
@@ -121,8 +122,8 @@ pub struct Settings {
     pub dead_after: Duration,
 
     /// The longest time for which a lock stays closed while its holder may still be stopping, after
-    /// a stop or a crash of the daemon, or a broken connection; 0: not at all. Default: that of
-    /// --dead-after
+    /// a stop or a crash of the daemon, or a broken connection; 0: not at all. Default:
+    /// --dead-after of the holder's daemon
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub lock_delay: Option<Duration>,
 
@@ -334,11 +335,23 @@ impl std::fmt::Display for Address {
 }
 
 impl Settings {
-    /// The longest lock delay, in milliseconds. The protocol makes every client stop within
-    /// `--dead-after` of its last request, so that is enough for all of them.
+    /// The longest lock delay that this daemon promises, in milliseconds. The protocol makes its
+    /// clients stop within `--dead-after` of their last request, so that is enough for all of them.
     #[must_use]
     pub fn lock_delay_ms(&self) -> u64 {
         millis(self.lock_delay.unwrap_or(self.dead_after))
+    }
+
+    /// How long this daemon waits at most for holders that another daemon or an earlier process has
+    /// admitted, in milliseconds. Their times were fitted to another `--dead-after`, so only an
+    /// administrator's `--lock-delay` cuts them short.
+    #[must_use]
+    pub(crate) fn inherited_delay_ms_max(&self) -> u64 {
+        match self.lock_delay {
+            Some(limit) => millis(limit),
+            None if is_omitted("dead-after") => millis(self.dead_after),
+            None => u64::MAX,
+        }
     }
 
     /// The lock delay of a holder whose client has not said what it needs, when the daemon stops or

@@ -24,7 +24,8 @@ use crate::locks::Locks;
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::storage::daemon_dir;
-use crate::storage::keeper_file::{Crashed, KeptFile};
+use crate::storage::keeper_file::Crashed;
+use crate::storage::kept_file::{KeptFile, KeptLock};
 use crate::storage::leave_as_keeper;
 use crate::systemd::ids;
 use crate::telemetry::problem::{Problem, RecordedProblems};
@@ -121,7 +122,8 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// Lets other daemons wait for this one's holders if it is killed together with its keeper, and
 /// waits for those of such a daemon whose names are unknown.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
-    let (files, delay_max_ms) = (&shared.locks.storage.files, shared.settings.lock_delay_ms());
+    let files = &shared.locks.storage.files;
+    let delay_max_ms = shared.settings.inherited_delay_ms_max();
     files.join_roster(shared.settings.default_delay_ms(), delay_max_ms);
     let crashed = files.crashed();
     if let Some(crashed) = crashed.as_ref().filter(|crashed| crashed.unlisted_ms.min(delay_max_ms) > 0) {
@@ -174,7 +176,7 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
                 let _ = shutdown(descriptor.as_raw_fd(), Shutdown::Write);
                 holders.push(OrphanedHolder { socket: descriptor, until_ms: died_ms + u64::from(delay_ms), is_direct });
             }
-            Some(Kept::LockFile) => lock_files.push(descriptor),
+            Some(Kept::LockFile) => lock_files.push(KeptLock::new(descriptor)),
             Some(Kept::KeeperFile) => own_file = Some(descriptor),
             Some(Kept::Board) => boards.push(descriptor),
             Some(Kept::Roster { index }) => roster = Some((descriptor, index)),

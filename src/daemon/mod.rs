@@ -250,6 +250,14 @@ impl Stored {
     }
 }
 
+/// What is left when the daemon has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stopped {
+    WithoutHolders,
+    /// Some still have time to stop, so their locks must outlast this process.
+    WithHolders,
+}
+
 impl Signals {
     fn listen() -> io::Result<Self> {
         Ok(Self {
@@ -426,7 +434,12 @@ impl Daemon {
             (ending, _) => {
                 let signal = if let StopCause::Stop(signal) = ending { signal } else { "SIGUSR2" };
                 tokio::select! {
-                    () = self.stop(signal) => {}
+                    stopped = self.stop(signal) => {
+                        if stopped == Stopped::WithHolders {
+                            // As after a crash, the keeper and the roster protect them.
+                            return Ok(());
+                        }
+                    }
                     () = signals.stop() => {
                         tracing::warn!("ending at once on a second signal");
                         return Ok(());
@@ -476,15 +489,18 @@ impl Daemon {
         }
     }
 
-    /// Ends every session, and leaves the directory as clean as it was found.
-    async fn stop(&mut self, signal: &str) {
+    /// Ends every session, and leaves the directory as clean as it was found, unless a holder has
+    /// been promised more time than a stop may take.
+    async fn stop(&mut self, signal: &str) -> Stopped {
         tracing::info!(MESSAGE_ID = ids::DAEMON_STOPPING, "stopping on {signal}");
         self.shared.locks.drain();
         self.accepting.iter().for_each(JoinHandle::abort);
         // They are not looked for again at the end: by then the socket of a new daemon may have the
         // same inode number.
         self.made.clear();
-        self.end_sessions().await;
+        if self.end_sessions().await == Stopped::WithHolders {
+            return Stopped::WithHolders;
+        }
         lease_watch::let_holders_stop(&self.shared.locks, &self.notifier).await;
         self.end_tasks();
         let _ = timeout(STORAGE_REST, self.shared.locks.effects_done()).await;
@@ -498,11 +514,12 @@ impl Daemon {
         }
         // The session threads are writing the farewells; clients that read get them at once.
         tokio::time::sleep(Duration::from_millis(50)).await;
+        Stopped::WithoutHolders
     }
 
-    /// Revokes the holders and ends the other sessions, and waits until all have left. Each holder
-    /// has a time of its own, which the longest lock delay bounds.
-    async fn end_sessions(&self) {
+    /// Revokes the holders and ends the other sessions, and waits until all have left, for about
+    /// the longest lock delay. Only a kick or a previous process can have given a holder more time.
+    async fn end_sessions(&self) -> Stopped {
         let mailboxes = &self.shared.locks.mailboxes;
         mailboxes.stop_all();
         // A session releases its locks before it says farewell, which may take a while: twice that
@@ -510,7 +527,7 @@ impl Daemon {
         let seconds = (self.shared.settings.lock_delay_ms() + 2 * FAREWELL_MS_MAX).div_ceil(1000);
         for second in 0..seconds {
             if timeout(Duration::from_secs(1), mailboxes.emptied()).await.is_ok() {
-                return;
+                return Stopped::WithoutHolders;
             }
             if second == 0 {
                 tracing::info!(
@@ -520,7 +537,13 @@ impl Daemon {
             }
             self.notifier.still_stopping();
         }
+        if let Some(left_ms) = mailboxes.longest_delay_left_ms() {
+            let seconds = left_ms.div_ceil(1000);
+            tracing::warn!("a holder has been promised {seconds} s more; the process lock-keeper waits for it");
+            return Stopped::WithHolders;
+        }
         tracing::warn!("{} sessions did not end in time; the kernel frees their locks now", mailboxes.count());
+        Stopped::WithoutHolders
     }
 }
 

@@ -470,6 +470,22 @@ impl Mailboxes {
         self.find(session)?.facts.timing()
     }
 
+    /// For how many more milliseconds a revoked holder may keep its locks, if one may.
+    pub(crate) fn longest_delay_left_ms(&self) -> Option<u64> {
+        let mut until_ms = 0;
+        for shard in &self.shards {
+            let mailboxes: Vec<_> = locked(shard).values().cloned().collect();
+            for mailbox in mailboxes {
+                if mailbox.facts.locks() > 0
+                    && let Some(delay) = mailbox.delay()
+                {
+                    until_ms = until_ms.max(delay.until_ms);
+                }
+            }
+        }
+        until_ms.checked_sub(now_ms())
+    }
+
     /// Whether a wait of this session ends by itself.
     pub(crate) fn has_deadline(&self, session: SessionId) -> bool {
         self.find(session).is_some_and(|mailbox| mailbox.facts.has_deadline())

@@ -54,6 +54,7 @@ use crate::base::clock;
 use crate::base::time_slice::TimeSlice;
 use crate::limits::{self, EFFECTS_AT_ONCE, SHEDS_PER_CALL_MAX};
 use crate::settings::Settings;
+pub(crate) use crate::storage::Promise;
 use crate::storage::keeper_file::KeeperFile;
 use crate::storage::{OpenFile, Performed, Runner, Search};
 use crate::telemetry::Telemetry;

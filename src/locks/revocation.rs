@@ -8,6 +8,7 @@ use super::mailbox::{Notice, Verdict, deliver};
 use super::replacements::{Consenting, Supersede, Vacated};
 use super::{Locks, Source};
 use crate::base::time_slice::TimeSlice;
+use crate::storage::Promise;
 use crate::telemetry::description::Revocation;
 use distrilock_engine::fault::Fault;
 use distrilock_engine::limits::SHARDS;
@@ -104,6 +105,12 @@ impl Locks {
     pub(crate) fn needs_delay(&self, delay_ms: u64) {
         self.storage.files.raise_roster_delay(delay_ms);
         self.keeper_file.get().inspect(|file| file.raise_to(delay_ms));
+    }
+
+    /// A session is about to be told that it keeps its locks until this moment. Other daemons wait
+    /// that long if this one is killed with its keeper, unless the result has been dropped.
+    pub(crate) fn promise_until(&self, until_ms: u64) -> Option<Promise> {
+        self.storage.files.promise_until(until_ms)
     }
 
     /// Sessions lose what the access rules do not allow them any more.

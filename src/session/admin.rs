@@ -42,7 +42,7 @@ impl Session {
         let revocation =
             Revocation::new(cause, self.describe_itself(), reason, after_ms.unwrap_or(KICK_AFTER_MS).into());
         self.codec.send_v1(&Reply::yes(id, self.kick_reply(&sessions, &revocation)), out);
-        self.shared.locks.revoke(sessions, revocation);
+        self.shared.locks.revoke(sessions, revocation.overruling());
     }
 
     /// Ends a lock's delay after the death of a daemon. Returns false if it has none.
@@ -64,7 +64,7 @@ impl Session {
         let (mut after_ms, mut end_ms, mut may_overlap) = (revocation.stop_ms(), 0, false);
         let blank = Revocation::new(revocation.cause, String::new(), String::new(), after_ms);
         for timing in sessions.iter().filter_map(|session| self.shared.locks.mailboxes.timing(*session)) {
-            let fitted = blank.fitted(Some(timing), self.shared.settings.lock_delay_ms());
+            let fitted = blank.fitted(Some(timing));
             (after_ms, end_ms) = (after_ms.max(fitted.stop_ms()), end_ms.max(fitted.end_ms()));
             may_overlap |= fitted.end_ms() < timing.stopped_at_ms(timing.stop_ms.into());
         }

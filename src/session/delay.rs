@@ -24,8 +24,9 @@ use super::{End, ReplyTo, RequestKind, Session};
 use crate::base::clock::{millis, now_ms};
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
-use crate::locks::Source;
-use crate::telemetry::description::{Cause, Revocation};
+use crate::limits::CRASH_DELAY_MS_MAX;
+use crate::locks::{Promise, Source};
+use crate::telemetry::description::{Cause, ClientTiming, Revocation};
 use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::name::LockName;
@@ -43,6 +44,8 @@ pub(super) struct Revoked {
     pub(super) is_keeping: bool,
     /// The client has sent `stopping` while none of its releases was under way.
     is_stopping: bool,
+    /// Lasts as long as other daemons have to wait longer than usual if this one is killed.
+    _promise: Option<Promise>,
 }
 
 /// How the connection of a session has ended.
@@ -72,6 +75,20 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
+    /// Continues with the times that the client has declared to the previous process. It fitted
+    /// them to that process's `--dead-after`, so a shorter one here must not cut them short.
+    pub(super) fn inherit_timing(&mut self, mut timing: ClientTiming) {
+        let settings = &self.shared.settings;
+        let mut promised_ms = timing.delay_max_ms;
+        if promised_ms == 0 {
+            // Releases up to 0.5 do not say what they have promised.
+            promised_ms = timing.delay_ms(timing.stop_ms.into()).min(CRASH_DELAY_MS_MAX);
+        }
+        timing.delay_max_ms = promised_ms.max(settings.lock_delay_ms()).min(settings.inherited_delay_ms_max());
+        self.mailbox.facts.set_timing(timing);
+        self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
+    }
+
     /// Ends an earlier session of this client, whose work has stopped. That session may still look
     /// connected: a proxy can lose one side of a connection and keep the other.
     pub(super) fn stopped(&mut self, id: Option<&Id>, key: &Token, out: &mut Vec<u8>) {
@@ -81,7 +98,7 @@ impl Session {
         };
         let reason = "its connection broke, and its work has stopped";
         let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), 0);
-        self.shared.locks.revoke(vec![session], revocation);
+        self.shared.locks.revoke(vec![session], revocation.overruling());
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
@@ -101,8 +118,7 @@ impl Session {
     /// connection at once, and the locks stay held as long.
     pub(super) fn revoked(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         let timing = self.mailbox.facts.timing().filter(|_| !is_omitted("kick"));
-        let fitted = revocation.fitted(timing, self.shared.settings.lock_delay_ms());
-        self.revoke_as(fitted, out);
+        self.revoke_as(revocation.fitted(timing), out);
     }
 
     /// Revokes the session with a time that has already been fitted to it.
@@ -110,7 +126,7 @@ impl Session {
         if self.end.is_some() && self.keeps_locks_until().is_none() {
             return;
         }
-        let Some(revocation) = self.shorten_to(revocation) else { return };
+        let Some(revocation) = self.try_revocation(revocation) else { return };
         if self.end.is_some() {
             // Its client is beyond reach.
         } else if self.codec.dialect() == Dialect::JsonV1 {
@@ -130,23 +146,48 @@ impl Session {
         }
     }
 
-    /// Of two revocations, the one that ends first counts. Returns the new one if it does.
-    fn shorten_to(&mut self, new: Revocation) -> Option<Arc<Revocation>> {
-        let is_later = self.revoked.as_ref().is_some_and(|old| old.why.end_ms() <= new.end_ms());
-        (!is_later).then(|| self.set_revocation(new))
+    /// The first revocation stands, unless a kick ends it sooner. Returns the new one if it counts.
+    fn try_revocation(&mut self, new: Revocation) -> Option<Arc<Revocation>> {
+        if let Some(earlier) = &self.revoked
+            && !new.replaces(&earlier.why)
+            && !is_omitted("promise")
+        {
+            return None;
+        }
+        Some(self.set_revocation(new))
+    }
+
+    /// If the daemon dies, the usual lock delay covers a client's stop time. A client that is told
+    /// a longer time relies on it, so the keeper and the other daemons have to know of it first.
+    fn promise_time_of(&self, revocation: &Revocation) -> Option<Promise> {
+        let can_be_told = self.codec.dialect() == Dialect::JsonV1 && revocation.cause != Cause::Connection;
+        if !can_be_told || self.held.is_empty() || revocation.left_ms() <= self.stop_ms() {
+            self.mailbox.facts.is_promised_until(0);
+            return None;
+        }
+        let mut until_ms = revocation.until_ms();
+        if revocation.cause == Cause::Replacement {
+            // The client has named this time itself, and all locks of a dead daemon would wait.
+            until_ms = until_ms.min(now_ms() + self.shared.settings.lock_delay_ms());
+        }
+        self.mailbox.facts.is_promised_until(until_ms);
+        self.shared.locks.promise_until(until_ms)
     }
 
     fn set_revocation(&mut self, revocation: Revocation) -> Arc<Revocation> {
         let why = Arc::new(revocation);
         let is_keeping = self.revoked.as_ref().is_some_and(|old| old.is_keeping);
         let is_stopping = self.revoked.as_ref().is_some_and(|old| old.is_stopping);
+        let promise = self.promise_time_of(&why);
         self.mailbox.revoke(Arc::clone(&why));
-        self.revoked = Some(Revoked { why: Arc::clone(&why), until: why.deadline(), is_keeping, is_stopping }.into());
+        let until = why.deadline();
+        self.revoked =
+            Some(Revoked { why: Arc::clone(&why), until, is_keeping, is_stopping, _promise: promise }.into());
         why
     }
 
     /// The daemon stops. The engine has refused the waiting requests; a holder gets its stop time,
-    /// even if it had been given more.
+    /// or keeps the time that it has been given.
     pub(super) fn stop(&mut self, out: &mut Vec<u8>) {
         if self.held.is_empty() || self.shared.settings.lock_delay_ms() == 0 || is_omitted("stop") {
             self.revoked = None;
@@ -157,17 +198,17 @@ impl Session {
 
     /// How long its client has to stop when the daemon ends it.
     fn stop_ms(&self) -> u64 {
-        let settings = &self.shared.settings;
-        let stop_ms = self.mailbox.facts.timing().map_or(settings.default_delay_ms(), |it| it.stop_ms.into());
-        stop_ms.min(settings.lock_delay_ms())
+        match self.mailbox.facts.timing() {
+            Some(timing) => u64::from(timing.stop_ms).min(timing.delay_max_ms),
+            None => self.shared.settings.default_delay_ms(),
+        }
     }
 
     /// Ends a session that cannot be handed over, since calls on the files of the `hung` names do
     /// not come back. Returns whether it keeps other locks until its work has stopped. It then
     /// gives up those names and all that it asks for, and can be handed over after all.
     pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
-        let delay_max_ms = self.shared.settings.lock_delay_ms();
-        let may_work = self.is_left() && self.bye.is_none() && delay_max_ms > 0;
+        let may_work = self.is_left() && self.bye.is_none() && self.shared.settings.lock_delay_ms() > 0;
         self.finish(End::Stop, CloseCode::Away, reason, out);
         let kept: Vec<LockName> = self.held.iter().filter(|name| !hung.contains(*name)).cloned().collect();
         if !may_work || kept.is_empty() {
@@ -182,7 +223,7 @@ impl Session {
             self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         }
         let revocation = Revocation::of_daemon(Cause::Stop, reason, self.stop_ms());
-        self.shorten_to(revocation.fitted(self.mailbox.facts.timing(), delay_max_ms));
+        self.try_revocation(revocation.fitted(self.mailbox.facts.timing()));
         self.keep_locks();
         true
     }
@@ -234,12 +275,11 @@ impl Session {
             // From now on, reads find the end of the stream whatever the client does.
             self.mailbox.facts.is_no_longer_direct();
         }
-        let delay_max_ms = self.shared.settings.lock_delay_ms();
-        let left_ms = timing.stopped_at_ms(timing.stop_ms.into()).saturating_sub(now_ms()).min(delay_max_ms);
+        let left_ms = timing.stopped_at_ms(timing.stop_ms.into()).saturating_sub(now_ms()).min(timing.delay_max_ms);
         let mut revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", left_ms);
         revocation.proxy =
             self.mailbox.description().peer.as_deref().filter(|_| timing.is_proxied).and_then(without_port);
-        if let Some(revocation) = self.shorten_to(revocation).filter(|_| left_ms > 0) {
+        if let Some(revocation) = self.try_revocation(revocation).filter(|_| left_ms > 0) {
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
         }
         self.keep_locks();

@@ -2,15 +2,15 @@
 //! lives and deleted at a clean end (docs/internals/decisions/0034). It says how long the daemon's
 //! holders may work on after its death, and which settings of names the daemon honours.
 //!
-//! - A keeper that has outlived its daemon renames it and adds the locks that it keeps, for show.
+//! - A keeper that has outlived its daemon renames it and adds the locks that it keeps
+//!   (`kept_file`).
 //! - A daemon that starts and finds one unlocked knows that both were killed. Unless the roster
 //!   has the dead daemon's names, it withholds all that may have been in use.
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,13 +18,9 @@ use std::time::Duration;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::daemon_dir::{
-    self, KEEPER_PREFIX, KEPT_PREFIX, OwnedFile, SharedFile, is_no_file, is_one_of, modified_ms, path_of,
-};
-use super::kick_marker;
+use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, OwnedFile, SharedFile, is_no_file, is_one_of, modified_ms};
 use super::lock_directory::Files;
 use super::ranges::ALL;
-use super::roster::table::Key;
 use super::withheld::WithheldNames;
 use crate::base::clock::now_ms;
 use crate::base::host::host_name;
@@ -33,13 +29,20 @@ use crate::base::sync::locked;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS, KEPT_NAMES_MAX};
 use distrilock_protocol::name::LockName;
 
-/// No more of a file is read: there is room for [`KEPT_NAMES_MAX`] of the longest names.
-const BYTES_MAX: u64 = (KEPT_NAMES_MAX as u64 + 4) * 256;
+/// How many names the record of a keeper has. Releases up to 0.5 cannot read a longer one.
+pub(super) const RECORD_NAMES_MAX: usize = 1024;
+
+/// Room for the longest name, with its quotes and a separator.
+const NAME_BYTES: u64 = 256;
+
+/// The longest record: there is room for [`RECORD_NAMES_MAX`] of the longest names.
+const BYTES_MAX: u64 = (RECORD_NAMES_MAX as u64 + 4) * NAME_BYTES;
 
 /// A write that has failed is tried again no earlier than this, in milliseconds.
 const RETRY_MS: u64 = 10_000;
 
-/// What a keeper file says, as one line of JSON. Whatever follows that line is left over.
+/// What a keeper file says, as one line of JSON. Whatever follows that line and its
+/// further locks is left over.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KeeperRecord {
@@ -54,11 +57,14 @@ pub(super) struct KeeperRecord {
     /// Which boot of that host, if the kernel tells (random(4)).
     boot: String,
     /// The roster has the names that the daemon has in use.
-    in_roster: bool,
+    pub(super) in_roster: bool,
     /// The daemon has granted nothing yet.
     unused: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    locks: Vec<String>,
+    pub(super) locks: Vec<String>,
+    /// How many more locks the keeper keeps. Their names follow the record, one on each line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) further_locks: Option<usize>,
     /// In which boot and when the file was first found unlocked, so that the delay does not begin
     /// anew with each daemon that starts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,16 +72,20 @@ pub(super) struct KeeperRecord {
 }
 
 impl KeeperRecord {
-    fn of_this_host(delay_ms: u64) -> Self {
+    pub(super) fn of_this_host(delay_ms: u64) -> Self {
         let boot = libsystemd::id128::get_boot().map(|id| id.dashed_hex()).unwrap_or_default();
         let (pid, version) = (Some(std::process::id()), env!("CARGO_PKG_VERSION").to_owned());
         Self { delay_ms, host: host_name(), pid, version, boot, ..Self::default() }
     }
 
-    fn write(&self, file: &File) -> io::Result<()> {
+    pub(super) fn to_line(&self) -> io::Result<Vec<u8>> {
         let mut line = serde_json::to_vec(self)?;
         line.push(b'\n');
-        file.write_all_at(&line, 0)
+        Ok(line)
+    }
+
+    fn write(&self, file: &File) -> io::Result<()> {
+        file.write_all_at(&self.to_line()?, 0)
     }
 }
 
@@ -86,6 +96,8 @@ pub(crate) struct KeeperFile {
     file: Mutex<Option<OwnedFile>>,
     is_removed: AtomicBool,
     delay_ms: AtomicU64,
+    /// Until when a holder has been promised its locks, or 0.
+    promised_until_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
     settings: AtomicU64,
     /// See [`KeeperRecord::in_roster`].
@@ -116,11 +128,13 @@ impl KeeperFile {
         }
     }
 
-    /// Records whether the daemon is in the roster, and has had names there. This may wait for the
-    /// disk or a file server.
+    /// Records whether the daemon is in the roster, has had names there, and has promised a holder
+    /// more time than usual. This may wait for the disk or a file server.
     pub(crate) fn follow_roster(&self, files: &Files) {
         let changes = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
-        if changes(&self.in_roster, files.is_in_roster()) | changes(&self.unused, files.is_unused()) {
+        let until_ms = files.promised_until_ms();
+        let has_new_promise = self.promised_until_ms.swap(until_ms, Ordering::Relaxed) != until_ms;
+        if changes(&self.in_roster, files.is_in_roster()) | changes(&self.unused, files.is_unused()) | has_new_promise {
             self.write_and_sync();
         }
     }
@@ -173,12 +187,9 @@ impl KeeperFile {
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
         let (in_roster, unused) = (self.in_roster.load(Ordering::Relaxed), self.unused.load(Ordering::Relaxed));
-        KeeperRecord {
-            settings,
-            in_roster,
-            unused,
-            ..KeeperRecord::of_this_host(self.delay_ms.load(Ordering::Relaxed))
-        }
+        let promised_ms = self.promised_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms());
+        let delay_ms = self.delay_ms.load(Ordering::Relaxed).max(promised_ms);
+        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_host(delay_ms) }
     }
 
     /// Checks that the next daemon would find the file, and repeats a write that has failed. This
@@ -205,63 +216,6 @@ fn give_up(owned: OwnedFile) {
     owned.keep_as(None);
     let _ = owned.file.set_len(0);
     owned.remove();
-}
-
-/// The keeper file of a daemon that has died, in its keeper.
-#[derive(Debug)]
-pub(crate) struct KeptFile {
-    file: File,
-    until_ms: u64,
-    in_roster: bool,
-}
-
-impl KeptFile {
-    /// Shows other daemons which lock files are kept, and until when at most. That is only for
-    /// show, and needs /proc.
-    #[must_use]
-    pub(crate) fn announce(file: OwnedFd, lock_files: &[OwnedFd], until_ms: u64, in_roster: bool) -> Self {
-        let kept = Self { file: file.into(), until_ms, in_roster };
-        if kept.write(lock_files).is_ok()
-            && let Some(path) = path_of(&kept.file)
-            && let Some(unique) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(KEEPER_PREFIX))
-        {
-            let _ = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}")));
-        }
-        kept
-    }
-
-    fn write(&self, lock_files: &[OwnedFd]) -> io::Result<()> {
-        let locks = lock_files.iter().take(KEPT_NAMES_MAX).filter_map(name_of).map(|name| name.to_string()).collect();
-        let record = KeeperRecord::of_this_host(self.until_ms.saturating_sub(now_ms()));
-        KeeperRecord { locks, in_roster: self.in_roster, ..record }.write(&self.file)
-    }
-
-    /// Closes the lock files whose delay an administrator has ended.
-    pub(crate) fn release_kicked(&self, lock_files: &mut Vec<OwnedFd>) {
-        let Some(kicked) = self.with_name(kick_marker::keys).filter(|keys| !keys.is_empty()) else { return };
-        lock_files.retain(|file| !name_of(file).is_some_and(|name| kicked.contains(&Key::of(&name))));
-        let _ = self.write(lock_files);
-    }
-
-    /// All holders have stopped.
-    pub(crate) fn remove(self) {
-        self.with_name(kick_marker::remove_all);
-        let path = path_of(&self.file);
-        // Emptied and closed first, as in `give_up`.
-        let _ = self.file.set_len(0);
-        drop(self.file);
-        path.inspect(|path| daemon_dir::remove(path));
-    }
-
-    /// Calls a function with the file's directory and name.
-    fn with_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
-        let path = path_of(&self.file)?;
-        Some(call(path.parent()?, path.file_name()?.to_str()?))
-    }
-}
-
-fn name_of(lock_file: &OwnedFd) -> Option<LockName> {
-    Files::name_of(path_of(lock_file)?.file_name()?.as_encoded_bytes())
 }
 
 /// Locks that stay closed since their daemon has died.
@@ -314,7 +268,8 @@ pub(super) struct OtherKeeperFile {
     file: SharedFile,
     /// Its daemon or its keeper lives.
     pub(super) is_locked: bool,
-    is_empty: bool,
+    /// What has been read of it: the record, and perhaps more.
+    bytes: Vec<u8>,
     written_ms: i64,
     pub(super) content: Option<KeeperRecord>,
 }
@@ -381,7 +336,7 @@ impl Files {
         });
         for name in names {
             match self.read_keeper_file(&name) {
-                Ok(found) if found.is_locked || found.is_empty => {}
+                Ok(found) if found.is_locked || found.bytes.is_empty() => {}
                 Ok(OtherKeeperFile { file, content, .. }) => {
                     let mut content = content.unwrap_or_else(|| KeeperRecord::of_this_host(CRASH_DELAY_UNKNOWN_MS));
                     let is_of_this_host = self.network().is_none() || content.host == own.host;
@@ -442,7 +397,7 @@ impl Files {
         let mut kept: Vec<_> =
             self.roster.withheld().into_iter().map(|(locks, left_ms)| KeptLocks { locks, left_ms }).collect();
         if let Some((WithheldNames { with_files: names, .. }, left_ms)) = self.withheld.now() {
-            let names = names.iter().take(KEPT_NAMES_MAX).filter(|name| self.withheld.left_ms(name).is_some());
+            let names = names.iter().filter(|name| self.withheld.left_ms(name).is_some());
             kept.push(KeptLocks { locks: names.cloned().collect(), left_ms });
         }
         kept.extend(self.keepers().map(|(_, kept)| kept));
@@ -457,13 +412,20 @@ impl Files {
     /// The files of the keepers that have outlived their daemons, and what each keeps.
     fn keepers(&self) -> impl Iterator<Item = (String, KeptLocks)> {
         self.dir.names(&[KEPT_PREFIX]).unwrap_or_default().into_iter().filter_map(|name| {
-            let Ok(OtherKeeperFile { is_locked: true, written_ms, content: Some(content), .. }) =
+            let Ok(OtherKeeperFile { is_locked: true, written_ms, content: Some(content), file, mut bytes, .. }) =
                 self.read_keeper_file(&name)
             else {
                 return None;
             };
             let age_ms = self.time_ms().map_or(0, |now_ms| u64::try_from(now_ms - written_ms).unwrap_or(0));
-            let locks = content.locks.iter().filter_map(|lock| LockName::parse(lock.as_bytes()).ok()).collect();
+            // Anyone who can write the directory can forge the number.
+            let further = content.further_locks.unwrap_or(0).min(KEPT_NAMES_MAX);
+            if further > 0 {
+                bytes.extend(file.read_all(0, further as u64 * NAME_BYTES).unwrap_or_default());
+            }
+            let first_names = content.locks.iter().map(String::as_bytes);
+            let further_names = bytes.split(|byte| *byte == b'\n').skip(1).take(further);
+            let locks = first_names.chain(further_names).filter_map(|lock| LockName::parse(lock).ok()).collect();
             Some((name, KeptLocks { locks, left_ms: content.delay_ms.saturating_sub(age_ms) }))
         })
     }
@@ -477,6 +439,6 @@ impl Files {
         let is_locked = is_locked || !bytes.is_empty() && file.is_locked(ALL)?;
         let written_ms = modified_ms(&file.metadata()?);
         let content = bytes.split(|byte| *byte == b'\n').next().and_then(|line| serde_json::from_slice(line).ok());
-        Ok(OtherKeeperFile { file, is_locked, is_empty: bytes.is_empty(), written_ms, content })
+        Ok(OtherKeeperFile { file, is_locked, bytes, written_ms, content })
     }
 }

@@ -22,6 +22,10 @@ pub(crate) struct ClientTiming {
     /// When its last bytes arrived, on the clock that all processes share. It counts the silence
     /// from a request that it sent no later.
     pub heard_ms: u64,
+    /// The longest lock delay that it was promised, in milliseconds. It is 0 in a hand-over from a
+    /// release up to 0.5.
+    #[serde(default)]
+    pub delay_max_ms: u64,
 }
 
 impl ClientTiming {
@@ -83,6 +87,10 @@ pub(crate) struct Revocation {
     /// The proxy or NAT that the broken connection came through.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
+    /// It may take back time that an earlier revocation has given. That is decided when it arrives,
+    /// so it is not handed over.
+    #[serde(skip)]
+    overrules: bool,
 }
 
 impl Revocation {
@@ -90,7 +98,21 @@ impl Revocation {
     #[must_use]
     pub(crate) fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
         let (until_ms, replaced) = (now_ms().saturating_add(after_ms), cause == Cause::Replacement);
-        Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0, proxy: None }
+        Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0, proxy: None, overrules: false }
+    }
+
+    /// The same, but able to end an earlier revocation sooner. That is for a kick, and for the
+    /// holder's own word that it has stopped.
+    #[must_use]
+    pub(crate) fn overruling(self) -> Self {
+        Self { overrules: true, ..self }
+    }
+
+    /// Whether it takes the place of an earlier one. The client may rely on the time that it was
+    /// told, so nothing that happens by itself shortens it.
+    #[must_use]
+    pub(crate) fn replaces(&self, earlier: &Self) -> bool {
+        self.overrules && self.end_ms() < earlier.end_ms()
     }
 
     /// One that nobody has ordered.
@@ -100,16 +122,16 @@ impl Revocation {
     }
 
     /// Extends the times for a client, which may not be reached, and then works until its own
-    /// deadline. That is waited for up to `delay_max_ms`.
+    /// deadline. That is waited for up to the longest lock delay that it was promised.
     #[must_use]
-    pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
+    pub(crate) fn fitted(&self, timing: Option<ClientTiming>) -> Self {
         let mut fitted = self.clone();
         let Some(timing) = timing.filter(|_| self.cause != Cause::NamedTime) else { return fitted };
         if self.cause == Cause::Order {
-            fitted.stop_ms = self.stop_ms.max(u64::from(timing.stop_ms).min(delay_max_ms));
+            fitted.stop_ms = self.stop_ms.max(u64::from(timing.stop_ms).min(timing.delay_max_ms));
             fitted.until_ms += fitted.stop_ms - self.stop_ms;
         }
-        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(now_ms() + delay_max_ms);
+        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(now_ms() + timing.delay_max_ms);
         fitted
     }
 
@@ -117,6 +139,12 @@ impl Revocation {
     #[must_use]
     pub(crate) fn acknowledged(&self) -> Self {
         Self { stopped_ms: self.stopped_ms.min(now_ms() + self.stop_ms), ..self.clone() }
+    }
+
+    /// When the session ends, as its client is told.
+    #[must_use]
+    pub(crate) fn until_ms(&self) -> u64 {
+        self.until_ms
     }
 
     /// How long the client is told that it still has, in milliseconds.
@@ -190,20 +218,21 @@ mod tests {
     /// time, it has acknowledged, or the daemon's limit is shorter.
     #[test]
     fn an_unreachable_holder_has_until_its_own_deadline() {
-        let timing = ClientTiming {
+        let timing = |delay_max_ms| ClientTiming {
             silence_ms: 200_000,
             stop_ms: 45_000,
             is_direct: false,
             is_proxied: false,
             heard_ms: now_ms(),
+            delay_max_ms,
         };
-        let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing), max_ms);
+        let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing(max_ms)));
         assert_eq!(seconds(&fitted(Cause::NamedTime, 900_000)), 10);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000)), 250);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000).acknowledged()), 50);
         assert_eq!(seconds(&fitted(Cause::Order, 95_000)), 100);
         assert_eq!(seconds(&fitted(Cause::Order, 0)), 10);
         assert_eq!(seconds(&fitted(Cause::Replacement, 900_000)), 210);
-        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", 5_000).fitted(None, 900_000)), 10);
+        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", 5_000).fitted(None)), 10);
     }
 }

@@ -49,12 +49,12 @@ pub(super) enum Holder {
 impl Deadlines {
     /// For these holders, who hear nothing from this moment on.
     pub(super) fn new(settings: &Settings, at_ms: u64, holders: impl IntoIterator<Item = Holder>) -> Self {
-        let delay_over_ms = at_ms.saturating_add(settings.lock_delay_ms());
         let dead_at_ms = at_ms.saturating_add(millis(settings.dead_after));
         let mut all = Self::default();
         for holder in holders {
             let (hang_up_at_ms, stopped_at_ms, stop_ms) = match holder {
                 Holder::Timed(timing) => {
+                    let delay_over_ms = at_ms.saturating_add(timing.delay_max_ms);
                     let stopped_at_ms = timing.stopped_at_ms(timing.stop_ms.into()).min(delay_over_ms);
                     // A shorter lock delay does not cut the time for the restart short.
                     (timing.stopped_at_ms(0).min(dead_at_ms), stopped_at_ms, 0)
@@ -203,13 +203,17 @@ mod tests {
     /// others get their stop time after that end. `--lock-delay` bounds both.
     #[test]
     fn when_locks_are_free() {
-        let timed = Holder::Timed(ClientTiming {
-            silence_ms: 20_000,
-            stop_ms: 7000,
-            is_direct: true,
-            is_proxied: false,
-            heard_ms: 1000,
-        });
+        let timed_up_to = |delay_max_ms| {
+            Holder::Timed(ClientTiming {
+                silence_ms: 20_000,
+                stop_ms: 7000,
+                is_direct: true,
+                is_proxied: false,
+                heard_ms: 1000,
+                delay_max_ms,
+            })
+        };
+        let timed = timed_up_to(45_000);
         let times = |delay: &str, holders: &[Holder]| {
             let settings = Settings::parse_from(["distrilockd", "--lock-delay", delay]);
             let deadlines = Deadlines::new(&settings, 1000, holders.iter().copied());
@@ -219,7 +223,7 @@ mod tests {
         assert_eq!(times("45", &[Holder::Untimed]), [46_000, 56_000, 12_000, 100_000]);
         assert_eq!(times("45", &[timed, Holder::Untimed]), [46_000, 56_000, 28_054, 100_000]);
         assert_eq!(times("45", &[timed, Holder::Ending { until_ms: 30_000 }]), [30_000, 30_000, 30_000, 90_000]);
-        assert_eq!(times("5", &[timed]), [21_040, 21_040, 6000, 90_000]);
+        assert_eq!(times("5", &[timed_up_to(5000)]), [21_040, 21_040, 6000, 90_000]);
         assert_eq!(times("0", &[Holder::Untimed]), [46_000, 46_000, 2000, 90_000]);
     }
 }

@@ -197,8 +197,7 @@ impl Session {
             session.watch_again(all);
         }
         if let Some(timing) = handed.timing {
-            session.mailbox.facts.set_timing(timing, session.shared.settings.lock_delay_ms());
-            session.shared.locks.needs_delay(session.mailbox.facts.delay_ms());
+            session.inherit_timing(timing);
         }
         if let Some(revocation) = revocation {
             // The previous process has told the client, but perhaps not of each lock that it is

@@ -124,7 +124,8 @@ impl Files {
     pub(super) fn write_registration(&self, new: Option<Key>) -> io::Result<()> {
         self.with_table(|open| {
             let mut own = locked(&self.roster.own);
-            own.record.delay_ms = self.roster.delay_ms.load(Ordering::SeqCst);
+            let usual_ms = self.roster.delay_ms.load(Ordering::SeqCst);
+            own.set_delay(usual_ms, self.roster.promises.left_ms());
             let mut buckets = own.buckets();
             new.map(Key::bucket).into_iter().for_each(|(row, bit)| buckets[row] |= bit);
             match own.write(&open.table, &buckets) {
@@ -132,7 +133,7 @@ impl Files {
                 Err(error) if self.note_lost_table(&error) => return Err(error),
                 failed => self.roster.report(&failed),
             }
-            self.roster.written_delay_ms.store(own.record.delay_ms, Ordering::SeqCst);
+            self.roster.written_delay_ms.store(usual_ms, Ordering::SeqCst);
             Ok(())
         })
     }

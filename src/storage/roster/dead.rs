@@ -9,7 +9,6 @@ use super::state::{DeadDaemon, NamesInUse};
 use super::table::{Key, ROWS, Record, Table};
 use crate::base::clock::{millis, now_ms};
 use crate::base::sync::locked;
-use crate::limits::KEPT_NAMES_MAX;
 use crate::storage::lock_directory::Files;
 use crate::storage::network::Network;
 use crate::storage::{daemon_dir, kick_marker};
@@ -35,7 +34,8 @@ impl Files {
             None => NamesInUse::Buckets(table.buckets(index)?.into()),
         };
         let stopped_ms = if names.is_empty() { 0 } else { self.holders_stop_by(index, record) };
-        let until_ms = stopped_ms.min(now_ms() + self.roster.delay_max_ms.load(Ordering::SeqCst));
+        let delay_max_ms = self.roster.delay_max_ms.load(Ordering::SeqCst);
+        let until_ms = stopped_ms.min(now_ms().saturating_add(delay_max_ms));
         let mut dead = locked(&self.roster.dead);
         if is_known(&dead) {
             return Ok(());
@@ -138,7 +138,7 @@ impl Files {
         let new: Vec<u64> = locked(&self.roster.dead).iter().filter(is_new).map(|dead| dead.id).collect();
         for id in new {
             let names = self.lock_names().into_iter().flatten().flatten();
-            let names = names.filter(|name| self.delaying(name).contains(&id)).take(KEPT_NAMES_MAX).collect();
+            let names = names.filter(|name| self.delaying(name).contains(&id)).collect();
             self.update_dead(id, |dead| dead.shown = Some(names));
         }
     }

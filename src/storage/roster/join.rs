@@ -9,15 +9,17 @@ use std::time::Duration;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::name_list;
+use super::promise::Promise;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
 use super::table::{Record, Table};
-use crate::base::clock::now_ms;
+use crate::base::clock::{millis, now_ms};
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::limits::{ALONE_MS, ALONE_NETWORK_MS, ROSTER_DAEMONS_MAX};
 use crate::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::storage::lock_directory::Files;
+use crate::storage::network::Network;
 use crate::storage::network::backend::Backend;
 
 /// ceph-fuse drops locks of both kinds when their file is released, and Linux releases a dying
@@ -31,8 +33,9 @@ pub(super) fn alone_ms(is_remote: bool) -> u64 {
 }
 
 impl Files {
-    /// Joins the roster, with holders that may work on for `delay_ms`. Nothing happens if lock
-    /// delays are off, or on a file system whose caches are unknown.
+    /// Joins the roster, with holders that may work on for `delay_ms`. Those of other daemons are
+    /// waited for up to `delay_max_ms`. Nothing happens if lock delays are off, or on a file system
+    /// whose caches are unknown.
     pub(crate) fn join_roster(&self, delay_ms: u64, delay_max_ms: u64) {
         if delay_max_ms == 0 || self.network().is_some_and(|network| network.backend() == Backend::Unknown) {
             return;
@@ -52,6 +55,34 @@ impl Files {
         if self.roster.delay_ms.fetch_max(delay_ms, Ordering::SeqCst) < delay_ms {
             self.roster.sweeper.wake();
         }
+    }
+
+    /// A holder is about to be told that it keeps its locks until this moment. Returns `None` if
+    /// other daemons would wait that long anyway.
+    pub(crate) fn promise_until(&self, until_ms: u64) -> Option<Promise> {
+        let mut covered_ms = self.roster.written_delay_ms.load(Ordering::SeqCst);
+        if let Some(timing) = self.network().and_then(Network::timing) {
+            // After the death of a host, others wait for a lease from its last heartbeat.
+            covered_ms = covered_ms.min(millis(timing.lease) / 2);
+        }
+        if !self.roster.is_used() || until_ms <= now_ms() + covered_ms {
+            return None;
+        }
+        let promise = self.roster.promises.add(until_ms);
+        // The next grant writes the delay, and so does a process that takes sessions over.
+        self.roster.written_delay_ms.store(0, Ordering::SeqCst);
+        // A session must not wait for a file server. There, the roster's thread writes it.
+        if self.network().is_none() {
+            // A failure is reported as a problem, and the roster's thread tries again.
+            let _ = self.write_registration(None);
+        }
+        self.roster.sweeper.wake();
+        Some(promise)
+    }
+
+    /// When the last [`Promise`] ends, or 0 if there is none.
+    pub(in crate::storage) fn promised_until_ms(&self) -> u64 {
+        self.roster.promises.until_ms()
     }
 
     /// Why other daemons might not wait for this one's holders.
@@ -146,7 +177,8 @@ impl Files {
         keep(open.kept.0, u16::try_from(index).ok().map(|index| Kept::Roster { index }));
         let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
         let (id, former_id) = (rand::random_range(1..=u64::MAX), own.record.id);
-        own.record = Record { id, delay_ms, is_remote: self.network().is_some(), ..Record::default() };
+        own.record = Record { id, is_remote: self.network().is_some(), ..Record::default() };
+        own.set_delay(delay_ms, roster.promises.left_ms());
         self.create_name_list(own);
         own.write(table, &own.names.buckets())?;
         roster.written_delay_ms.store(delay_ms, Ordering::SeqCst);

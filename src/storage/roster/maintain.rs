@@ -30,6 +30,7 @@ impl Files {
                 thread::park();
                 continue;
             }
+            roster.promises.forget_ended();
             let swept = roster.sweeper.sweep();
             let mut own = locked(&roster.own);
             swept.iter().flatten().for_each(|position| own.names.remove(*position));

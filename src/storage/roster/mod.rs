@@ -4,7 +4,8 @@
 //!
 //! `table` is the file that all daemons share, and `name_list` the file of one daemon. A locked
 //! file has a `listing`, which `registration` writes into both. `admit` comes before each grant,
-//! `dead` handles the daemons that have died, and `maintain` runs in a thread of its own.
+//! `dead` handles the daemons that have died, and `maintain` runs in a thread of its own. A
+//! `promise` lengthens the delay for a while.
 
 mod admit;
 mod dead;
@@ -12,8 +13,10 @@ mod join;
 pub(super) mod listing;
 mod maintain;
 mod name_list;
+mod promise;
 mod registration;
 pub(super) mod state;
 pub(super) mod table;
 
 pub(crate) use join::leave_as_keeper;
+pub(crate) use promise::Promise;

@@ -5,6 +5,7 @@ use std::io;
 
 use super::name_list::NameList;
 use super::table::{Buckets, ROWS, Record, Table};
+use crate::limits::CRASH_DELAY_MS_MAX;
 
 /// This daemon's part of the roster.
 #[derive(Debug, Default)]
@@ -29,6 +30,18 @@ impl Registration {
     /// The buckets that the table shows.
     pub(super) fn buckets(&self) -> Buckets {
         self.written.as_ref().map_or([0; ROWS], |written| written.buckets)
+    }
+
+    /// Sets how long holders may work on after the daemon's death: as long as they usually need, or
+    /// for what is left of a promise.
+    pub(super) fn set_delay(&mut self, usual_ms: u64, promised_ms: u64) {
+        // The table has no room for more, and a record has to equal what was written of it.
+        self.record.delay_ms = usual_ms.max(promised_ms.min(CRASH_DELAY_MS_MAX));
+        if promised_ms > 0 {
+            // When a heartbeat stops, others wait only for the lease. Without one, they wait for
+            // the whole delay.
+            self.record.heartbeat = 0;
+        }
     }
 
     /// Writes what has changed. The record comes last, since it vouches for the rest.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use super::listing::Sweeper;
+use super::promise::Promises;
 use super::registration::Registration;
 use super::table::{Buckets, Key, Record, Table};
 use crate::base::clock::now_ms;
@@ -21,11 +22,13 @@ pub(in crate::storage) struct Roster {
     pub(super) sweeper: Arc<Sweeper>,
     /// This process has listed a name.
     pub(in crate::storage) has_granted: AtomicBool,
-    /// `--lock-delay`, or 0 while the roster is not used.
+    /// The longest wait for the holders of a dead daemon, or 0 while the roster is not used.
     pub(super) delay_max_ms: AtomicU64,
     /// How long this daemon's holders may work on after its death.
     pub(super) delay_ms: AtomicU64,
-    /// The delay that was last written into the roster.
+    /// The times beyond that which holders have been told.
+    pub(super) promises: Promises,
+    /// The value of `delay_ms` at the last write into the roster.
     pub(super) written_delay_ms: AtomicU64,
     /// One more than the lease's epoch in which the table was opened; 0 if it has to be opened.
     pub(super) opened_in: AtomicU64,

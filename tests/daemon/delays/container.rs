@@ -181,6 +181,38 @@ fn a_kick_ends_the_delay() {
     }
 }
 
+/// Each of a dead daemon's many names is shown with its delay, and can be freed by a kick.
+#[test]
+fn every_kept_name_is_known() {
+    for has_keeper in [true, false] {
+        let other = Administered::start();
+        let mut daemon = other.neighbour();
+        let names: Vec<String> = (0..1500).map(|number| format!("{number:0>200}")).collect();
+        let mut holders = Vec::new();
+        for part in names.chunks(500) {
+            let mut holder = Holder::new(&daemon.tcp(), &part[0], Route::Direct, LONG).session;
+            part[1..].iter().for_each(|name| _ = holder.acquire(name));
+            holders.push(holder);
+        }
+        if has_keeper {
+            daemon.kill();
+        } else {
+            kill_with_keeper(&mut daemon);
+        }
+        eventually("ls shows every delay", || {
+            let listed = String::from_utf8_lossy(&other.run("ls --json").stdout).into_owned();
+            listed.matches(r#""crash""#).count() >= names.len()
+        });
+        let last = &names[names.len() - 1];
+        let mut rival = V1::connect(&other.socket);
+        let peeked = rival.request(json!({"op": "peek", "lock": last, "all": true}));
+        assert_eq!(peeked["delay"]["cause"], "crash", "{peeked}");
+        let kicked = other.run(&format!("kick --after 0 --reason test {last}"));
+        assert!(kicked.status.success(), "{kicked:?}");
+        assert!(rival.gets(last) && !rival.gets(&names[names.len() - 2]));
+    }
+}
+
 /// A dead daemon's list that is missing, cut short or zeroed still protects its names.
 #[test]
 fn a_damaged_list_is_no_release() {

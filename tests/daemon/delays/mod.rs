@@ -7,6 +7,7 @@ mod connection;
 mod container;
 mod crash;
 mod kick;
+mod promises;
 mod stop;
 mod stopped;
 

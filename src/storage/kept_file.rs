@@ -1,0 +1,105 @@
+//! [`KeptFile`]: the keeper file of a daemon that has died, in its keeper. It tells the other
+//! daemons which locks the keeper keeps, so that they can show the delay and end it on a kick.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, path_of};
+use super::keeper_file::{KeeperRecord, RECORD_NAMES_MAX};
+use super::kick_marker;
+use super::lock_directory::Files;
+use super::roster::table::Key;
+use crate::base::clock::now_ms;
+use distrilock_protocol::name::LockName;
+
+/// A lock file that stays locked until this is dropped.
+#[derive(Debug)]
+pub(crate) struct KeptLock {
+    _file: OwnedFd,
+    /// `None` if /proc does not show it.
+    name: Option<LockName>,
+}
+
+impl KeptLock {
+    /// Keeps a lock file of the dead daemon.
+    #[must_use]
+    pub(crate) fn new(file: OwnedFd) -> Self {
+        let name = path_of(&file).and_then(|path| Files::name_of(path.file_name()?.as_encoded_bytes()));
+        Self { _file: file, name }
+    }
+}
+
+/// The keeper file of a daemon that has died, in its keeper.
+#[derive(Debug)]
+pub(crate) struct KeptFile {
+    file: File,
+    until_ms: u64,
+    in_roster: bool,
+}
+
+impl KeptFile {
+    /// Shows other daemons which lock files are kept, and until when at most. That is only for
+    /// show, and needs /proc.
+    #[must_use]
+    pub(crate) fn announce(file: OwnedFd, locks: &[KeptLock], until_ms: u64, in_roster: bool) -> Self {
+        let kept = Self { file: file.into(), until_ms, in_roster };
+        if kept.write(locks).is_ok()
+            && let Some(path) = path_of(&kept.file)
+            && let Some(unique) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(KEEPER_PREFIX))
+        {
+            let _ = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}")));
+        }
+        kept
+    }
+
+    /// Writes the record with the first names, and then a line for each further name.
+    fn write(&self, locks: &[KeptLock]) -> io::Result<()> {
+        let names: Vec<&LockName> = locks.iter().filter_map(|lock| lock.name.as_ref()).collect();
+        let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
+        let mut record = KeeperRecord::of_this_host(self.until_ms.saturating_sub(now_ms()));
+        record.in_roster = self.in_roster;
+        record.locks = first.iter().map(ToString::to_string).collect();
+        if !further.is_empty() {
+            record.further_locks = Some(further.len());
+        }
+        let mut content = record.to_line()?;
+        for name in further {
+            content.extend_from_slice(name.as_str().as_bytes());
+            content.push(b'\n');
+        }
+        self.file.write_all_at(&content, 0)
+    }
+
+    /// Closes the lock files whose delay an administrator has ended.
+    pub(crate) fn release_kicked(&self, locks: &mut Vec<KeptLock>) {
+        let kicked = self.with_name(kick_marker::keys).unwrap_or_default();
+        if kicked.is_empty() {
+            return;
+        }
+        let count_before = locks.len();
+        locks.retain(|lock| !lock.name.as_ref().is_some_and(|name| kicked.contains(&Key::of(name))));
+        if locks.len() < count_before {
+            // If that fails, others show a delay that has ended. They grant the lock all the same.
+            let _ = self.write(locks);
+        }
+    }
+
+    /// All holders have stopped.
+    pub(crate) fn remove(self) {
+        self.with_name(kick_marker::remove_all);
+        let path = path_of(&self.file);
+        // It is emptied while it is locked, so that nobody takes it for that of a killed daemon.
+        let _ = self.file.set_len(0);
+        drop(self.file);
+        path.inspect(|path| daemon_dir::remove(path));
+    }
+
+    /// Calls a function with the file's directory and name.
+    fn with_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
+        let path = path_of(&self.file)?;
+        Some(call(path.parent()?, path.file_name()?.to_str()?))
+    }
+}
