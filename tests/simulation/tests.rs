@@ -16,7 +16,8 @@ fn hundred_seeds_pass(first: u64) {
     let checks = ["checks of the holders", "checks of the obstacle", "checks of the order"];
     let others = ["grants", "fault HandOver", "fault KillWithKeeper", "lost by a revoke", "operator Pause"];
     let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
-    for counted in [&refusals[..], &checks, &others, &pools].concat() {
+    let delays = ["slow jobs", "promised times that are used"];
+    for counted in [&refusals[..], &checks, &others, &pools, &delays].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }
 }

@@ -10,12 +10,17 @@ use kernel::thread::{self, MS, NEVER, SECOND, now_us};
 use serde_json::{Value, json};
 
 use crate::cluster::{Node, is_calm_since};
+use crate::plan::LONG_DEAD_AFTER_US;
 use crate::trace;
 
 /// The longest silence that a job tolerates.
 pub(crate) const SILENCE_US: u64 = 8 * SECOND;
 /// How long a job may take to stop.
-pub(crate) const STOP_US: u64 = SECOND;
+const STOP_US: u64 = SECOND;
+/// How long a slow job may take to stop: longer than the `--dead-after` of some daemons.
+const LONG_STOP_US: u64 = 20 * SECOND;
+/// The id of `hello`.
+const HELLO: u64 = 1;
 
 pub(crate) struct Client {
     pub(crate) name: String,
@@ -39,6 +44,10 @@ pub(crate) struct Client {
     pub(crate) lost_us: Option<u64>,
     /// The reason in the `revoke` that it got.
     pub(crate) revoked_for: Value,
+    /// Until when that `revoke` has promised it its locks; 0 if they were lost in another way.
+    pub(crate) promised_until_us: u64,
+    /// How long its job may take to stop.
+    pub(crate) stop_us: u64,
 }
 
 impl Client {
@@ -66,6 +75,8 @@ impl Client {
             is_cut_by_proxy: false,
             lost_us: None,
             revoked_for: Value::Null,
+            promised_until_us: 0,
+            stop_us: STOP_US,
         }
     }
 
@@ -73,7 +84,28 @@ impl Client {
     pub(crate) fn greet(&mut self, is_direct: bool) -> u64 {
         // All claim to be alice, which must not let them pass her reservations.
         self.send(json!({"op": "hello", "name": self.name, "user": "alice", "host": self.node.name()}));
-        let mut timing = json!({"op": "timing", "silence_ms": SILENCE_US / MS, "stop_ms": STOP_US / MS});
+        self.send_timing(is_direct)
+    }
+
+    /// Declares a long stop time, if the reply to `hello` has come and leaves room for it.
+    pub(crate) fn slow_down(&mut self, is_direct: bool) {
+        let dead_after_ms = self.replies.get(&HELLO).and_then(|hello| hello["dead_after_ms"].as_u64());
+        if dead_after_ms != Some(LONG_DEAD_AFTER_US / MS) {
+            return;
+        }
+        self.stop_us = LONG_STOP_US;
+        let timing = self.send_timing(is_direct);
+        // A restart in between may have brought a daemon that has no room for it.
+        if !self.reply(timing, NEVER).is_some_and(|reply| reply["agreed"] == true) {
+            self.stop_us = STOP_US;
+            self.send_timing(is_direct);
+            return;
+        }
+        trace::count("slow jobs");
+    }
+
+    fn send_timing(&mut self, is_direct: bool) -> u64 {
+        let mut timing = json!({"op": "timing", "silence_ms": SILENCE_US / MS, "stop_ms": self.stop_us / MS});
         if is_direct {
             let file = At::root(&self.node.socket()).stat().expect("nobody deletes the socket");
             timing["address"] = format!("unix:{}:{}", file.st_ino, file.st_mtime).into();
@@ -181,6 +213,11 @@ impl Client {
             }
             (_, Some("revoke")) => {
                 self.revoked_for = message["reason"].clone();
+                if self.lost_us.is_none() {
+                    // The daemon has sent this after it read the last request that it answered.
+                    let after_us = message["after_ms"].as_u64().expect("a revoke has a time") * MS;
+                    self.promised_until_us = self.deadline_us - SILENCE_US + after_us;
+                }
                 self.lose("by a revoke", message["by"] != "the daemon");
                 self.send(json!({"op": "stopping"}));
             }

@@ -7,15 +7,13 @@ use std::path::PathBuf;
 
 use kernel::host::{self, Host, HostId, MOUNT_POINT};
 use kernel::process::{self, Exit, Pid};
-use kernel::random::{pick, within};
+use kernel::random::{one_in, pick, within};
 use kernel::thread::{self, MS, SECOND, now_us, sleep};
 use kernel::{descriptor, socket};
 
-use crate::plan::plan;
+use crate::plan::{DEAD_AFTER_US, LONG_DEAD_AFTER_US, plan};
 use crate::trace;
 
-/// The daemons' `--dead-after`, which bounds every lock delay.
-pub(crate) const DEAD_AFTER_US: u64 = 12 * SECOND;
 /// How long an undisturbed daemon may take from a decision to its reply.
 pub(crate) const REPLY_US_MAX: u64 = 200 * MS;
 
@@ -89,9 +87,13 @@ impl Node {
     }
 
     fn supervise(self, listener: descriptor::Fd) {
-        let (dead_after, threads, linger) = (DEAD_AFTER_US / SECOND, within(1..3), pick(&["", "", "--linger=0"]));
-        let command = format!("distrilockd -d {MOUNT_POINT} --dead-after={dead_after} --threads={threads} {linger}");
+        let (threads, linger) = (within(1..3), pick(&["", "", "--linger=0"]));
         loop {
+            // The option may change with a restart, too.
+            let dead_after_us = if plan().has_slow_jobs && one_in(2) { LONG_DEAD_AFTER_US } else { DEAD_AFTER_US };
+            let dead_after = dead_after_us / SECOND;
+            let command =
+                format!("distrilockd -d {MOUNT_POINT} --dead-after={dead_after} --threads={threads} {linger}");
             let pid =
                 process::spawn(self.0, sim_daemon::main, command.split_whitespace().map(OsString::from).collect());
             pid.descriptors().insert(0, descriptor::object(listener).expect("it stays open"));

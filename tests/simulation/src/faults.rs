@@ -8,12 +8,9 @@ use kernel::process::{self, Pid};
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND, now_us, sleep};
 
-use crate::cluster::{DEAD_AFTER_US, Node};
+use crate::cluster::Node;
 use crate::plan::{Fault, plan};
 use crate::trace;
-
-/// How long the effects of a fault may outlast it: a stop or a restart, and a lock delay.
-const RECOVERY_US: u64 = 2 * DEAD_AFTER_US;
 
 thread_local!(static CALLS_FAIL_UNTIL_US: RefCell<Vec<(Node, u64)>> = RefCell::default());
 
@@ -48,7 +45,8 @@ fn inject_at(node: Node, fault: Fault) {
     };
     trace::event(node.name(), "FAULT", &format!("{fault:?} for {} s", trace::seconds(lasts_us)));
     trace::count(&format!("fault {fault:?}"));
-    node.disturb(lasts_us + RECOVERY_US);
+    // Its effects may outlast it by a stop or a restart, and a lock delay.
+    node.disturb(lasts_us + 2 * plan().delay_us_max());
     let (host, until_us) = (node.0.get(), now_us() + lasts_us);
     if matches!(fault, Fault::FailingCalls | Fault::FullDisk) {
         CALLS_FAIL_UNTIL_US.with_borrow_mut(|all| all.push((node, until_us)));

@@ -6,8 +6,8 @@ use kernel::random::{one_in, pick, within};
 use kernel::thread::{self, MS, NEVER, SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
-use crate::client::{Client, STOP_US};
-use crate::cluster::{Node, is_calm_since};
+use crate::client::Client;
+use crate::cluster::{Node, REPLY_US_MAX, is_calm_since};
 use crate::plan::{Action, Feature, plan, uses};
 use crate::request::{Request, set};
 use crate::settings::{self, Key};
@@ -45,8 +45,11 @@ impl Job {
         }
         if !pipelines {
             client.reply(greeting, NEVER);
+            if plan().has_slow_jobs && one_in(2) {
+                client.slow_down(is_direct);
+            }
         }
-        let stop_takes_us = within(0..STOP_US - 20 * MS);
+        let stop_takes_us = within(0..client.stop_us - 20 * MS);
         let mut job = Self { client, is_nested, pipelines, dies_us: soon(Feature::Die), stop_takes_us };
         for _ in 0..pick(&[1, 1, 3]) {
             job.lock_and_work(&[]);
@@ -95,6 +98,9 @@ impl Job {
     fn acquire(&mut self, request: &Request, record: witness::RecordId) -> Option<Value> {
         let mut message = request.to_json();
         set(&mut message, "if_agreed", std::mem::take(&mut self.pipelines).then_some(true));
+        if request.replace.is_some() {
+            message["stop_ms"] = (self.client.stop_us / MS).into();
+        }
         let id = self.client.send(message);
         let cancel_us = if uses(Feature::Cancel, 5) { now_us() + (1 << within(4..23)) } else { NEVER };
         let until_us = cancel_us.min(self.dies_us);
@@ -149,9 +155,29 @@ impl Job {
     }
 
     fn stop_if_lost(&self) {
-        if let Some(lost_us) = self.client.lost_us {
-            sleep((lost_us + self.stop_takes_us).saturating_sub(now_us()));
+        let Some(lost_us) = self.client.lost_us else { return };
+        if plan().has_timed_kicks {
+            self.use_promised_time();
         }
+        sleep((lost_us + self.stop_takes_us).saturating_sub(now_us()));
+    }
+
+    /// Works on for the time that a `revoke` has named.
+    fn use_promised_time(&self) {
+        let left_us = || self.client.promised_until_us.saturating_sub(now_us() + 20 * MS);
+        if left_us() <= self.client.stop_us {
+            return;
+        }
+        if plan().is_nfs {
+            // docs/concepts/safety.md: it takes a moment until the file server has that time.
+            let daemon = self.client.node.daemon();
+            sleep(REPLY_US_MAX);
+            if daemon.exit().is_some() {
+                return;
+            }
+        }
+        trace::count("promised times that are used");
+        sleep(left_us());
     }
 
     fn report(&mut self, request: &Request, record: witness::RecordId) {

@@ -4,13 +4,13 @@ use std::cell::Cell;
 
 use kernel::host::USERS;
 use kernel::random::{one_in, pick, within};
-use kernel::thread::{SECOND, now_us, sleep};
+use kernel::thread::{MS, SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::{self, Node, is_calm_since};
 use crate::members::{self, MEMBERS};
-use crate::plan::{Action, plan};
+use crate::plan::{Action, KICK_AFTER_US, plan};
 use crate::request::set;
 use crate::settings::{self, Key, reservations};
 use crate::trace;
@@ -35,11 +35,11 @@ pub(crate) fn act() {
         }
         Action::KickMember => {
             let (member, _) = pick(&MEMBERS);
-            call(Node::any(), json!({"op": "kick", "lock": "rigs", "member": member, "reason": member}));
+            kick(json!({"op": "kick", "lock": "rigs", "member": member, "reason": member}));
         }
         Action::Hosts => for_a_while(Key::Restricted(name), 1),
         Action::Drain => for_a_while(Key::Drained(Node::any()), 1),
-        Action::Kick => drop(call(Node::any(), json!({"op": "kick", "lock": name, "reason": "a test"}))),
+        Action::Kick => kick(json!({"op": "kick", "lock": name, "reason": "a test"})),
         Action::Read => {
             let questions = [
                 json!({"op": "list", "all": true, "runs": true}),
@@ -51,6 +51,14 @@ pub(crate) fn act() {
             submit(Node::any(), pick(&questions));
         }
     }
+}
+
+/// If kicks name a time, all name the same, so that none takes back what another has given.
+fn kick(mut request: Value) {
+    if plan().has_timed_kicks {
+        request["after_ms"] = (KICK_AFTER_US / MS).into();
+    }
+    call(Node::any(), request);
 }
 
 fn for_a_while(key: Key, value: u64) {

@@ -10,6 +10,13 @@ use kernel::thread::{MS, SECOND};
 /// Two plain locks, one with slots, a pool with a size, and a pool with members.
 pub(crate) const NAMES: [&str; 5] = ["a", "t", "slots", "seats", "rigs"];
 
+/// The daemons' `--dead-after`.
+pub(crate) const DEAD_AFTER_US: u64 = 12 * SECOND;
+/// The `--dead-after` of a daemon that admits jobs with a long stop time.
+pub(crate) const LONG_DEAD_AFTER_US: u64 = 30 * SECOND;
+/// The time that a kick names, if it names one. Every job can stop within it.
+pub(crate) const KICK_AFTER_US: u64 = 35 * SECOND;
+
 /// Defines an enum, and the list of its values.
 macro_rules! choices {
     ($(#[$doc:meta])* $name:ident: $($value:ident),*) => {
@@ -49,6 +56,10 @@ pub(crate) struct Plan {
     pub(crate) names: Vec<&'static str>,
     /// Further members of `rigs`. Beyond 64 members, a pool queues by blocks of them.
     pub(crate) spares: u64,
+    /// Some daemons have a longer `--dead-after`, and their jobs a stop time beyond the others'.
+    pub(crate) has_slow_jobs: bool,
+    /// Kicks name a time, and jobs use it.
+    pub(crate) has_timed_kicks: bool,
     features: Vec<Feature>,
     pub(crate) actions: Vec<Action>,
     pub(crate) faults: Vec<Fault>,
@@ -75,6 +86,17 @@ impl Plan {
         if reserves { pick(&USERS) } else { "root" }
     }
 
+    /// The longest time for which a lock stays closed while its holder may be stopping.
+    pub(crate) fn delay_us_max(&self) -> u64 {
+        if self.has_timed_kicks {
+            KICK_AFTER_US
+        } else if self.has_slow_jobs {
+            LONG_DEAD_AFTER_US
+        } else {
+            DEAD_AFTER_US
+        }
+    }
+
     fn choose() -> Self {
         let (first, mut faults) = (pick(&NAMES), some(Fault::ALL, pick(&[0, 2, 4, 4])));
         // docs/concepts/safety.md makes no promise if both are killed while the roster fails.
@@ -82,8 +104,18 @@ impl Plan {
             faults.retain(|fault| !matches!(fault, Fault::FailingCalls | Fault::FullDisk));
         }
         let names: Vec<_> = NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect();
+        let is_nfs = one_in(3);
+        let actions = some(Action::ALL, 3);
+        let has_timed_kicks = actions.contains(&Action::Kick) && one_in(3);
+        // docs/concepts/safety.md: the time of a kick is void if the daemon loses its file server.
+        if has_timed_kicks && is_nfs {
+            faults.retain(|fault| matches!(fault, Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver));
+        }
         Self {
-            is_nfs: one_in(3),
+            is_nfs,
+            // The lease has no room for a long stop time.
+            has_slow_jobs: !is_nfs && one_in(5),
+            has_timed_kicks,
             daemons: pick(&[3, 3, 3, 4, 5]),
             clients: within(3..10),
             work_us_max: pick(&[50 * MS, SECOND, 3 * SECOND, 8 * SECOND]),
@@ -92,7 +124,7 @@ impl Plan {
             spares: if names.contains(&"rigs") && one_in(4) { pick(&[61, 130]) } else { 0 },
             names,
             features: some(Feature::ALL, pick(&[1, 2, 2, 4])),
-            actions: some(Action::ALL, 3),
+            actions,
             faults,
         }
     }

@@ -120,7 +120,6 @@ impl Request {
         set(&mut object, "fence", self.fence.then_some(true));
         set(&mut object, "priority", Some(self.priority).filter(|priority| *priority != 0));
         set(&mut object, "replace", self.replace);
-        set(&mut object, "stop_ms", self.replace.map(|_| crate::client::STOP_US / 1000));
         set(&mut object, "sequence", self.sequence);
         object
     }

@@ -8,7 +8,7 @@ use kernel::thread::{MS, NEVER, SECOND, now_us};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::cluster::{self, DEAD_AFTER_US, Node, REPLY_US_MAX, is_calm_since};
+use crate::cluster::{self, Node, REPLY_US_MAX, is_calm_since};
 use crate::faults::calls_may_have_failed_since;
 use crate::members::{self, MEMBERS};
 use crate::plan::plan;
@@ -142,7 +142,7 @@ impl RecordId {
     /// The job is done with the request. Unless that is settled with the daemon, a lock delay may
     /// follow.
     pub(crate) fn ended(self, is_settled: bool) {
-        self.update(|record| record.gone_us = now_us() + if is_settled { 0 } else { DEAD_AFTER_US });
+        self.update(|record| record.gone_us = now_us() + if is_settled { 0 } else { plan().delay_us_max() });
     }
 
     /// Without a fault, each refusal needs a reason.
