@@ -1,11 +1,19 @@
 //! `run --ci`: a cancelled job never starts, or gets one signal and keeps the lock until it has
 //! stopped. labs/recipes plays the runners in full, with their pauses.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
+use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, Running, V1, command, ended, eventually};
+use nix::fcntl::OFlag;
+use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::signal::{Signal, kill};
+use rustix::termios::{Winsize, tcsetwinsize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -59,7 +67,8 @@ fn a_cancelled_job_gets_one_signal_and_keeps_the_lock() {
 #[test]
 fn runners_find_only_the_step() {
     let daemon = Daemon::start();
-    let marks = "RUNNER_TRACKING_ID=b1scuit JENKINS_SERVER_COOKIE=b1scuit JENKINS_NODE_COOKIE=b1scuit";
+    let marks = "RUNNER_TRACKING_ID=b1scuit JENKINS_SERVER_COOKIE=b1scuit JENKINS_NODE_COOKIE=b1scuit \
+                 VSTS_PROCESS_LOOKUP_ID=b1scuit";
     let job = Running::start(step(&daemon, &format!("exec env {marks} $D run --ci x sleep 1001")));
     job.tree.waits_for("sleep 1001");
     for (pid, line) in job.tree.processes().into_iter().filter(|(pid, _)| *pid != job.pid()) {
@@ -190,12 +199,21 @@ fn a_job_that_is_cut_short_fails_the_step() {
 #[test]
 fn the_note_is_the_address_of_the_build() {
     let github = "GITHUB_SERVER_URL=https://hub.example GITHUB_REPOSITORY=a/b";
+    let act = "ACT=true GITHUB_REPOSITORY=a/b GITHUB_RUN_ID=1 GITHUB_WORKFLOW=ship GITHUB_JOB=deploy";
+    let azure = "SYSTEM_COLLECTIONURI=https://az.example/a/ SYSTEM_TEAMPROJECTID=b";
     for (variables, options, note) in [
         ("BUILD_URL=https://ci.example/7/ BUILD_TAG=jenkins-a-7", "--ci", Some("https://ci.example/7/")),
         ("BUILD_URL= BUILD_TAG=jenkins-a-7", "--ci", Some("jenkins-a-7")),
         ("CI_JOB_URL=https://lab.example/7", "--ci", Some("https://lab.example/7")),
+        ("CI_JOB_URL=https://lab.example/7 CI_PIPELINE_URL=other", "--ci", Some("https://lab.example/7")),
         (&format!("{github} GITHUB_RUN_ID=7"), "--ci", Some("https://hub.example/a/b/actions/runs/7")),
         (github, "--ci", None),
+        (&format!("{act} GITHUB_SERVER_URL=https://github.com"), "--ci", Some("act: ship/deploy")),
+        (&format!("{act} {github}"), "--ci", Some("https://hub.example/a/b/actions/runs/1")),
+        (&format!("{azure} BUILD_BUILDID=7"), "--ci", Some("https://az.example/a/b/_build/results?buildId=7")),
+        (azure, "--ci", None),
+        ("BUILDKITE_BUILD_URL=https://kite.example/7 BUILDKITE_JOB_ID=j", "--ci", Some("https://kite.example/7#j")),
+        ("CI_PIPELINE_URL=https://wood.example/7", "--ci", Some("https://wood.example/7")),
         (&format!("CI_JOB_URL='a\nb' BUILD_URL={}", "a".repeat(257)), "--ci", None),
         ("BUILD_URL=https://ci.example/7/", "--ci --note mine", Some("mine")),
         ("BUILD_URL=https://ci.example/7/", "", None),
@@ -234,4 +252,269 @@ fn nesting_without_protection_is_warned_of() {
         let run = ended(step(&daemon, script));
         assert!(run.code() == 0 && run.err.contains(advice), "{script}: {}", run.err);
     }
+}
+
+/// Starts a step on a pseudo-terminal of 160 columns and 100 rows, as a runner does.
+fn step_on_terminal(daemon: &Daemon, directory: &TempDir, script: &str) -> (Running, PtyMaster) {
+    let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
+    grantpt(&master).unwrap();
+    unlockpt(&master).unwrap();
+    tcsetwinsize(&master, Winsize { ws_col: 160, ws_row: 100, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(OFlag::O_NOCTTY.bits());
+    let slave = OwnedFd::from(options.open(ptsname_r(&master).unwrap()).unwrap());
+    let plain = step(daemon, script);
+    let mut shell = Command::new("setsid");
+    shell.arg("--ctty").args(plain.get_args()).current_dir(directory.path()).env_clear();
+    shell.envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    (Running::on_terminal(shell, [slave.try_clone().unwrap(), slave.try_clone().unwrap(), slave]), master)
+}
+
+/// Reads a terminal until nobody has it open any more, which shows as EIO.
+fn screen_of(step: &Running, mut master: PtyMaster) -> String {
+    let reader = thread::spawn(move || {
+        let mut screen = Vec::new();
+        let _ = master.read_to_end(&mut screen);
+        screen
+    });
+    step.tree.goes();
+    String::from_utf8(reader.join().unwrap()).unwrap()
+}
+
+/// The runner closes its terminal after a cancel. CMD still writes more than a terminal holds, and
+/// finishes its clean-up under the lock.
+#[test]
+fn a_closed_terminal_does_not_end_the_clean_up() {
+    let job = "set -e; trap 'until [ -e closed ]; do sleep 0.02; done; seq 49999; seq 49999 >&2; touch written; \
+               until [ -e checked ]; do sleep 0.02; done; exit' TERM; touch ready; while :; do sleep 0.02 || :; done";
+    for script in ["exec $D run --ci x sh job", "$D run --ci x sh job >/dev/null; :", "$D run --ci x sh job 2>&1 | cat"]
+    {
+        let daemon = Daemon::start();
+        let directory = TempDir::new().unwrap();
+        let file = |name: &str| directory.path().join(name);
+        fs::write(file("job"), job).unwrap();
+        let (step, master) = step_on_terminal(&daemon, &directory, script);
+        eventually("it works", || file("ready").exists());
+        step.signal(Signal::SIGKILL);
+        eventually("the step has ended", || step.tree.find(DISTRILOCK).is_none());
+        drop(master);
+        File::create(file("closed")).unwrap();
+        eventually("it has written its output", || file("written").exists());
+        assert_eq!(peek(&daemon)["locked"], true, "{script}");
+        File::create(file("checked")).unwrap();
+        step.tree.goes();
+    }
+}
+
+/// CMD sees a terminal of the same size and reads its keys. All its output arrives in order before
+/// the step goes on, and line ends are converted once.
+#[test]
+fn a_terminal_stays_a_terminal() {
+    let daemon = Daemon::start();
+    let directory = TempDir::new().unwrap();
+    let numbers: String = (1..=9999).map(|number| format!("{number}\r\n")).collect();
+    for (script, screen) in [
+        ("$D run --ci x -c 'stty size <&1; stty size <&2; test -t 0 && echo in'", "100 160\r\n100 160\r\nin\r\n"),
+        ("$D run --ci x -c 'echo 1; echo 2 >&2; echo 3; exit 7'; echo $?", "1\r\n2\r\n3\r\n7\r\n"),
+        ("$D run --ci x seq 9998; echo 9999", &numbers),
+        ("stty -opost; $D run --ci x printf 'a\\n\\033[1m\\t'", "a\n\x1b[1m\t"),
+        ("$D run --ci x -c 'test -t 1 || stty size <&2' | cat", "100 160\r\n"),
+        ("$D run --ci x -c 'stty cols 7; until stty size <&2 | grep \" 7\"; do sleep 0.02; done'", "100 7\r\n"),
+    ] {
+        let (step, master) = step_on_terminal(&daemon, &directory, script);
+        assert_eq!(screen_of(&step, master), screen, "{script}");
+    }
+    let (step, mut master) = step_on_terminal(&daemon, &directory, "$D run --ci x -c 'read a; echo got $a'");
+    master.write_all(b"yes\n").unwrap();
+    assert_eq!(screen_of(&step, master), "yes\r\ngot yes\r\n");
+}
+
+/// A pager reads keys from the terminal that it writes to, when a person has typed the line.
+#[test]
+fn a_person_at_a_prompt_keeps_the_terminal() {
+    let daemon = Daemon::start();
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("env -i DISTRILOCK_SERVER=$DISTRILOCK_SERVER $D run --ci x -c 'read key <&2; echo got $key'\nq\n");
+    keyboard.shows("got q", 1);
+}
+
+/// A runner sends TERM to every process, the youngest first, and pauses after each.
+#[test]
+fn a_slow_sweep_of_all_processes_is_one_signal() {
+    let whole = ["lock-guard", "distrilock run:launcher", "distrilock run:relay"];
+    // In the last two cases, the step ends before the sweep comes to the launcher.
+    for (options, ours) in [("", &whole[..]), ("", &whole[..1]), ("--term-signal INT", &whole[..1])] {
+        let daemon = Daemon::start();
+        let job = Running::start(step(&daemon, &format!("exec $D run --ci {options} x sh -c \"$JOB\"")));
+        job.says("ready");
+        for process in ["ci-witness", "sh -c"] {
+            kill(job.tree.waits_for(process), Signal::SIGTERM).unwrap();
+        }
+        eventually("the witness has ended", || job.tree.find("ci-witness").is_none());
+        for pid in ours.iter().map(|process| job.tree.waits_for(process)).chain([job.pid()]) {
+            kill(pid, Signal::SIGTERM).unwrap();
+            // The runner's pause. It is longer than a signal waits for its echo.
+            thread::sleep(Duration::from_millis(200));
+        }
+        assert_stops_in_peace(&daemon, &job, "TERM");
+    }
+}
+
+/// A sweep of all processes at once is one signal too, also for a program that uses sigwait(3).
+#[test]
+fn a_program_that_awaits_its_signals_gets_one() {
+    let program = "import signal as s\ns.pthread_sigmask(s.SIG_BLOCK, {s.SIGTERM, s.SIGUSR1})\n\
+                   print('ready')\nwhile s.sigwait({s.SIGTERM, s.SIGUSR1}) == s.SIGTERM: print('got TERM')\n\
+                   print('saved')";
+    let daemon = Daemon::start();
+    let mut shell = step(&daemon, "exec $D run --ci x python3 -uc \"$JOB\"");
+    shell.env("JOB", program);
+    let job = Running::start(shell);
+    job.says("ready");
+    let processes = job.tree.processes();
+    let witness = job.tree.waits_for("ci-witness");
+    kill(witness, Signal::SIGTERM).unwrap();
+    eventually("the witness has ended", || job.tree.find("ci-witness").is_none());
+    for (pid, _) in processes.into_iter().filter(|(pid, _)| *pid != witness) {
+        kill(pid, Signal::SIGTERM).unwrap();
+    }
+    // A second signal would come after the wait for an echo.
+    thread::sleep(Duration::from_millis(200));
+    assert_stops_in_peace(&daemon, &job, "TERM");
+}
+
+/// A signal to the process that `ls` shows is no sweep, nor is CMD's signal to its own group.
+#[test]
+fn a_signal_to_the_guard_alone_reaches_the_command() {
+    let daemon = Daemon::start();
+    let job = Running::start(step(&daemon, "exec $D run --ci x -c \"trap '' TERM; kill 0; $JOB\""));
+    job.says("ready");
+    kill(job.tree.guard(), Signal::SIGTERM).unwrap();
+    assert_stops_in_peace(&daemon, &job, "TERM");
+}
+
+/// Starts a job as GitLab's Kubernetes executor does. The job calls `release`, which calls `inner`.
+fn job_in_a_pod(daemon: &Daemon, directory: &TempDir, inner: &str) -> Running {
+    // No other test has this job's number.
+    let job_id = directory.path().file_name().unwrap().to_str().unwrap();
+    let script = format!("scripts-1-{job_id}/step_script");
+    fs::create_dir(directory.path().join(&script).parent().unwrap()).unwrap();
+    for (name, text) in [
+        (script.as_str(), "set -e; (trap 'exit 1' TERM; sh release; :); exit 0"),
+        ("release", "sh inner; :"),
+        ("inner", inner),
+    ] {
+        fs::write(directory.path().join(name), text).unwrap();
+    }
+    let start = format!("(sh ./{script} 2>&1 | cat; echo ended) &");
+    let mut shell = step(daemon, "sh -c \"$START\"; exec sleep 1001");
+    shell.current_dir(directory.path()).env("START", start).env("CI_JOB_ID", job_id);
+    shell.envs([("GITLAB_CI", "true"), ("KUBERNETES_SERVICE_HOST", "pod"), ("CI_PROJECT_ID", "1")]);
+    Running::start(shell)
+}
+
+/// The executor signals only the children of the job's shell. A run further down never starts,
+/// whether it waits at that moment or has not begun yet.
+#[test]
+fn a_cancel_in_a_pod_reaches_a_run_inside_a_script() {
+    for is_waiting in [true, false] {
+        let daemon = Daemon::start();
+        let directory = TempDir::new().unwrap();
+        let go = directory.path().join("go");
+        let mut holder = V1::connect(&daemon.tcp());
+        assert!(holder.gets("x"));
+        let job = job_in_a_pod(&daemon, &directory, "until [ -e go ]; do sleep 0.02; done; $D run --ci x echo ran; :");
+        job.tree.waits_for("sh inner");
+        if is_waiting {
+            File::create(&go).unwrap();
+            eventually("it waits", || peek(&daemon)["waiters"] == 1);
+        }
+        kill(job.tree.waits_for("sh release"), Signal::SIGTERM).unwrap();
+        eventually("the job's shell has ended", || job.tree.find("sh ./scripts-").is_none());
+        File::create(&go).unwrap();
+        drop(holder);
+        job.says("ended\n");
+        assert!(job.out().contains("counts as cancelled") && !job.out().contains("ran"), "{}", job.out());
+    }
+}
+
+/// A run in a pod starts although the processes between it and the job's shell have ended.
+#[test]
+fn an_orphan_in_a_pod_runs_while_its_job_does() {
+    let daemon = Daemon::start();
+    let directory = TempDir::new().unwrap();
+    let job = job_in_a_pod(&daemon, &directory, "( (sleep 0.1; $D run --ci x echo ran; :) & ); sleep 1001");
+    job.says("ran\n");
+}
+
+/// The variables that identify the runners, and how many processes of each stand above the shell.
+const STEP_MARKS: [(&str, usize); 5] =
+    [("RUNNER_TRACKING_ID", 0), ("VSTS_PROCESS_LOOKUP_ID", 1), ("BUILDKITE_JOB_ID", 1), ("CI_STEP_URL", 0), ("ACT", 0)];
+
+/// Starts `sh step` with a runner's variable, below the runner's own processes.
+fn marked_step(daemon: &Daemon, directory: &TempDir, (mark, own_processes): (&str, usize), script: &str) -> Running {
+    fs::write(directory.path().join("step"), script).unwrap();
+    let start = if own_processes == 0 { "sh step" } else { "sh -c 'sh step; exec sleep 1001'" };
+    let mut runner = step(daemon, &format!("{mark}=b1scuit {start}; exec sleep 1001"));
+    runner.current_dir(directory.path());
+    Running::start(runner)
+}
+
+/// timeout(1) takes a waiter out of the process group that runners signal. The end of the step's
+/// shell cancels it all the same.
+#[test]
+fn a_waiter_behind_a_wrapper_is_cancelled_with_its_shell() {
+    let daemon = Daemon::start();
+    let directory = TempDir::new().unwrap();
+    let mut holder = V1::connect(&daemon.tcp());
+    assert!(holder.gets("x"));
+    for runner in STEP_MARKS {
+        let job = marked_step(&daemon, &directory, runner, "timeout 1000 $D run --ci x echo ran; :");
+        eventually("it waits", || peek(&daemon)["waiters"] == 1);
+        kill(job.tree.waits_for("sh step"), Signal::SIGKILL).unwrap();
+        eventually("it has left", || peek(&daemon)["waiters"] != 1);
+        assert!(job.err().contains("counts as cancelled"), "{runner:?}: {}", job.err());
+    }
+}
+
+/// A script outlives the step's shell, and comes to its `run` only afterwards.
+#[test]
+fn a_script_that_has_outlived_its_step_starts_nothing() {
+    let daemon = Daemon::start();
+    for runner in STEP_MARKS {
+        let directory = TempDir::new().unwrap();
+        let release = "until [ -e go ]; do sleep 0.02; done; $D run --ci x echo ran; echo status $?";
+        fs::write(directory.path().join("release"), release).unwrap();
+        let job = marked_step(&daemon, &directory, runner, "sh release; :");
+        job.tree.waits_for("sh release");
+        kill(job.tree.waits_for("sh step"), Signal::SIGKILL).unwrap();
+        eventually("the shell has ended", || job.tree.find("sh step").is_none());
+        File::create(directory.path().join("go")).unwrap();
+        job.says("status");
+        assert_eq!(job.out(), "status 143\n", "{runner:?}");
+    }
+}
+
+/// A run that a step starts with `&` keeps working in later steps. Under GitHub it never did.
+#[test]
+fn a_run_in_the_background_outlives_its_step() {
+    let daemon = Daemon::start();
+    for runner in &STEP_MARKS[1..] {
+        let directory = TempDir::new().unwrap();
+        let script =
+            "$D run --ci x -c 'touch started; sleep 0.3; echo done' & until [ -e started ]; do sleep 0.02; done";
+        let job = marked_step(&daemon, &directory, *runner, script);
+        job.says("done");
+        assert_eq!(job.err(), "", "{runner:?}");
+    }
+}
+
+/// Azure's task passes a cancel on to its child. After `exec`, CMD therefore starts at once.
+#[test]
+fn exec_avoids_the_delay_under_azure() {
+    let daemon = Daemon::start();
+    let directory = TempDir::new().unwrap();
+    let job = marked_step(&daemon, &directory, STEP_MARKS[1], "exec $D run --ci x echo ran");
+    job.says("ran");
+    assert_eq!(job.err(), "");
 }

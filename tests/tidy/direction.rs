@@ -209,6 +209,8 @@ const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 13] = [
     ("cli/verbs/help.rs", "flock", "names a section of the manual"),
     ("cli/process/exec.rs", "fcntl", "leaves a descriptor open for the next program"),
     ("cli/process/exec.rs", "OpenOptions", "opens an inherited descriptor anew, by /proc/self/fd"),
+    ("cli/verbs/run/ci/stream.rs", "fcntl", "where nix has the flags of open(2)"),
+    ("cli/verbs/run/ci/stream.rs", "OpenOptions", "opens a pseudo-terminal with O_NOCTTY"),
     ("cli/verbs/run/launcher.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("cli/verbs/run/launcher_link.rs", "fcntl", "where nix has the flags of open(2)"),
     ("cli/verbs/run/launcher_link.rs", "OpenOptions", "opens an inherited pipe anew, without blocking"),

@@ -155,6 +155,13 @@ impl ProcessHandle {
         Self::find(Numbering::read()?.us)
     }
 
+    /// All living processes that /proc shows.
+    pub(crate) fn all() -> Vec<Self> {
+        let Ok(names) = fs::read_dir("/proc") else { return Vec::new() };
+        let numbers = names.filter_map(|name| name.ok()?.file_name().to_str()?.parse().ok());
+        numbers.filter_map(Self::find).collect()
+    }
+
     /// Its ancestors as far as /proc shows them, the parent first.
     pub(crate) fn ancestors(self) -> impl Iterator<Item = Self> {
         std::iter::successors(Some(self), |child| Self::find(child.found.parent)).skip(1).take(GENERATIONS_MAX)
@@ -174,6 +181,24 @@ impl ProcessHandle {
         // /proc may hide a leader that belongs to another user.
         let is_gone = || kill(Pid::from_raw(session), None) == Err(Errno::ESRCH);
         session > 0 && group == session && entry(session).map_or_else(is_gone, |leader| !leader.alive)
+    }
+
+    /// Whether its parent has ended for certain. A child starts in its parent's session and can
+    /// leave it only to lead a new one (setsid(2)), so a parent elsewhere has adopted it.
+    pub(crate) fn was_adopted(self) -> bool {
+        let leads_session = self.found.session == self.listed;
+        !leads_session && self.ancestors().next().is_some_and(|parent| !parent.shares_session_with(self))
+    }
+
+    /// What the process table calls it. The name is empty if it has ended.
+    pub(crate) fn name(self) -> String {
+        fs::read_to_string(format!("/proc/{}/comm", self.listed)).unwrap_or_default().trim_end().to_owned()
+    }
+
+    /// Its command line, with the program. There are no words if it has ended.
+    pub(crate) fn arguments(self) -> Vec<String> {
+        let line = fs::read(format!("/proc/{}/cmdline", self.listed)).unwrap_or_default();
+        String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
     }
 
     pub(crate) fn is_alive(self) -> bool {
@@ -249,12 +274,21 @@ impl Descendant {
 
     /// Whether it catches, ignores or blocks a signal. `None` if it has ended.
     pub(crate) fn handles(&self, signal: Signal) -> Option<bool> {
+        // During sigwait(3), /proc does not show the awaited signals as blocked. The process may
+        // begin or end such a wait at any moment, so we look before and after.
+        let awaits_signals = || {
+            let function = fs::read_to_string(format!("/proc/{}/wchan", self.listed)).unwrap_or_default();
+            function.contains("sigtimedwait")
+        };
+        let has_awaited_signals = awaits_signals();
         let status = fs::read_to_string(format!("/proc/{}/status", self.listed)).ok()?;
         let has = |set: &str| {
             let digits = status.lines().find_map(|line| line.strip_prefix(set))?;
             Some(u64::from_str_radix(digits.trim(), 16).ok()? & (1 << (signal as u32 - 1)) != 0)
         };
-        Some(has("SigCgt:")? || has("SigIgn:")? || has("SigBlk:")?)
+        // A signal that has just ended such a wait is pending until the process runs.
+        let is_awaited = has_awaited_signals || has("ShdPnd:")? || awaits_signals();
+        Some(has("SigCgt:")? || has("SigIgn:")? || has("SigBlk:")? || is_awaited)
     }
 }
 

@@ -63,8 +63,12 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
 
 /// Whether stderr is a terminal or the log of a CI job.
 pub(crate) fn has_reader() -> bool {
+    is_ci_job() || io::stderr().is_terminal()
+}
+
+/// Whether the environment is that of a CI job.
+pub(crate) fn is_ci_job() -> bool {
     CI_VARIABLES.iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
-        || io::stderr().is_terminal()
 }
 
 /// `envs/prod`: each checkout would have a lock of its own.

@@ -181,6 +181,9 @@ impl Guard<'_> {
             };
             return self.link.report(ending, GuardAfterwards::Ends);
         }
+        if options.ci {
+            job.watch_for_sweep();
+        }
         job.open_gate();
         Supervisor::new(&self.plan, &mut self.link, job, lock, granted_at).run().await
     }

@@ -18,7 +18,7 @@ use super::exec_shim;
 use super::plan::RunPlan;
 use super::process_tree;
 use super::terminal::{Placement, Terminal};
-use super::witness::Witness;
+use super::witness::{Sweep, Witness};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
@@ -59,6 +59,7 @@ pub(super) struct Job {
     /// CMD starts when this is closed.
     gate: Option<OwnedFd>,
     witness: Option<Witness>,
+    sweep: Sweep,
     /// The signals that have asked CMD to end, whom each has reached, and when it last came.
     asked_to_end: BTreeMap<Signal, (Reached, Instant)>,
 }
@@ -97,8 +98,20 @@ impl Job {
             reaped: false,
             gate: Some(gate),
             witness: None,
+            sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
         })
+    }
+
+    /// Begins to watch for a [`Sweep`]. Call this just before CMD starts: the witness must not
+    /// inherit CMD's descriptors.
+    pub(super) fn watch_for_sweep(&mut self) {
+        self.sweep = Sweep::watch();
+    }
+
+    /// Whether CMD has got SIGTERM from somebody who signals every process.
+    pub(super) fn is_swept(&self) -> bool {
+        self.sweep.is_seen()
     }
 
     /// Lets CMD start. It gets the terminal at once if, as far as one can tell, nothing else uses
@@ -140,10 +153,16 @@ impl Job {
         if self.witness.take_if(|witness| witness.is(child)).is_some() && how == Ending::Signal(Signal::SIGINT) {
             self.was_asked_to_end(Signal::SIGINT, Reached::Group);
         }
+        if self.sweep.child_ended(child, how) {
+            self.was_asked_to_end(Signal::SIGTERM, Reached::All);
+        }
     }
 
-    /// Ends the witness, which must not count as a process of CMD.
+    /// Ends the witnesses, which must not count as processes of CMD.
     fn end_witness(&mut self) {
+        if self.sweep.stop_watching() {
+            self.was_asked_to_end(Signal::SIGTERM, Reached::All);
+        }
         if self.witness.take().and_then(Witness::end) == Some(Ending::Signal(Signal::SIGINT)) {
             self.was_asked_to_end(Signal::SIGINT, Reached::Group);
         }

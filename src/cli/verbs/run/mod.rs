@@ -26,7 +26,8 @@
 //! - The guard acquires the lock (`guarded_lock`); its `supervisor` attends to CMD, as a `job` of
 //!   the `terminal` and as a `process_tree`, and decides which signals go to it
 //!   (`signal_forwarding`). `children` knows what the kernel says of processes without /proc.
-//! - `witness` is a fourth process while CMD has the terminal, which shows Ctrl-C to the guard.
+//! - `witness` is a fourth process, which shows the guard a signal that went past it to CMD: Ctrl-C
+//!   while CMD has the terminal, or a runner's SIGTERM under `--ci`.
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.

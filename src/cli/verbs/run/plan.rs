@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use super::runner::build_note;
+use super::runner::note::build_note;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};

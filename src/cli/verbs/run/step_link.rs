@@ -17,6 +17,15 @@ pub(super) const QUESTION: [u8; 2] = [b'?', 0];
 /// The first byte of the relay's message to the step. The second is the exit status.
 pub(super) const ENDED: u8 = b'=';
 
+/// What the relay does with output that goes to a terminal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TerminalUse {
+    /// The run writes to the terminal itself.
+    Direct,
+    /// The run writes to a terminal of the relay, which copies the output.
+    Relayed,
+}
+
 /// What the step passes to the detached processes, before the arguments of `run`.
 #[derive(Clone, Copy)]
 pub(super) struct StepArguments {
@@ -26,22 +35,37 @@ pub(super) struct StepArguments {
     pub(super) signal: Signal,
     /// How long the step may take to learn of a cancel, in whole seconds.
     pub(super) cancel_delay: Duration,
+    pub(super) terminal_use: TerminalUse,
 }
 
 impl StepArguments {
-    pub(super) fn to_words(self) -> [String; 4] {
-        let delay_s = self.cancel_delay.as_secs();
-        [self.to_step.to_string(), self.from_step.to_string(), self.signal.to_string(), delay_s.to_string()]
+    pub(super) fn to_words(self) -> [String; 5] {
+        let terminal_use = match self.terminal_use {
+            TerminalUse::Direct => "direct",
+            TerminalUse::Relayed => "relayed",
+        };
+        [
+            self.to_step.to_string(),
+            self.from_step.to_string(),
+            self.signal.to_string(),
+            self.cancel_delay.as_secs().to_string(),
+            terminal_use.to_owned(),
+        ]
     }
 
     /// Parses what [`StepArguments::to_words`] wrote, and returns the remaining words too.
     pub(super) fn parse(words: &[OsString]) -> Option<(Self, &[OsString])> {
-        let [to_step, from_step, signal, delay_s, rest @ ..] = words else { return None };
+        let [to_step, from_step, signal, delay_s, terminal_use, rest @ ..] = words else { return None };
         let parsed = Self {
             to_step: to_step.to_str()?.parse().ok()?,
             from_step: from_step.to_str()?.parse().ok()?,
             signal: signal.to_str()?.parse().ok()?,
             cancel_delay: Duration::from_secs(delay_s.to_str()?.parse().ok()?),
+            terminal_use: match terminal_use.to_str()? {
+                "direct" => TerminalUse::Direct,
+                "relayed" => TerminalUse::Relayed,
+                _ => return None,
+            },
         };
         Some((parsed, rest))
     }

@@ -237,6 +237,14 @@ impl<'a> Supervisor<'a> {
     /// Passes a signal on, unless it is one too many for `--signal-once`.
     fn pass_on_once(&mut self, pass: Pass) {
         let (Pass::On(signal) | Pass::IfMissed(signal)) = pass;
+        // CMD has had its one signal. This is the same cancel, arriving at one of our processes.
+        if (signal == Signal::SIGTERM || signal == self.options.term_signal()) && self.job.is_swept() {
+            // With an echo, it may be killall(1) with our program's path, which leaves CMD out.
+            if pass == Pass::IfMissed(Signal::SIGTERM) {
+                self.pass_on(pass);
+            }
+            return;
+        }
         let is_repeated = matches!(signal, Signal::SIGINT | Signal::SIGTERM) && self.job.has_been_asked_to_end();
         if self.options.signal_once && is_repeated {
             self.kill_at = self.kill_at.or(self.options.kill_after.map(|time| Instant::now() + time));

@@ -1,6 +1,12 @@
-//! The witness: an idle process in CMD's process group, while CMD has the terminal. Ctrl-C goes to
-//! that group alone, so the guard learns of it only because the witness dies of it.
+//! A witness: an idle child of the guard that dies of one signal. Its death shows the guard that
+//! CMD has got that signal from somebody else.
+//!
+//! - While CMD has the terminal, a witness in its process group shows Ctrl-C, which goes to that
+//!   group alone.
+//! - Under `--ci`, a witness in a group of its own shows a [`Sweep`].
 
+use std::ffi::{CStr, OsStr};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
@@ -16,25 +22,39 @@ use crate::cli::status;
 /// The first argument that makes a process of our program a witness. Users do not type it.
 pub(super) const WORD: &str = "run:witness";
 
-/// Waits for SIGINT, or for the end of the guard, whose number is the argument.
+/// Waits for a signal, or for the end of the guard. The arguments are the guard's number and the
+/// signal.
 pub(super) fn main(arguments: &[std::ffi::OsString]) -> u8 {
-    let _ = set_name(c"lock-witness");
+    let [guard, signal] = arguments else { return status::USAGE };
+    let Some(signal) = signal.to_str().and_then(|name| name.parse().ok()) else { return status::USAGE };
+    let _ = set_name(name_for(signal));
     let mut others = SigSet::all();
-    others.remove(Signal::SIGINT);
-    while others.thread_set_mask().is_ok() && arguments.first().is_some_and(die_with) {
+    others.remove(signal);
+    while others.thread_set_mask().is_ok() && die_with(guard) {
         pause();
     }
     status::SYSTEM
+}
+
+/// What the process table calls a witness of this signal. `pkill lock-` must not look like a sweep.
+fn name_for(signal: Signal) -> &'static CStr {
+    if signal == Signal::SIGTERM { c"ci-witness" } else { c"lock-witness" }
 }
 
 /// A witness that has not been reaped.
 pub(super) struct Witness(Pid);
 
 impl Witness {
-    /// Starts one in this process group. CMD runs even if that fails.
+    /// Starts a witness of Ctrl-C in this process group. CMD runs even if that fails.
     pub(super) fn start(group: Pid) -> Option<Self> {
+        Self::start_for(Signal::SIGINT, group)
+    }
+
+    fn start_for(signal: Signal, group: Pid) -> Option<Self> {
         let mut command = Command::new(OWN_PROGRAM);
-        command.arg0("lock-witness").arg(WORD).arg(Pid::this().to_string()).process_group(group.as_raw());
+        command.arg0(OsStr::from_bytes(name_for(signal).to_bytes()));
+        command.arg(WORD).arg(Pid::this().to_string()).arg(signal.as_str());
+        command.process_group(group.as_raw());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
         Some(Self(Pid::from_raw(child.id().cast_signed())))
     }
@@ -50,5 +70,53 @@ impl Witness {
             let _ = kill(self.0, Signal::SIGKILL);
         }
         children::wait_for(self.0)
+    }
+}
+
+/// Whether somebody has sent SIGTERM to every process, however slowly. GitLab's Docker executor
+/// goes from the highest process number to the lowest, and waits up to 6 s for each. When it comes
+/// to the guard, CMD has long had its signal, and a second one would cut its clean-up short.
+///
+/// A signal to the guard does not tell a sweep from `kill` with the number that `ls` shows. Nobody
+/// singles out the witness, and it starts right after CMD, so a sweep reaches the two together.
+pub(super) enum Sweep {
+    Unwatched,
+    Watched(Witness),
+    Seen,
+}
+
+impl Sweep {
+    /// Starts the witness. It has its own process group, so that CMD's `kill 0` is no sweep.
+    pub(super) fn watch() -> Self {
+        Witness::start_for(Signal::SIGTERM, Pid::from_raw(0)).map_or(Self::Unwatched, Self::Watched)
+    }
+
+    pub(super) fn is_seen(&self) -> bool {
+        matches!(self, Self::Seen)
+    }
+
+    /// A child of the guard has been reaped. Returns true if that shows a sweep.
+    pub(super) fn child_ended(&mut self, child: Pid, how: Ending) -> bool {
+        match self {
+            Self::Watched(witness) if witness.is(child) => self.judge(Some(how)),
+            _ => false,
+        }
+    }
+
+    /// Ends the witness. Returns true if a sweep had just reached it.
+    pub(super) fn stop_watching(&mut self) -> bool {
+        match std::mem::replace(self, Self::Unwatched) {
+            Self::Watched(witness) => self.judge(witness.end()),
+            unchanged => {
+                *self = unchanged;
+                false
+            }
+        }
+    }
+
+    fn judge(&mut self, witness_ending: Option<Ending>) -> bool {
+        let is_sweep = witness_ending == Some(Ending::Signal(Signal::SIGTERM));
+        *self = if is_sweep { Self::Seen } else { Self::Unwatched };
+        is_sweep
     }
 }

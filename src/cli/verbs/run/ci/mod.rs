@@ -9,7 +9,10 @@
 //!  launcher    as in every run; sends CMD one signal when the step has ended
 //! ```
 //!
-//! `step_link` joins the launcher to the step, and `runner` knows the runners.
+//! `step_link` joins the launcher to the step, and `runner` knows the runners. A `stream` is output
+//! that the relay copies; `terminal_use` decides whether that includes a terminal's.
 
 pub(super) mod relay;
 pub(super) mod step;
+mod stream;
+mod terminal_use;

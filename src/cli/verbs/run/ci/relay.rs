@@ -1,19 +1,18 @@
 //! The relay: starts the launcher in a session of its own, and tells the step how it ended. It
-//! copies the run's output, so that CMD gets no SIGPIPE when the runner stops reading.
+//! copies the run's output, so that CMD's writes do not fail when the runner stops reading.
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, PipeReader, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::PollTimeout;
 use nix::sys::prctl::set_name;
 use nix::sys::signal::Signal;
-use nix::unistd::{chdir, setsid, write};
+use nix::unistd::{chdir, setsid};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::stream::{PIPE_BYTES_MAX, Stream, is_same_file};
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
 use crate::cli::process::exec::{close_inherited, open_descriptors, own_command, take_inherited};
@@ -24,7 +23,7 @@ use crate::cli::text::output;
 use crate::cli::verbs::run::children::{self, ChildEvent};
 use crate::cli::verbs::run::launcher::{self, readable};
 use crate::cli::verbs::run::no_fork::empty_stdin;
-use crate::cli::verbs::run::step_link::{ENDED, StepArguments};
+use crate::cli::verbs::run::step_link::{ENDED, StepArguments, TerminalUse};
 
 /// The first argument of the process between step and relay. Users do not type it.
 pub(crate) const DETACH_WORD: &str = "run:detach";
@@ -32,8 +31,8 @@ pub(crate) const DETACH_WORD: &str = "run:detach";
 /// The first argument of the relay.
 pub(crate) const WORD: &str = "run:relay";
 
-/// One read of this size empties a pipe (`pipe-max-size` in pipe(7)).
-const PIPE_BYTES_MAX: usize = 1 << 20;
+/// How often the size of a terminal is copied. SIGWINCH does not reach the relay's session.
+const SIZE_INTERVAL_MS: u16 = 500;
 
 /// Starts the relay as an orphan: Jenkins signals all descendants of a step. Returns the exit
 /// status, or `None` for invalid arguments.
@@ -65,7 +64,7 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
     setsid()?;
     let mut inherited = open_descriptors()?;
     inherited.retain(|descriptor| *descriptor != step.to_step);
-    let mut streams = start_launcher(arguments)?;
+    let mut streams = start_launcher(arguments, step.terminal_use)?;
     let signals = SignalReader::block(&[Signal::SIGCHLD])?;
     let mut to_step = take_inherited(step.to_step, File::options().write(true))?;
     close_inherited(&inherited);
@@ -81,66 +80,32 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
             ChildEvent::Ended(_, ending) => _ = to_step.write_all(&[ENDED, ending.status()]),
             ChildEvent::NoChildren if streams.is_empty() => return Ok(()),
             _ => {
-                let source = |index: usize| streams.get(index).map_or(signals.as_fd(), |stream| stream.source.as_fd());
-                readable([signals.as_fd(), source(0), source(1)], PollTimeout::NONE)?;
+                let source = |index: usize| streams.get(index).map_or(signals.as_fd(), Stream::as_fd);
+                let has_terminal = streams.iter().any(Stream::is_terminal);
+                let timeout = if has_terminal { SIZE_INTERVAL_MS.into() } else { PollTimeout::NONE };
+                readable([signals.as_fd(), source(0), source(1)], timeout)?;
             }
         }
     }
 }
 
-/// Returns the streams to copy. If stdout and stderr are one pipe, they stay one, and so in order.
-fn start_launcher(arguments: &[OsString]) -> io::Result<Vec<Stream>> {
+/// Returns the streams to copy. If stdout and stderr are one pipe or terminal, they stay one, and
+/// so in order.
+fn start_launcher(arguments: &[OsString], terminal_use: TerminalUse) -> io::Result<Vec<Stream>> {
     let mut command = own_command(launcher::WORD);
     let mut streams = Vec::new();
-    let mut errors = breakable(io::stderr().as_fd())?;
-    if let Some((target, identity)) = breakable(io::stdout().as_fd())? {
-        let (source, writer) = io::pipe()?;
-        if errors.take_if(|(_, other)| *other == identity).is_some() {
+    let is_one_stream = is_same_file(io::stdout().as_fd(), io::stderr().as_fd())?;
+    if let Some((stream, writer)) = Stream::open(io::stdout().as_fd(), terminal_use)? {
+        if is_one_stream {
             command.stderr(writer.try_clone()?);
         }
         command.stdout(writer);
-        streams.push(Stream { source, target });
+        streams.push(stream);
     }
-    if let Some((target, _)) = errors {
-        let (source, writer) = io::pipe()?;
+    if !is_one_stream && let Some((stream, writer)) = Stream::open(io::stderr().as_fd(), terminal_use)? {
         command.stderr(writer);
-        streams.push(Stream { source, target });
+        streams.push(stream);
     }
-    command.args(arguments).spawn().map(|_| streams)
-}
-
-/// A copy of a descriptor, with its device and inode, if it has a reader that can go away.
-fn breakable(descriptor: BorrowedFd<'_>) -> io::Result<Option<(File, [u64; 2])>> {
-    let file = File::from(descriptor.try_clone_to_owned()?);
-    let metadata = file.metadata()?;
-    let has_reader = metadata.file_type().is_fifo() || metadata.file_type().is_socket();
-    Ok(has_reader.then(|| (file, [metadata.dev(), metadata.ino()])))
-}
-
-/// Output on its way from the run to the runner.
-struct Stream {
-    source: PipeReader,
-    target: File,
-}
-
-impl Stream {
-    /// Copies what has arrived, or drops it if the reader is gone. Returns false at the end.
-    fn copy(&mut self, buffer: &mut [u8]) -> bool {
-        if readable([self.source.as_fd()], PollTimeout::ZERO) != Ok([true]) {
-            return true;
-        }
-        let Ok(count @ 1..) = self.source.read(buffer) else { return false };
-        let mut left = &buffer[..count];
-        while !left.is_empty() {
-            match write(&self.target, left) {
-                Ok(written) => left = &left[written..],
-                // Another program of the job may have made the pipe non-blocking.
-                Err(Errno::EAGAIN | Errno::EINTR) => {
-                    let _ = poll(&mut [PollFd::new(self.target.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
-                }
-                Err(_) => break,
-            }
-        }
-        true
-    }
+    command.args(arguments).spawn()?;
+    Ok(streams)
 }

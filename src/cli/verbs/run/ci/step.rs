@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use nix::sys::signal::Signal;
 
-use super::relay;
+use super::{relay, terminal_use};
 use crate::cli::error::CommandError;
 use crate::cli::process::exec::{make_inheritable, own_command};
 use crate::cli::process::given_signals::GivenSignals;
@@ -17,7 +17,8 @@ use crate::cli::text::output;
 use crate::cli::verbs::run::children::Ending;
 use crate::cli::verbs::run::job_status::CANCELLING;
 use crate::cli::verbs::run::launcher::{check_system, end_as, readable};
-use crate::cli::verbs::run::runner::{Cancel, MARKS};
+use crate::cli::verbs::run::runner::MARKS;
+use crate::cli::verbs::run::runner::cancel::Cancel;
 use crate::cli::verbs::run::step_link::{ENDED, StepArguments};
 
 /// How often the step checks that the job's shell is alive.
@@ -49,6 +50,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         from_step: from_step.as_raw_fd(),
         signal,
         cancel_delay: cancel.delay(),
+        terminal_use: terminal_use::of_this_step(),
     };
     let mut command = own_command(relay::DETACH_WORD);
     for mark in MARKS {

@@ -1,0 +1,142 @@
+//! Output on its way from the run to the runner. The run writes to a pipe or a pseudo-terminal of
+//! the relay, which stays open when the runner closes its own.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
+use nix::sys::termios::{OutputFlags, SetArg, tcgetattr, tcsetattr};
+use nix::unistd::write;
+use rustix::termios::{tcgetwinsize, tcsetwinsize};
+
+use crate::cli::text::output;
+use crate::cli::verbs::run::launcher::readable;
+use crate::cli::verbs::run::step_link::TerminalUse;
+
+/// One read of this size empties a pipe (`pipe-max-size` in pipe(7)).
+pub(super) const PIPE_BYTES_MAX: usize = 1 << 20;
+
+/// More than a pseudo-terminal holds. One read returns only 4 KiB of that.
+const TERMINAL_BYTES_MAX: usize = 1 << 17;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Pipe,
+    Terminal,
+}
+
+/// See the module.
+pub(super) struct Stream {
+    source: File,
+    target: File,
+    kind: Kind,
+}
+
+impl Stream {
+    /// Opens a stream to `target`, and returns it with the end that the run writes to. Returns
+    /// `None` if the run is to use `target` itself.
+    pub(super) fn open(target: BorrowedFd<'_>, terminal_use: TerminalUse) -> io::Result<Option<(Self, OwnedFd)>> {
+        let target = File::from(target.try_clone_to_owned()?);
+        let file_type = target.metadata()?.file_type();
+        if file_type.is_fifo() || file_type.is_socket() {
+            let (reader, writer) = io::pipe()?;
+            let source = File::from(OwnedFd::from(reader));
+            return Ok(Some((Self { source, target, kind: Kind::Pipe }, writer.into())));
+        }
+        if !target.is_terminal() || terminal_use == TerminalUse::Direct {
+            return Ok(None);
+        }
+        match open_terminal_like(&target) {
+            Ok((source, writer)) => {
+                let stream = Self { source, target, kind: Kind::Terminal };
+                stream.copy_size();
+                Ok(Some((stream, writer.into())))
+            }
+            // A sandbox may have no /dev/ptmx. The job can still run.
+            Err(error) => {
+                output::message(&format!(
+                    "warning: cannot open a pseudo-terminal: {error}; after a cancel, the command's output may fail \
+                     and cut its clean-up short; send the output through a pipe (2>&1 | cat)"
+                ));
+                Ok(None)
+            }
+        }
+    }
+
+    pub(super) fn is_terminal(&self) -> bool {
+        self.kind == Kind::Terminal
+    }
+
+    /// Copies what has arrived, or drops it if the reader is gone. Returns false at the end.
+    pub(super) fn copy(&mut self, buffer: &mut [u8]) -> bool {
+        self.copy_size();
+        let mut copied_bytes = 0;
+        while readable([self.source.as_fd()], PollTimeout::ZERO) == Ok([true]) {
+            // A pseudo-terminal reports its end as EIO.
+            let Ok(count @ 1..) = self.source.read(buffer) else { return false };
+            self.write_or_drop(&buffer[..count]);
+            copied_bytes += count;
+            // A background process that writes without a pause must not hold up the run's status.
+            if self.kind == Kind::Pipe || copied_bytes >= TERMINAL_BYTES_MAX {
+                break;
+            }
+        }
+        true
+    }
+
+    fn write_or_drop(&self, mut left: &[u8]) {
+        while !left.is_empty() {
+            match write(&self.target, left) {
+                Ok(written) => left = &left[written..],
+                // Another program of the job may have made the pipe non-blocking.
+                Err(Errno::EAGAIN | Errno::EINTR) => {
+                    let _ = poll(&mut [PollFd::new(self.target.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+                }
+                Err(_) => break,
+            }
+        }
+    }
+
+    /// Gives our terminal the size of the runner's. Once that is closed, the last size stays.
+    fn copy_size(&self) {
+        if self.kind == Kind::Terminal
+            && let Ok(size) = tcgetwinsize(&self.target)
+        {
+            let _ = tcsetwinsize(&self.source, size);
+        }
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.source.as_fd()
+    }
+}
+
+/// Whether two descriptors lead to the same pipe, terminal or file.
+pub(super) fn is_same_file(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> io::Result<bool> {
+    let one = File::from(one.try_clone_to_owned()?).metadata()?;
+    let other = File::from(other.try_clone_to_owned()?).metadata()?;
+    Ok(one.dev() == other.dev() && one.ino() == other.ino())
+}
+
+/// Opens a pseudo-terminal with the settings of `model`. Returns its master and its slave (pty(7)).
+fn open_terminal_like(model: &File) -> io::Result<(File, File)> {
+    let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
+    grantpt(&master)?;
+    unlockpt(&master)?;
+    // The relay leads a session. Without O_NOCTTY, this would become its controlling terminal, and
+    // the kernel would send SIGHUP when the relay ends.
+    let slave =
+        File::options().read(true).write(true).custom_flags(OFlag::O_NOCTTY.bits()).open(ptsname_r(&master)?)?;
+    // The runner's terminal converts line ends, if it is set to. Ours must not do that as well.
+    let mut settings = tcgetattr(model).or_else(|_| tcgetattr(&slave))?;
+    settings.output_flags.remove(OutputFlags::OPOST);
+    tcsetattr(&slave, SetArg::TCSANOW, &settings)?;
+    Ok((File::from(OwnedFd::from(master)), slave))
+}
