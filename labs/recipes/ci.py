@@ -9,7 +9,7 @@ import unittest
 
 import runners
 import yaml
-from lab import LOST, Recipe, until
+from lab import LOST, Recipe, until, write_script
 from state_server import StateServer
 from test_tools import CONFIGURATION
 
@@ -20,9 +20,11 @@ BRANCH = "feature/größe,1"
 
 
 def step_line(block: str) -> str:
-    """The shell line in a block of Groovy, YAML or shell."""
+    """The shell line in a block of Groovy, Python, YAML or shell."""
     if groovy := re.search(r"\bsh '+([^']+)'", block):
         return groovy[1].replace("\\\n", "")
+    if python := re.search(r'\bcommand="([^"]+)"', block):
+        return python[1]
     match yaml.safe_load(block):
         case {"deploy": {"script": [str(line)]}} | {"jobs": {"deploy": {"steps": [_, {"run": str(line)}]}}}:
             return line
@@ -43,7 +45,11 @@ def address(runner: type[runners.Step]) -> dict[str, str]:
     """The variables in which this runner gives NOTE as the build's address."""
     if runner is runners.GitHub:
         return {"GITHUB_SERVER_URL": SITE, "GITHUB_RUN_ID": "7"}
-    return {"BUILD_URL" if runner is runners.Jenkins else "CI_JOB_URL": NOTE}
+    if runner is runners.Jenkins:
+        return {"BUILD_URL": NOTE}
+    if runner.__name__.startswith("GitLab"):
+        return {"CI_JOB_URL": NOTE}
+    return {}
 
 
 class Pipeline(Recipe):
@@ -95,10 +101,19 @@ class WithScript(Pipeline):
         self.line = f"exec ci-run $$ {signal} distrilock run --note '{NOTE}' {options}"
 
 
+class InsideAScript(Pipeline):
+    """The step calls a script, which has the recipe's line without `exec`."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        write_script(self.folder / "release.sh", f"{self.line.strip().removeprefix('exec ')}\nexit $?")
+        self.line = f"{self.folder}/release.sh\nexit $?"
+
+
 class Cancelling(Pipeline):
     def test_a_cancelled_job_gets_one_signal_and_keeps_the_lock_while_it_saves(self) -> None:
         step, job = self.step(), self.job(1)
-        self.assertEqual(self.listed("holders")[0]["note"], NOTE)
+        self.assertEqual(self.listed("holders")[0]["note"], step.note or NOTE)
         following = self.waiting_step()
         step.cancel()
         until(lambda: job.noted("signals"))

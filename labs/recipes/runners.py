@@ -1,11 +1,13 @@
-"""Imitations of three CI runners: how each starts a step, and how it cancels one.
+"""Imitations of CI runners: how each starts a step, and how it cancels one.
 
 Neither Debian 12 nor the container has the real ones. The processes, signals and pauses follow the
 sources that each class cites; nothing else is imitated.
 """
 
 import contextlib
+import functools
 import os
+import pty
 import shlex
 import signal
 import subprocess
@@ -31,6 +33,10 @@ def exists(pid: int) -> bool:
     return Path(f"/proc/{pid}").exists()
 
 
+def has_ended(pid: int) -> bool:
+    return not exists(pid)
+
+
 def send(pid: int, number: signal.Signals) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, number)
@@ -51,6 +57,9 @@ def has_variable(pid: int, name: str, value: str) -> bool:
 
 class Step(ABC):
     """A step that runs in `folder`, and writes to the file `log` there."""
+
+    # The note that the runner's own variables lead to, if the test does not set them.
+    note = ""
 
     def __init__(self, line: str, folder: Path, env: dict[str, str]) -> None:
         self.folder, self.env = folder, env
@@ -73,6 +82,10 @@ class Step(ABC):
 
     @abstractmethod
     def status(self) -> int: ...
+
+    def add_to_log(self, text: str) -> None:
+        with open(self.folder / "log", "a") as log:
+            log.write(text)
 
     def close(self) -> None:
         """Reaps the runner's own children, if it has any."""
@@ -129,10 +142,12 @@ class GitLabWithoutSu(GitLab):
 class GitHub(PipedStep):
     """actions/runner 2.336 (258d6c85)."""
 
+    MARK = "RUNNER_TRACKING_ID"
+
     def start(self, script: str) -> None:
         # src/Runner.Worker/Handlers/ScriptHandler.cs; JobExtension.cs, line 591.
         (self.own / "step.sh").write_text(script)
-        self.spawn(["bash", "-e", f"{self.own}/step.sh"], "", env=self.env | {"RUNNER_TRACKING_ID": self.cookie})
+        self.spawn(["bash", "-e", f"{self.own}/step.sh"], "", env=self.env | {self.MARK: self.cookie})
 
     def ends_within(self, seconds: float) -> bool:
         # ProcessInvoker.cs, lines 485-505: the output gets 5 s more than the process.
@@ -149,7 +164,7 @@ class GitHub(PipedStep):
                 break
         # JobExtension.cs, lines 913-918. Then the worker exits, which closes the pipe.
         for pid in parents():
-            if has_variable(pid, "RUNNER_TRACKING_ID", self.cookie):
+            if has_variable(pid, self.MARK, self.cookie):
                 send(pid, signal.SIGKILL)
         self.reader.kill()
         self.reader.wait()
@@ -191,3 +206,121 @@ class Jenkins(Step):
     def status(self) -> int:
         until(lambda: words(self.own / "result"))
         return int(words(self.own / "result")[0])
+
+
+class GitLabDocker(PipedStep):
+    """gitlab-runner 19.4, Docker executor. A variable stands in for the container, which stays."""
+
+    def start(self, script: str) -> None:
+        # executors/docker/docker.go: the container has the job's variables, and its first process
+        # reads the script.
+        env = self.env | {"GITLAB_CI": "true", "CONTAINER": self.cookie}
+        self.spawn(["bash"], GitLab.FRAME.format(shlex.quote(script)), env=env, start_new_session=True)
+
+    def cancel(self) -> None:
+        # shells/bash.go, `ContainerSigTermScriptForLinux`.
+        processes = [pid for pid in parents() if has_variable(pid, "CONTAINER", self.cookie)]
+        for pid in sorted(processes, reverse=True):
+            if pid != self.process.pid:
+                send(pid, signal.SIGTERM)
+                within(6, functools.partial(has_ended, pid))
+        self.process.wait(PATIENCE_S)
+
+
+class GitLabKubernetes(PipedStep):
+    """gitlab-runner 19.4, Kubernetes executor. The pod's first process outlives the job."""
+
+    def start(self, script: str) -> None:
+        # executors/kubernetes/kubernetes.go, `getContainerInfo` and `scriptPath`.
+        self.script = self.own / f"scripts-1-{self.cookie}/step_script"
+        self.script.parent.mkdir()
+        self.script.write_text(GitLab.FRAME.format(shlex.quote(script)))
+        stage = f"((bash {self.script}; echo $? > {self.own}/result) 2>&1 | tee -a log > /dev/null) &"
+        env = self.env | {"GITLAB_CI": "true", "KUBERNETES_SERVICE_HOST": "pod"}
+        env |= {"CI_PROJECT_ID": "1", "CI_JOB_ID": self.cookie}
+        self.spawn(["bash"], f"sh -c '{stage}'\nsleep 1000 > /dev/null 2>&1\n", env=env, start_new_session=True)
+
+    def cancel(self) -> None:
+        # `stageCancellationScript`.
+        tree = parents()
+        shells = [pid for pid in tree if "".join(words(Path(f"/proc/{pid}/cmdline"))).endswith(f"{self.script}\0")]
+        for pid, parent in tree.items():
+            if parent in shells:
+                send(pid, signal.SIGTERM)
+        self.status()
+
+    def status(self) -> int:
+        until(lambda: words(self.own / "result"))
+        return int(words(self.own / "result")[0])
+
+    def close(self) -> None:
+        os.killpg(self.process.pid, signal.SIGKILL)
+        super().close()
+
+
+class Azure(GitHub):
+    """azure-pipelines-agent 42bde98b, which has the same signals and pauses as GitHub's runner."""
+
+    MARK = "VSTS_PROCESS_LOOKUP_ID"
+    note = "https://dev.example.com/a/b/_build/results?buildId=7"
+    # Stands in for the task's Node.js program: Tasks/BashV3/bash.ts of azure-pipelines-tasks.
+    TASK = """
+import signal, subprocess, sys
+shell = subprocess.Popen(sys.argv[1:])
+signal.signal(signal.SIGINT, lambda *_: shell.terminate())
+sys.exit(shell.wait())
+"""
+
+    def start(self, script: str) -> None:
+        (self.own / "step.sh").write_text(script)
+        env = self.env | {self.MARK: self.cookie, "SYSTEM_COLLECTIONURI": "https://dev.example.com/a/"}
+        env |= {"SYSTEM_TEAMPROJECTID": "b", "BUILD_BUILDID": "7"}
+        self.spawn(["python3", "-ISc", self.TASK, "bash", f"{self.own}/step.sh"], "", env=env)
+
+
+class Buildkite(Step):
+    """buildkite/agent 5c219808, with its default of a terminal."""
+
+    def start(self, script: str) -> None:
+        # internal/process/pty.go. The outer shell stands in for `buildkite-agent bootstrap`.
+        (self.own / "step.sh").write_text(script)
+        env = self.env | {"BUILDKITE_BUILD_URL": "https://kite.example.com/7", "BUILDKITE_JOB_ID": self.cookie}
+        self.note = f"https://kite.example.com/7#{self.cookie}"
+        master, slave = pty.openpty()
+        command = ["sh", "-c", f"setsid --ctty bash -e {self.own}/step.sh; exit $?"]
+        self.process = subprocess.Popen(command, cwd=self.folder, env=env, stdin=slave, stdout=slave, stderr=slave)
+        os.close(slave)
+        with open(self.folder / "log", "ab") as log:
+            self.reader = subprocess.Popen(["cat"], stdin=master, stdout=log, stderr=subprocess.DEVNULL)
+        os.close(master)
+
+    def cancel(self) -> None:
+        # internal/process/signal_notwindows.go; clicommand/cancel_signal.go.
+        os.killpg(self.shell, signal.SIGTERM)
+        if not within(10, lambda: self.process.poll() is not None):
+            os.killpg(self.shell, signal.SIGKILL)
+        self.close()
+
+    def status(self) -> int:
+        self.reader.wait(PATIENCE_S)
+        return self.process.wait(PATIENCE_S)
+
+    def close(self) -> None:
+        for process in self.process, self.reader:
+            process.kill()
+            process.wait()
+
+
+class Woodpecker(PipedStep):
+    """Woodpecker a4cb541b, local backend."""
+
+    note = "https://wood.example.com/repos/1/pipeline/7"
+
+    def start(self, script: str) -> None:
+        env = self.env | {"CI_PIPELINE_URL": self.note, "CI_STEP_URL": f"{self.note}/2"}
+        self.spawn(["bash", "-e", "-c", script], "", env=env, process_group=0)
+
+    def cancel(self) -> None:
+        # pipeline/backend/local/cmd_unix.go.
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.close()
