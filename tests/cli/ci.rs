@@ -256,18 +256,19 @@ fn nesting_without_protection_is_warned_of() {
 
 /// Starts a step on a pseudo-terminal of 160 columns and 100 rows, as a runner does.
 fn step_on_terminal(daemon: &Daemon, directory: &TempDir, script: &str) -> (Running, PtyMaster) {
-    let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
-    grantpt(&master).unwrap();
-    unlockpt(&master).unwrap();
-    tcsetwinsize(&master, Winsize { ws_col: 160, ws_row: 100, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+    let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).expect("a pseudo-terminal");
+    grantpt(&master).expect("a pseudo-terminal");
+    unlockpt(&master).expect("a pseudo-terminal");
+    tcsetwinsize(&master, Winsize { ws_col: 160, ws_row: 100, ws_xpixel: 0, ws_ypixel: 0 }).expect("a pseudo-terminal");
     let mut options = File::options();
     options.read(true).write(true).custom_flags(OFlag::O_NOCTTY.bits());
-    let slave = OwnedFd::from(options.open(ptsname_r(&master).unwrap()).unwrap());
+    let slave = OwnedFd::from(options.open(ptsname_r(&master).expect("a pseudo-terminal")).expect("a pseudo-terminal"));
     let plain = step(daemon, script);
     let mut shell = Command::new("setsid");
     shell.arg("--ctty").args(plain.get_args()).current_dir(directory.path()).env_clear();
     shell.envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    (Running::on_terminal(shell, [slave.try_clone().unwrap(), slave.try_clone().unwrap(), slave]), master)
+    let stream = || slave.try_clone().expect("a descriptor");
+    (Running::on_terminal(shell, [stream(), stream(), stream()]), master)
 }
 
 /// Reads a terminal until nobody has it open any more, which shows as EIO.
@@ -278,7 +279,7 @@ fn screen_of(step: &Running, mut master: PtyMaster) -> String {
         screen
     });
     step.tree.goes();
-    String::from_utf8(reader.join().unwrap()).unwrap()
+    String::from_utf8(reader.join().expect("the reader does not panic")).expect("the screen is text")
 }
 
 /// The runner closes its terminal after a cancel. CMD still writes more than a terminal holds, and
@@ -396,15 +397,16 @@ fn a_signal_to_the_guard_alone_reaches_the_command() {
 /// Starts a job as GitLab's Kubernetes executor does. The job calls `release`, which calls `inner`.
 fn job_in_a_pod(daemon: &Daemon, directory: &TempDir, inner: &str) -> Running {
     // No other test has this job's number.
-    let job_id = directory.path().file_name().unwrap().to_str().unwrap();
+    let job_id = directory.path().file_name().expect("a folder of this test").to_str().expect("a folder of this test");
     let script = format!("scripts-1-{job_id}/step_script");
-    fs::create_dir(directory.path().join(&script).parent().unwrap()).unwrap();
+    fs::create_dir(directory.path().join(&script).parent().expect("a folder of this test"))
+        .expect("a folder of this test");
     for (name, text) in [
         (script.as_str(), "set -e; (trap 'exit 1' TERM; sh release; :); exit 0"),
         ("release", "sh inner; :"),
         ("inner", inner),
     ] {
-        fs::write(directory.path().join(name), text).unwrap();
+        fs::write(directory.path().join(name), text).expect("a folder of this test");
     }
     let start = format!("(sh ./{script} 2>&1 | cat; echo ended) &");
     let mut shell = step(daemon, "sh -c \"$START\"; exec sleep 1001");
@@ -453,7 +455,7 @@ const STEP_MARKS: [(&str, usize); 5] =
 
 /// Starts `sh step` with a runner's variable, below the runner's own processes.
 fn marked_step(daemon: &Daemon, directory: &TempDir, (mark, own_processes): (&str, usize), script: &str) -> Running {
-    fs::write(directory.path().join("step"), script).unwrap();
+    fs::write(directory.path().join("step"), script).expect("a folder of this test");
     let start = if own_processes == 0 { "sh step" } else { "sh -c 'sh step; exec sleep 1001'" };
     let mut runner = step(daemon, &format!("{mark}=b1scuit {start}; exec sleep 1001"));
     runner.current_dir(directory.path());
