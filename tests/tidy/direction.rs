@@ -204,7 +204,7 @@ const FILE_WORDS: [&str; 8] = ["ofd_lock", "fcntl", "F_OFD", "unlink", "remove_f
 const FILE_PLACES: [&str; 3] = ["src/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
 
 /// What uses such a word elsewhere, by the file's end, and why.
-const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 13] = [
+const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 15] = [
     ("cli/verbs/fence.rs", "fcntl", "where nix has the type for flock(2), which locks the records of fences"),
     ("cli/verbs/help.rs", "flock", "names a section of the manual"),
     ("cli/process/exec.rs", "fcntl", "leaves a descriptor open for the next program"),
