@@ -191,7 +191,7 @@ fn every_kept_name_is_known() {
         let mut holders = Vec::new();
         for part in names.chunks(500) {
             let mut holder = Holder::new(&daemon.tcp(), &part[0], Route::Direct, LONG).session;
-            part[1..].iter().for_each(|name| _ = holder.acquire(name));
+            part[1..].iter().for_each(|name| holder.acquire(name));
             holders.push(holder);
         }
         if has_keeper {
