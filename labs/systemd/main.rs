@@ -27,6 +27,7 @@ mod machine;
 mod mounts;
 mod nodes;
 mod outside;
+mod own_units;
 mod package;
 mod readme;
 mod restarts;
@@ -68,6 +69,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "command", run: nodes::command },
     Scenario { name: "nodes", run: nodes::on_one_directory },
     Scenario { name: "hardened", run: nodes::hardened },
+    Scenario { name: "own-units", run: own_units::restarts },
     Scenario { name: "killed", run: deaths::killed },
     Scenario { name: "garbled", run: deaths::garbled },
     Scenario { name: "leftovers", run: deaths::leftovers },

@@ -26,6 +26,12 @@ impl Attempt {
         }
     }
 
+    /// The process serves. Its copy of the store would look like the service manager's
+    /// ([`Store::into_writer`]), so it is closed.
+    pub(super) fn succeeded(&mut self) {
+        self.0 = None;
+    }
+
     /// The process ends without serving. `log` is its log, if it has started one.
     pub(super) fn failed(self, log: Option<Log>) {
         let Some((store, settings)) = self.0 else { return };

@@ -52,7 +52,7 @@ use crate::storage::mount::{Mount, has_died};
 use crate::storage::network::may_be_dropped;
 use crate::storage::{FileId, daemon_dir};
 use crate::systemd::notify::Notifier;
-use crate::systemd::store::Store;
+use crate::systemd::store::{self, Store, StoreWriter};
 use crate::systemd::{ids, journal, sockets};
 use crate::telemetry::Telemetry;
 use crate::telemetry::problem::Problem;
@@ -174,9 +174,10 @@ struct Signals {
 /// If it cannot start.
 pub fn run(settings: Settings) -> Result<(), StartError> {
     // The sockets come first: nothing else may have opened a descriptor.
-    let (passed, attempt) = Attempt::begin(&settings);
+    let (passed, mut attempt) = Attempt::begin(&settings);
     let mut log = None;
-    let ran = passed.map_err(StartError::from).and_then(|passed| start_and_serve(settings, passed, &attempt, &mut log));
+    let ran =
+        passed.map_err(StartError::from).and_then(|passed| start_and_serve(settings, passed, &mut attempt, &mut log));
     ran.inspect_err(|_| attempt.failed(log))
 }
 
@@ -190,7 +191,7 @@ pub(crate) fn decline() {
 fn start_and_serve(
     settings: Settings,
     mut passed: sockets::Passed,
-    attempt: &Attempt,
+    attempt: &mut Attempt,
     log: &mut Option<journal::Log>,
 ) -> Result<(), StartError> {
     let descriptors_max = raise_descriptor_limit()?;
@@ -234,6 +235,7 @@ fn start_and_serve(
         let signals = Signals::listen()?;
         let hang_up = signal(SignalKind::hangup())?;
         let daemon = Daemon::start(shared, threads, directory, listeners, kept)?;
+        attempt.succeeded();
         daemon.serve(signals, hang_up, keeper).await
     })
 }
@@ -421,13 +423,15 @@ impl Daemon {
             }
         };
         self.notifier.stopping();
+        let mut store = None;
         if ending == StopCause::HandOver {
+            store = self.kept_store().await;
             lease_watch::let_holders_stop(&self.shared.locks, &self.notifier).await;
         }
         let may_hand_over = |locks| hand_over::is_understood(locks) && lease_watch::may_hand_over(locks);
-        match (ending, self.store.take()) {
+        match (ending, store) {
             (StopCause::HandOver, Some(store)) if may_hand_over(&self.shared.locks) => {
-                if !self.hand_over(&store).await {
+                if !self.hand_over(store).await {
                     return Ok(());
                 }
             }
@@ -457,11 +461,24 @@ impl Daemon {
         Ok(())
     }
 
+    /// Takes the store, if the service manager is known to keep it. In any other, the locks would
+    /// be free as soon as this process ends.
+    async fn kept_store(&mut self) -> Option<StoreWriter> {
+        match self.store.take()?.into_writer().await {
+            Ok(store) => Some(store),
+            Err(why) => {
+                tracing::warn!(MESSAGE_ID = ids::HAND_OVER_FAILED, "the sessions end as in a stop: {why}");
+                None
+            }
+        }
+    }
+
     /// Hands all sessions to the next process. Returns whether it could.
-    async fn hand_over(&self, store: &Store) -> bool {
+    async fn hand_over(&self, store: StoreWriter) -> bool {
         self.accepting.iter().for_each(JoinHandle::abort);
         self.end_tasks();
-        match hand_over::hand_over(&self.shared, &self.threads, store, self.directory_id).await {
+        let handed = hand_over::hand_over(&self.shared, &self.threads, store, self.directory_id).await;
+        match &handed {
             Ok(count) => {
                 tracing::info!(
                     MESSAGE_ID = ids::HAND_OVER,
@@ -471,22 +488,24 @@ impl Daemon {
                     count.ended
                 );
                 self.shared.history.close(Closing::Restart).await;
-                // After a short life of this process, the manager might not have been told yet to
-                // keep the store.
-                if let Err(error) = self.notifier.barrier() {
-                    tracing::warn!("the service manager does not answer: {error}");
-                }
-                true
             }
             Err(error) => {
                 tracing::error!(
                     MESSAGE_ID = ids::HAND_OVER_FAILED,
-                    "the sessions end, since they cannot be handed over: {error}; as many descriptors as LimitNOFILE= of \
-                     the service may be on their way"
+                    "the sessions end, since they cannot be handed over: {error}"
                 );
-                false
+                // The keeper protects the holders. A part of the hand-over that stayed in the store
+                // would make the next process wait for them as well.
+                if let Err(error) = self.notifier.drop_kept(store::NAME) {
+                    tracing::warn!("cannot ask the service manager to drop what was handed over: {error}");
+                }
             }
         }
+        // The manager may not know whose messages it reads once this process has ended.
+        if let Err(error) = self.notifier.barrier() {
+            tracing::warn!("the service manager does not answer: {error}");
+        }
+        handed.is_ok()
     }
 
     /// Ends every session, and leaves the directory as clean as it was found, unless a holder has

@@ -60,6 +60,27 @@ struct Manager {
     barrier: Mutex<Option<(OwnedFd, OwnedFd)>>,
 }
 
+/// Shows whether the manager has processed the messages that were sent before a barrier.
+#[derive(Debug)]
+pub(crate) struct Receipt(OwnedFd);
+
+impl Receipt {
+    /// Whether it has. This does not wait.
+    #[must_use]
+    pub(crate) fn has_come(&self) -> bool {
+        self.wait(PollTimeout::ZERO).is_ok()
+    }
+
+    fn wait(&self, timeout: PollTimeout) -> io::Result<()> {
+        // The manager closes the pipe's other end when it reaches the barrier.
+        let mut pipe = [PollFd::new(self.0.as_fd(), PollFlags::empty())];
+        match poll(&mut pipe, timeout)? {
+            0 => Err(io::ErrorKind::TimedOut.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Notifier {
     /// Uses the manager that `NOTIFY_SOCKET` names, and leaves the environment unchanged.
     ///
@@ -152,12 +173,12 @@ impl Notifier {
         self.send(&NotifyState::Status(&line));
     }
 
-    /// Whether there is a manager that keeps descriptors for the next process. Before version 254
-    /// systemd does not say how many it keeps (`FDSTORE`, systemd.exec(5)); the daemon then assumes
-    /// that it keeps them, as its unit says.
+    /// Whether there is a manager that may keep descriptors for the next process. A missing
+    /// `FDSTORE` (systemd.exec(5)) says nothing: systemd omits it for a unit without a store, and
+    /// before version 254 for every unit.
     #[must_use]
-    pub(crate) fn keeps_descriptors(&self) -> bool {
-        self.manager.is_some() && std::env::var_os("FDSTORE").is_none_or(|count| count != "0" && count != "1")
+    pub(crate) fn may_keep_descriptors(&self) -> bool {
+        self.manager.is_some() && std::env::var_os("FDSTORE").is_none_or(|count| count != "0")
     }
 
     /// Asks the manager to keep descriptors for the next process, even if their other ends are
@@ -199,15 +220,17 @@ impl Notifier {
     pub(crate) fn barrier(&self) -> io::Result<()> {
         let Some(manager) = &self.manager else { return Ok(()) };
         let kept = locked(&manager.barrier).take();
-        let (ours, theirs) = kept.map_or_else(|| pipe2(OFlag::O_CLOEXEC), Ok)?;
-        manager.send_and_wait("BARRIER=1", &[theirs.as_fd()])?;
-        drop(theirs);
-        // The manager closes its end when it reaches this message.
-        let mut pipe = [PollFd::new(ours.as_fd(), PollFlags::empty())];
-        match poll(&mut pipe, PollTimeout::from(BARRIER_MS_MAX))? {
-            0 => Err(io::ErrorKind::TimedOut.into()),
-            _ => Ok(()),
-        }
+        let pipe = kept.map_or_else(|| pipe2(OFlag::O_CLOEXEC), Ok)?;
+        manager.send_barrier(pipe)?.wait(PollTimeout::from(BARRIER_MS_MAX))
+    }
+
+    /// Sends `BARRIER=1` without waiting for the answer.
+    ///
+    /// # Errors
+    /// If there is no manager, or it cannot be asked.
+    pub(crate) fn ask_for_receipt(&self) -> io::Result<Receipt> {
+        let manager = self.manager.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        manager.send_barrier(pipe2(OFlag::O_CLOEXEC)?)
     }
 
     /// Sends `WATCHDOG=1`: the daemon is alive.
@@ -251,6 +274,11 @@ impl Manager {
 
     fn send(&self, message: &str) -> io::Result<()> {
         self.socket.send_to_addr(message.as_bytes(), &self.address).map(drop)
+    }
+
+    fn send_barrier(&self, (ours, theirs): (OwnedFd, OwnedFd)) -> io::Result<Receipt> {
+        self.send_and_wait("BARRIER=1", &[theirs.as_fd()])?;
+        Ok(Receipt(ours))
     }
 
     /// Sends a message that must arrive, with or without descriptors, and waits for room.

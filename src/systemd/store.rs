@@ -17,7 +17,7 @@ use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
-use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use rustix::net::sockopt::set_socket_send_buffer_size;
@@ -26,9 +26,8 @@ use rustix::net::{
     SendFlags, Shutdown, SocketFlags, SocketType, recvmsg, sendmsg, shutdown, socketpair,
 };
 
-use super::notify::Notifier;
+use super::notify::{Notifier, Receipt};
 use crate::base::clock::millis;
-use crate::base::sync::locked;
 use distrilock_keeper::set_peeks_advance;
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.
@@ -41,8 +40,13 @@ const DESCRIPTORS_PER_MESSAGE: usize = 250;
 /// counts as about one KiB.
 const QUEUE_BYTES: usize = 4 << 20;
 
-/// The first message. Its first descriptor is a memory file with the bytes. A second one is only
-/// kept open: no release uses it.
+/// How long a hand-over waits for a manager that has not yet read what this process sent at its
+/// start, and how often it checks.
+const RECEIPT_WAIT_MAX: Duration = Duration::from_secs(2);
+const RECEIPT_POLL: Duration = Duration::from_millis(5);
+
+/// The first message. Its first descriptor is a memory file with the bytes. Further ones are only
+/// kept open: no release uses them.
 const BEGIN: &[u8] = b"begin";
 /// A message with descriptors.
 const MORE: &[u8] = b"more";
@@ -54,12 +58,33 @@ const UNTIL: &[u8] = b"until";
 /// The mode that the memory file gets when a process begins to start. Earlier releases ignore it.
 const STARTED_MODE: u32 = 0o400;
 
-/// The pair that the service manager keeps.
+/// The pair that the service manager has passed, or was asked to keep.
 #[derive(Debug)]
 pub(crate) struct Store {
     ends: [OwnedFd; 2],
     /// Will have the bytes. It is made at the start, since descriptors may have run out at the end.
-    memory: Mutex<Option<File>>,
+    memory: Option<File>,
+    /// For a new pair: whether the manager has read the request to keep it.
+    receipt: Option<Receipt>,
+}
+
+/// The writing end of a pair that the service manager is known to keep.
+#[derive(Debug)]
+pub(crate) struct StoreWriter {
+    end: OwnedFd,
+    memory: Option<File>,
+}
+
+/// Why nothing can be left to the next process.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotKeptError {
+    #[error("the service manager has not read this daemon's messages")]
+    Silent,
+    #[error(
+        "the service manager does not keep this daemon's descriptors; the unit needs FileDescriptorStoreMax=2, and \
+         must accept this process's messages (NotifyAccess=)"
+    )]
+    Closed,
 }
 
 fn pair(stored: Vec<(String, OwnedFd)>) -> Option<[OwnedFd; 2]> {
@@ -122,12 +147,12 @@ impl Store {
     /// Opens the store only to inspect it; `None` if `stored` is not exactly one pair.
     #[must_use]
     pub(crate) fn to_look_at(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
-        Some(Self { ends: pair(stored)?, memory: Mutex::default() })
+        Some(Self { ends: pair(stored)?, memory: None, receipt: None })
     }
 
     fn with(ends: [OwnedFd; 2]) -> Self {
         // If there is none now, there may be one later.
-        Self { ends, memory: Mutex::new(memory().ok()) }
+        Self { ends, memory: memory().ok(), receipt: None }
     }
 
     /// Makes a new pair and asks the service manager to keep it; `None` without such a manager.
@@ -135,43 +160,47 @@ impl Store {
     /// # Errors
     /// If the system refuses the pair, or the manager does not take the message.
     pub(crate) fn new(notifier: &Notifier) -> io::Result<Option<Self>> {
-        if !notifier.keeps_descriptors() {
+        if !notifier.may_keep_descriptors() {
             return Ok(None);
         }
         let (one, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        let store = Self::with([one, other]);
-        notifier.keep(NAME, &store.ends.each_ref().map(AsFd::as_fd))?;
+        let mut store = Self::with([one, other]);
+        // One message each: a store that is too small then lacks the second end, which is the one
+        // that `into_writer` checks. systemd takes the descriptors of one message in any order.
+        for end in &store.ends {
+            notifier.keep(NAME, &[end.as_fd()])?;
+        }
+        store.receipt = Some(notifier.ask_for_receipt()?);
         Ok(Some(store))
     }
 
-    /// Leaves bytes, sockets and lock files to the next process. `board` stays open as long as they
-    /// are in the store.
+    /// Finds out whether the service manager keeps the pair, and returns the means to fill it.
+    ///
+    /// A manager does not report that it has no store, that the store is full, or that it ignores
+    /// this process: it just closes the descriptors. So this process closes its own copy of the
+    /// second end. If the first end is still connected then, the manager has the second. The
+    /// process must have no other copy.
     ///
     /// # Errors
-    /// If the system refuses: too many descriptors of this user are in flight (RLIMIT_NOFILE), or
-    /// the queue is full. The next process then gets [`StoreError::Cut`].
-    pub(crate) fn leave(
-        &self,
-        bytes: &[u8],
-        sockets: &[OwnedFd],
-        files: &[OwnedFd],
-        board: Option<BorrowedFd<'_>>,
-    ) -> io::Result<()> {
-        let kept = locked(&self.memory).take();
-        let mut memory = kept.map_or_else(memory, Ok)?;
-        memory.write_all(bytes)?;
-        // The kernel reduces it to the system's maximum.
-        let _ = set_socket_send_buffer_size(&self.ends[0], QUEUE_BYTES);
-        self.send(BEGIN, &[memory.as_fd()].into_iter().chain(board).collect::<Vec<_>>())?;
-        // In messages of their own, so that the sockets can be reached without opening the files.
-        for some in sockets.chunks(DESCRIPTORS_PER_MESSAGE).chain(files.chunks(DESCRIPTORS_PER_MESSAGE)) {
-            self.send(MORE, &borrowed(some))?;
+    /// If the manager is not known to keep the pair.
+    pub(crate) async fn into_writer(self) -> Result<StoreWriter, NotKeptError> {
+        let Self { ends: [first, second], memory, receipt } = self;
+        // A message that the manager has not read yet keeps its descriptors open as well.
+        if let Some(receipt) = receipt {
+            let begun = Instant::now();
+            while !receipt.has_come() {
+                if begun.elapsed() >= RECEIPT_WAIT_MAX {
+                    return Err(NotKeptError::Silent);
+                }
+                tokio::time::sleep(RECEIPT_POLL).await;
+            }
         }
-        self.send(END, &[])
-    }
-
-    fn send(&self, word: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-        send(&self.ends[0], word, descriptors)
+        drop(second);
+        // Nothing is sent to this end, so all that it can receive is the end of the stream.
+        match peek(&first) {
+            Ok(None) => Ok(StoreWriter { end: first, memory }),
+            Ok(Some(_)) | Err(_) => Err(NotKeptError::Closed),
+        }
     }
 
     /// Says what is in the store, and leaves it there.
@@ -254,6 +283,34 @@ impl Store {
 
     fn filled_end(&self) -> Option<&OwnedFd> {
         self.ends.iter().find(|end| matches!(peek(end), Ok(Some(_))))
+    }
+}
+
+impl StoreWriter {
+    /// Leaves bytes, sockets and lock files to the next process. `kept_open` stays open as long as
+    /// they are in the store.
+    ///
+    /// # Errors
+    /// If the system refuses: too many descriptors of this user are in flight (RLIMIT_NOFILE), the
+    /// queue is full, or the manager has closed the pair. The next process then gets
+    /// [`StoreError::Cut`], unless the manager drops the pair.
+    pub(crate) fn leave(
+        self,
+        bytes: &[u8],
+        sockets: &[OwnedFd],
+        files: &[OwnedFd],
+        kept_open: &[BorrowedFd<'_>],
+    ) -> io::Result<()> {
+        let mut memory = self.memory.map_or_else(memory, Ok)?;
+        memory.write_all(bytes)?;
+        // The kernel reduces it to the system's maximum.
+        let _ = set_socket_send_buffer_size(&self.end, QUEUE_BYTES);
+        send(&self.end, BEGIN, &[&[memory.as_fd()], kept_open].concat())?;
+        // In messages of their own, so that the sockets can be reached without opening the files.
+        for some in sockets.chunks(DESCRIPTORS_PER_MESSAGE).chain(files.chunks(DESCRIPTORS_PER_MESSAGE)) {
+            send(&self.end, MORE, &borrowed(some))?;
+        }
+        send(&self.end, END, &[])
     }
 }
 
@@ -351,6 +408,17 @@ mod tests {
         Store::with([one, other])
     }
 
+    impl Store {
+        /// Writes as the previous process does.
+        fn leave(&self, bytes: &[u8], sockets: &[OwnedFd], files: &[OwnedFd]) -> io::Result<()> {
+            StoreWriter { end: self.ends[0].try_clone()?, memory: None }.leave(bytes, sockets, files, &[])
+        }
+
+        fn send(&self, word: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+            send(&self.ends[0], word, descriptors)
+        }
+    }
+
     /// Bytes and descriptors arrive in order, over several messages. They stay until the store is
     /// cleared, and the pair can be used again.
     #[test]
@@ -363,7 +431,7 @@ mod tests {
                 write!(file, "{n}").unwrap();
             }
             let bytes = vec![round; 1 << 20];
-            store.leave(&bytes, &[], &files.into_iter().map(OwnedFd::from).collect::<Vec<_>>(), None).unwrap();
+            store.leave(&bytes, &[], &files.into_iter().map(OwnedFd::from).collect::<Vec<_>>()).unwrap();
             assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
             assert_eq!([store.note_start(), store.note_start()], [false, true]);
             assert_eq!(store.copy().unwrap().len(), 600);
@@ -399,7 +467,7 @@ mod tests {
         store.clear();
         UnixStream::connect(&path).expect_err("it is closed");
         assert_eq!(store.look().unwrap(), Contents::Nothing);
-        store.leave(b"x", &[], &[], None).unwrap();
+        store.leave(b"x", &[], &[]).unwrap();
         assert!(matches!(store.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
         assert!(store.copy().is_ok());
     }
@@ -408,7 +476,7 @@ mod tests {
     #[test]
     fn the_next_process_peeks_from_the_front() {
         let store = store();
-        store.leave(b"x", &[], &[tempfile::tempfile().unwrap().into()], None).unwrap();
+        store.leave(b"x", &[], &[tempfile::tempfile().unwrap().into()]).unwrap();
         set_peeks_advance(store.ends[1].as_fd(), true).unwrap();
         peek(&store.ends[1]).unwrap();
         let next = Store::of(store.ends.map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
@@ -428,7 +496,7 @@ mod tests {
             rustix::io::ioctl_fionbio(&reader, true).unwrap();
             let left = [OwnedFd::from(socket), file.into()];
             let (sockets, files) = left.split_at(if is_mixed { 2 } else { 1 });
-            store.leave(b"x", sockets, files, None).unwrap();
+            store.leave(b"x", sockets, files).unwrap();
             drop(left);
             if is_swapped {
                 store.ends.reverse();

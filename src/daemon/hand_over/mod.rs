@@ -28,7 +28,7 @@ use crate::storage::network::backend::Backend;
 use crate::storage::network::lease::Lease;
 use crate::storage::{FileId, HandedFile, OpenFile};
 use crate::systemd::ids;
-use crate::systemd::store::{Contents, Store, StoreError};
+use crate::systemd::store::{Contents, Store, StoreError, StoreWriter};
 use distrilock_engine::{Handed, Input};
 use distrilock_protocol::name::LockName;
 pub(super) use downgrade::is_understood;
@@ -54,15 +54,22 @@ pub(super) struct Count {
     pub(super) ended: usize,
 }
 
+/// Why the sessions were not handed over.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandOverError {
+    #[error("{0}; as many descriptors as LimitNOFILE= of the service may be on their way")]
+    System(std::io::Error),
+}
+
 /// Leaves all sessions to the next process. `directory` is the
 /// [id](crate::storage::Files::directory_id) of the lock directory. This process must not serve
 /// anyone any more. If the system refuses, the keeper gets their descriptors, as after a crash.
 pub(super) async fn hand_over(
     shared: &Arc<Shared>,
     threads: &SessionThreads,
-    store: &Store,
+    store: StoreWriter,
     directory: FileId,
-) -> std::io::Result<Count> {
+) -> Result<Count, HandOverError> {
     shared.locks.shards.freeze();
     shared.locks.mailboxes.hand_over_all();
     let frozen = await_frozen(shared, threads).await;
@@ -81,10 +88,10 @@ pub(super) async fn hand_over(
     bytes.splice(0..0, length.to_le_bytes());
     bytes.extend_from_slice(&tail);
     let (sockets, files) = descriptors.split_at(sessions);
-    if let Err(error) = store.leave(&bytes, sockets, files, board.as_ref().map(AsFd::as_fd)) {
+    let kept_open: Vec<_> = board.iter().map(AsFd::as_fd).collect();
+    if let Err(error) = store.leave(&bytes, sockets, files, &kept_open).map_err(HandOverError::System) {
         // They stay open when this process ends, since the keeper shares its descriptors.
         std::mem::forget(descriptors);
-        store.clear();
         give_up::report(&shared.telemetry, state);
         board.inspect(|board| shared.locks.storage.files.remove_board(board.name()));
         return Err(error);

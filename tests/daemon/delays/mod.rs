@@ -8,6 +8,7 @@ mod container;
 mod crash;
 mod kick;
 mod promises;
+mod restart;
 mod stop;
 mod stopped;
 

@@ -74,21 +74,48 @@ pub(crate) mod notify {
     #[derive(Debug)]
     pub struct Notifier;
 
+    /// The simulated manager processes each message at once.
+    #[derive(Debug)]
+    pub struct Receipt;
+
+    impl Receipt {
+        pub(crate) fn has_come(&self) -> bool {
+            true
+        }
+    }
+
     impl Notifier {
         pub(crate) fn from_env() -> io::Result<Self> {
             Ok(Self)
         }
 
-        pub(crate) fn keeps_descriptors(&self) -> bool {
+        pub(crate) fn may_keep_descriptors(&self) -> bool {
             true
         }
 
         pub(crate) fn keep(&self, name: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
             for descriptor in descriptors {
                 let object = kernel::descriptor::object(descriptor.as_raw_fd())?;
-                kernel::host::current().descriptor_store.borrow_mut().push((name.to_owned(), object));
+                let host = kernel::host::current();
+                let mut store = host.descriptor_store.borrow_mut();
+                if store.len() < host.descriptor_store_max {
+                    store.push((name.to_owned(), object));
+                }
             }
             Ok(())
+        }
+
+        pub(crate) fn drop_kept(&self, name: &str) -> io::Result<()> {
+            kernel::host::current().descriptor_store.borrow_mut().retain(|(its, _)| its != name);
+            Ok(())
+        }
+
+        pub(crate) fn forget(&self, names: &[String]) {
+            kernel::host::current().descriptor_store.borrow_mut().retain(|(its, _)| !names.contains(its));
+        }
+
+        pub(crate) fn ask_for_receipt(&self) -> io::Result<Receipt> {
+            Ok(Receipt)
         }
 
         pub(crate) fn while_starting<T>(&self, work: impl FnOnce() -> T) -> T {
@@ -99,7 +126,6 @@ pub(crate) mod notify {
             Ok(())
         }
 
-        pub(crate) fn forget(&self, _: &[String]) {}
         pub(crate) fn ready(&self) {}
         pub(crate) fn reloading(&self) {}
         pub(crate) fn status(&self, _: &str) {}

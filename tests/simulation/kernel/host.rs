@@ -40,6 +40,8 @@ pub struct Host {
     pub lock_calls: Cell<u64>,
     /// What its service manager keeps open for the next process (sd_notify(3), FDSTORE=1).
     pub descriptor_store: RefCell<Vec<(String, Object)>>,
+    /// How many descriptors fit there. The manager closes others without a word.
+    pub descriptor_store_max: usize,
 }
 
 thread_local! {

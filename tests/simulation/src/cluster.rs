@@ -34,7 +34,14 @@ pub(crate) fn start() {
     for number in 0..plan().daemons {
         let is_remote = plan().is_nfs;
         let uptime_us = 1000 * SECOND + if is_remote { within(0..1_000_000 * SECOND) } else { 0 };
-        let node = Node(host::add(Host { name: format!("host{number}"), is_remote, uptime_us, ..Host::default() }));
+        // The first three hosts can hand over. Others have no store, or one that is too small.
+        let descriptor_store_max = match number {
+            0..3 => 2,
+            3 => 0,
+            _ => 1,
+        };
+        let name = format!("host{number}");
+        let node = Node(host::add(Host { name, is_remote, uptime_us, descriptor_store_max, ..Host::default() }));
         CLUSTER.with_borrow_mut(|cluster| cluster.nodes.push(node));
         let listener = socket::create();
         socket::listen(listener, &node.socket()).expect("the path is new");

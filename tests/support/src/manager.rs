@@ -26,6 +26,8 @@ pub struct Manager {
     folder: TempDir,
     socket: UnixDatagram,
     stored: Vec<OwnedFd>,
+    /// How many descriptors it keeps, like `FileDescriptorStoreMax=`.
+    stored_max: usize,
     /// The sockets that the daemon is passed, with their names.
     listeners: Vec<(&'static str, TcpListener)>,
     /// What else is on its command line.
@@ -42,6 +44,13 @@ impl Manager {
 
     /// With a socket for each of these names.
     pub fn start_with(names: &[&'static str], arguments: Vec<String>) -> Self {
+        let mut manager = Self::idle(names, arguments);
+        manager.run("");
+        manager
+    }
+
+    /// The same, before the first process of the daemon.
+    pub fn idle(names: &[&'static str], arguments: Vec<String>) -> Self {
         let folder = TempDir::new().expect("a place");
         fs::create_dir(folder.path().join("locks")).expect("a fresh folder");
         let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a fresh socket");
@@ -52,9 +61,14 @@ impl Manager {
             (*name, listener)
         };
         let listeners = names.iter().map(listen).collect();
-        let mut manager = Self { folder, socket, stored: Vec::new(), listeners, arguments, program: None, child: None };
-        manager.run("");
-        manager
+        let stored = Vec::new();
+        Self { folder, socket, stored, stored_max: usize::MAX, listeners, arguments, program: None, child: None }
+    }
+
+    /// Keeps no more than so many descriptors from now on, and closes the others.
+    pub fn limit_store(&mut self, count: usize) {
+        self.stored_max = count;
+        self.stored.truncate(count);
     }
 
     /// The address of the first socket.
@@ -124,11 +138,15 @@ impl Manager {
         let bytes = got.expect("the daemon speaks in time").bytes;
         let text = String::from_utf8_lossy(&text[..bytes]).into_owned();
         let stores = text.lines().any(|line| line == "FDSTORE=1");
+        if text.lines().any(|line| line == "FDSTOREREMOVE=1") {
+            self.stored.clear();
+        }
         for message in control.drain() {
             if let RecvAncillaryMessage::ScmRights(descriptors) = message {
                 self.stored.extend(descriptors.filter(|_| stores));
             }
         }
+        self.stored.truncate(self.stored_max);
         text
     }
 
