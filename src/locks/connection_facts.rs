@@ -130,6 +130,14 @@ impl ConnectionFacts {
         self.set_delay(delay_ms);
     }
 
+    /// The session's socket has another number from now on. The old one must still be open.
+    pub(crate) fn replace_socket(&self, socket: RawFd) {
+        let old = self.socket.swap(socket, Ordering::Relaxed);
+        // In this order, so that the keeper knows the holder at every moment.
+        self.tell_keeper();
+        keep(old, None);
+    }
+
     /// The client has sent `timing`. Returns whether its connection is direct.
     pub(crate) fn declare(&self, timing: &Timing, delay_max_ms: u64) -> bool {
         let socket = self.socket.load(Ordering::Relaxed);

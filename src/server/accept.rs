@@ -10,7 +10,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::connection::{Connection, Opened};
-use super::hand_over::Frozen;
 use super::handshake::{Handshakes, NewConnection};
 use super::handshake_slots::DescriptorPool;
 use super::http::{self, Site, Upgraded};
@@ -240,11 +239,6 @@ async fn file_closes(shared: &Shared) {
 
 fn exhausted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOBUFS | ENOMEM))
-}
-
-/// Continues a connection of the previous process.
-pub(crate) fn resume(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, frozen: Frozen) {
-    threads.spawn(Connection::resume(Arc::clone(shared), frozen.into()));
 }
 
 /// How a connection is served.

@@ -111,20 +111,19 @@ impl Connection {
         Self::new(stream, peer, session, mailbox, first, Vec::new())
     }
 
-    /// Continues a connection of the previous process. Returns `None` if its socket cannot be
-    /// watched.
-    pub(super) async fn resume(shared: Arc<Shared>, parts: Parts) -> Option<Self> {
-        let Parts { accepted, peer, mut session, mailbox, input, output } = parts;
-        match Stream::new(accepted, shared.settings.dead_after) {
-            Ok(stream) => Some(Self::new(stream, peer, session, mailbox, input, output)),
-            Err(error) => {
-                tracing::debug!(PEER = peer, "session {} of {peer} ended: {error}", session.id());
-                while !session.leave(&mut TimeSlice::begin()) {
-                    write_batch::ended().await;
-                }
-                None
+    /// Continues a connection of the previous process. If its socket cannot be watched, the session
+    /// ends, and keeps its locks until its work has stopped.
+    pub(super) fn resume(parts: Parts) -> Self {
+        let Parts { stream, peer, mut session, mailbox, input, mut output } = parts;
+        if matches!(stream, Stream::Unwatched(_)) {
+            if session.ended().is_none() {
+                session.end_at_restart("the daemon was restarted, and cannot continue this connection", &mut output);
             }
+            // There is only this attempt. A client that misses the reason still sees the end.
+            let _ = stream.write_some(&output);
+            output.clear();
         }
+        Self::new(stream, peer, session, mailbox, input, output)
     }
 
     fn new(
@@ -332,8 +331,7 @@ impl Connection {
         let Self { stream, session, mailbox, input, output, .. } = self;
         let stream = Arc::into_inner(stream).expect("the thread has written what was left to it");
         let shared = Arc::clone(session.shared());
-        // A socket that cannot be taken from the runtime is closed with its session when this
-        // process ends.
+        // Without its socket the session stays behind. If it holds locks, the hand-over fails.
         let frozen = Frozen::new(stream, session, mailbox, input, output);
         frozen.inspect_err(|error| shared.telemetry.log.not_handed_over(error)).ok()
     }
@@ -496,9 +494,12 @@ impl Connection {
                 None
             }
             Next::HandsOver if self.stream.can_be_handed_over() => Some(Ended::HandedOver),
-            Next::HandsOver => Some(
-                self.close("the daemon restarts, and its kernel has no TLS with which the connection could continue"),
-            ),
+            Next::HandsOver => {
+                let reason = "the daemon restarts, and its kernel has no TLS with which the connection could continue";
+                self.session.end_at_restart(reason, &mut self.output);
+                self.charge();
+                Some(Ended::Session)
+            }
             Next::Ends => Some(Ended::Session),
         }
     }

@@ -183,7 +183,7 @@ impl HandedConnection {
 
 /// The parts of which a connection is made again.
 pub(super) struct Parts {
-    pub(super) accepted: Accepted,
+    pub(super) stream: Stream,
     pub(super) peer: String,
     pub(super) session: Session,
     pub(super) mailbox: Arc<Mailbox>,
@@ -191,10 +191,12 @@ pub(super) struct Parts {
     pub(super) output: Vec<u8>,
 }
 
-impl From<Frozen> for Parts {
-    fn from(frozen: Frozen) -> Self {
+impl Parts {
+    /// Has the current runtime watch the socket, which takes a free descriptor for a moment. If
+    /// that fails, the stream is [`Stream::Unwatched`].
+    pub(super) fn watch(frozen: Frozen) -> Self {
         let Frozen { session, mailbox, socket, is_tls, input, output } = frozen;
-        let accepted = match is_unix(&socket) {
+        let accepted = |socket: OwnedFd| match is_unix(&socket) {
             true => Accepted::Unix(socket.into()),
             // If the session is over, the previous process has ended TLS. To do so again would
             // fail, as if the client were gone.
@@ -203,7 +205,22 @@ impl From<Frozen> for Parts {
             }
             false => Accepted::Tcp(socket.into()),
         };
-        Self { peer: peer_of(&accepted), accepted, session, mailbox, input, output }
+        let copy = socket.try_clone().map(accepted);
+        let original = accepted(socket);
+        let peer = peer_of(&original);
+        // The runtime closes what it cannot watch, so it gets a copy: the keeper and the next
+        // process protect only holders whose sockets are open.
+        let stream = match copy.and_then(|copy| Stream::new(copy, session.shared().settings.dead_after)) {
+            Ok(stream) => {
+                mailbox.facts.replace_socket(stream.as_fd().as_raw_fd());
+                stream
+            }
+            Err(error) => {
+                session.shared().telemetry.log.not_handed_over(&error);
+                Stream::Unwatched(original)
+            }
+        };
+        Self { stream, peer, session, mailbox, input, output }
     }
 }
 
@@ -239,8 +256,10 @@ mod tests {
         let mut handed: HandedConnection = serde_json::from_str(&text).unwrap();
         let mailbox = handed.open(&shared);
         let frozen = handed.revive(&shared, Arc::clone(&mailbox), socket.into(), &mut &b""[..]);
-        let resumed = runtime.block_on(Connection::resume(Arc::clone(&shared), frozen.into()));
-        assert!(resumed.is_some());
+        let _context = runtime.enter();
+        let parts = Parts::watch(frozen);
+        assert!(matches!(parts.stream, Stream::Unix(_)));
+        let _resumed = Connection::resume(parts);
         assert_eq!(mailbox.identity().to_string(), "token:ci");
     }
 }

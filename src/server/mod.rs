@@ -7,14 +7,16 @@ mod hand_over;
 mod handshake;
 mod handshake_slots;
 mod http;
+mod resume;
 mod stream;
 mod threads;
 mod tls;
 mod write_batch;
 
-pub(crate) use accept::{Endpoint, Transport, accept, resume};
+pub(crate) use accept::{Endpoint, Transport, accept};
 pub(crate) use hand_over::{Frozen, HandedConnection};
 pub(crate) use handshake::Handshakes;
+pub(crate) use resume::Resumed;
 pub(crate) use stream::Listening;
 pub(crate) use threads::SessionThreads;
 pub(crate) use tls::{KernelTlsEvidence, try_kernel_tls};

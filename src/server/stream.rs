@@ -78,7 +78,7 @@ impl Listening {
 
 /// A connection on its way to the thread that serves it.
 #[derive(Debug)]
-pub(super) enum Accepted {
+pub(crate) enum Accepted {
     Tcp(std::net::TcpStream),
     /// TCP, after the handshake of TLS.
     Tls(std::net::TcpStream, Box<Layer>),
@@ -93,6 +93,15 @@ impl Accepted {
             Self::Unix(stream) => stream.try_clone().map(Self::Unix),
             // Its keys are in one place only.
             Self::Tls(..) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+impl From<Accepted> for OwnedFd {
+    fn from(accepted: Accepted) -> Self {
+        match accepted {
+            Accepted::Tcp(stream) | Accepted::Tls(stream, _) => stream.into(),
+            Accepted::Unix(stream) => stream.into(),
         }
     }
 }
@@ -128,6 +137,9 @@ pub(crate) enum Stream {
     Tls(TcpStream, Box<Layer>),
     /// A Unix stream socket.
     Unix(UnixStream),
+    /// The socket of a session that is over, which the runtime has refused to watch. It only stays
+    /// open, for the keeper and the next process, and never becomes ready.
+    Unwatched(Accepted),
 }
 
 impl Stream {
@@ -148,15 +160,19 @@ impl Stream {
             Self::Tcp(stream) => Identity::of_address(is_local(stream)),
             Self::Tls(_, layer) => Arc::clone(layer.identity()),
             Self::Unix(stream) => Identity::of_unix_peer(stream),
+            Self::Unwatched(Accepted::Unix(stream)) => Identity::of_unix_peer(stream),
+            Self::Unwatched(Accepted::Tcp(stream) | Accepted::Tls(stream, _)) => {
+                Identity::of_address(stream.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback()))
+            }
         }
     }
 
     /// How the peer is connected.
     pub(super) fn transport(&self) -> ConnectionKind {
         match self {
-            Self::Tcp(_) => ConnectionKind::Tcp,
-            Self::Tls(..) => ConnectionKind::Tls,
-            Self::Unix(_) => ConnectionKind::Unix,
+            Self::Tcp(_) | Self::Unwatched(Accepted::Tcp(_)) => ConnectionKind::Tcp,
+            Self::Tls(..) | Self::Unwatched(Accepted::Tls(..)) => ConnectionKind::Tls,
+            Self::Unix(_) | Self::Unwatched(Accepted::Unix(_)) => ConnectionKind::Unix,
         }
     }
 
@@ -170,6 +186,7 @@ impl Stream {
         Ok(match self {
             Self::Tcp(stream) | Self::Tls(stream, _) => stream.into_std()?.into(),
             Self::Unix(stream) => stream.into_std()?.into(),
+            Self::Unwatched(accepted) => accepted.into(),
         })
     }
 
@@ -185,11 +202,13 @@ impl Stream {
             // reporting more.
             Self::Tls(stream, layer) => return layer.try_read(stream, into),
             Self::Unix(stream) => stream.try_io(Interest::READABLE, || self.receive(into))?,
+            Self::Unwatched(_) => return Err(io::ErrorKind::WouldBlock.into()),
         };
         if (1..room).contains(&count) {
             let _: io::Result<()> = match self {
                 Self::Tcp(stream) | Self::Tls(stream, _) => stream.try_io(Interest::READABLE, no_more),
                 Self::Unix(stream) => stream.try_io(Interest::READABLE, no_more),
+                Self::Unwatched(_) => Ok(()),
             };
         }
         Ok(count)
@@ -200,6 +219,7 @@ impl Stream {
             Self::Tcp(stream) => stream.try_io(Interest::WRITABLE, || self.send(bytes)),
             Self::Tls(stream, layer) => layer.try_write(stream, bytes),
             Self::Unix(stream) => stream.try_io(Interest::WRITABLE, || self.send(bytes)),
+            Self::Unwatched(_) => self.send(bytes),
         }
     }
 
@@ -218,6 +238,8 @@ impl Stream {
             Self::Tls(_, layer) if layer.has_news() => Poll::Ready(Ok(())),
             Self::Tcp(stream) | Self::Tls(stream, _) => stream.poll_read_ready(cx),
             Self::Unix(stream) => stream.poll_read_ready(cx),
+            // An error would count as a sign that the client has stopped.
+            Self::Unwatched(_) => Poll::Pending,
         }
     }
 
@@ -225,6 +247,7 @@ impl Stream {
         match self {
             Self::Tcp(stream) | Self::Tls(stream, _) => stream.poll_write_ready(cx),
             Self::Unix(stream) => stream.poll_write_ready(cx),
+            Self::Unwatched(_) => Poll::Pending,
         }
     }
 
@@ -273,6 +296,7 @@ impl Stream {
         match self {
             Self::Tcp(stream) | Self::Tls(stream, _) => stream.as_fd(),
             Self::Unix(stream) => stream.as_fd(),
+            Self::Unwatched(accepted) => accepted.as_fd(),
         }
     }
 }

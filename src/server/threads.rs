@@ -40,6 +40,10 @@ impl Drop for PendingConnection {
     }
 }
 
+/// The thread that is going to serve a connection.
+#[derive(Debug)]
+pub(super) struct AssignedThread(usize);
+
 #[derive(Debug)]
 struct SessionThread {
     runtime: Handle,
@@ -89,9 +93,28 @@ impl SessionThreads {
     /// Serves a connection, once it is established, in the thread that has the fewest. If the next
     /// process is to continue it, it is kept for it.
     pub(super) fn spawn(self: &Arc<Self>, establishing: impl Future<Output = Option<Connection>> + Send + 'static) {
+        self.spawn_on(self.assign(), establishing);
+    }
+
+    /// Counts a connection for the thread that has the fewest. [`Self::spawn_on`] has to follow.
+    pub(super) fn assign(&self) -> AssignedThread {
         let fewest = (0..self.threads.len()).min_by_key(|at| self.threads[*at].connections.load(Ordering::Relaxed));
         let index = fewest.expect("there is at least one thread");
         self.threads[index].connections.fetch_add(1, Ordering::Relaxed);
+        AssignedThread(index)
+    }
+
+    /// The runtime that has to watch the connection's socket.
+    pub(super) fn runtime(&self, thread: &AssignedThread) -> &Handle {
+        &self.threads[thread.0].runtime
+    }
+
+    /// Serves a connection, once it is established, in the thread that it was assigned.
+    pub(super) fn spawn_on(
+        self: &Arc<Self>,
+        AssignedThread(index): AssignedThread,
+        establishing: impl Future<Output = Option<Connection>> + Send + 'static,
+    ) {
         let stage = Stage::Establishing(Box::pin(establishing));
         self.threads[index].runtime.spawn(ConnectionTask { threads: Arc::clone(self), index, stage });
     }

@@ -10,6 +10,11 @@ use tempfile::TempDir;
 
 /// A daemon whose system calls have other results. Each rule has the macros of kernels.c.
 fn daemon_with(scratch: &TempDir, rules: &[&str]) -> Setup {
+    Daemon::setup().script(&preload(scratch, rules))
+}
+
+/// The line of shell that gives a program's system calls these results.
+pub(crate) fn preload(scratch: &TempDir, rules: &[&str]) -> String {
     let build = |(number, rule): (usize, &&str)| {
         let library = format!("{}/{number}.so", scratch.path().display());
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/daemon/kernels.c");
@@ -19,7 +24,7 @@ fn daemon_with(scratch: &TempDir, rules: &[&str]) -> Setup {
         library
     };
     let libraries: Vec<String> = rules.iter().enumerate().map(build).collect();
-    Daemon::setup().script(&format!("export LD_PRELOAD={}", libraries.join(":")))
+    format!("export LD_PRELOAD={}", libraries.join(":"))
 }
 
 /// A kernel takes keys and ignores them, as gVisor does. The daemon encrypts by itself, even in a

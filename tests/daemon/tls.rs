@@ -671,7 +671,7 @@ fn a_restart() {
         assert_eq!((&waits["id"], &waits["error"]), (&json!("w"), &json!("closing")));
         assert!(session["id"].is_null() && session["error"] == "closing", "{session}");
         assert_eq!(secure.stream.read(&mut [0; 1]).unwrap(), 0, "it ends with close_notify");
-        assert!(plain.gets("secure"));
+        eventually("the lock is free after the stop time", || plain.gets("secure"));
     }
     manager.stop();
 }

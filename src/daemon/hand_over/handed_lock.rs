@@ -46,6 +46,13 @@ struct WrittenWaiter {
     fence: bool,
 }
 
+impl<F> HandedLock<F> {
+    /// The sessions that hold it.
+    pub(super) fn holders(&self) -> impl Iterator<Item = SessionId> {
+        self.holders.iter().map(|holder| holder.session)
+    }
+}
+
 impl<F> From<Handed<F>> for HandedLock<F> {
     fn from(handed: Handed<F>) -> Self {
         let Handed { name, file, locked, holders, waiters } = handed;

@@ -21,7 +21,7 @@ use crate::base::clock::{millis, now_ms};
 use crate::base::host::{descriptors_max, open_descriptors};
 use crate::base::omit::is_omitted;
 use crate::locks::Source;
-use crate::server::{Frozen, HandedConnection, SessionThreads, resume};
+use crate::server::{Frozen, HandedConnection, Resumed, SessionThreads};
 use crate::shared::Shared;
 use crate::storage::network::Network;
 use crate::storage::network::backend::Backend;
@@ -29,11 +29,12 @@ use crate::storage::network::lease::Lease;
 use crate::storage::{FileId, HandedFile, OpenFile};
 use crate::systemd::ids;
 use crate::systemd::store::{Contents, Store, StoreError, StoreWriter};
-use distrilock_engine::{Handed, Input};
+use distrilock_engine::{Handed, Input, SessionId};
 use distrilock_protocol::name::LockName;
 pub(super) use downgrade::is_understood;
 use give_up::{Deadlines, Holder};
 pub(super) use give_up::{after_failed_start, note_start};
+use handed_lock::HandedLock;
 use state::{State, UnusableError, VERSION, VERSION_ON_CEPH, Version};
 
 /// How long a hand-over waits for connections that are not a session yet, or no longer.
@@ -59,6 +60,8 @@ pub(super) struct Count {
 pub(super) enum HandOverError {
     #[error("{0}; as many descriptors as LimitNOFILE= of the service may be on their way")]
     System(std::io::Error),
+    #[error("{0} sessions that hold locks have not come to rest")]
+    LeftBehind(usize),
 }
 
 /// Leaves all sessions to the next process. `directory` is the
@@ -66,7 +69,7 @@ pub(super) enum HandOverError {
 /// anyone any more. If the system refuses, the keeper gets their descriptors, as after a crash.
 pub(super) async fn hand_over(
     shared: &Arc<Shared>,
-    threads: &SessionThreads,
+    threads: &Arc<SessionThreads>,
     store: StoreWriter,
     directory: FileId,
 ) -> Result<Count, HandOverError> {
@@ -89,14 +92,28 @@ pub(super) async fn hand_over(
     bytes.extend_from_slice(&tail);
     let (sockets, files) = descriptors.split_at(sessions);
     let kept_open: Vec<_> = board.iter().map(AsFd::as_fd).collect();
-    if let Err(error) = store.leave(&bytes, sockets, files, &kept_open).map_err(HandOverError::System) {
-        // They stay open when this process ends, since the keeper shares its descriptors.
+    let left = match holders_left_behind(shared, &state) {
+        0 => store.leave(&bytes, sockets, files, &kept_open).map_err(HandOverError::System),
+        // The next process would free their locks at once, since it does not know the sessions.
+        count => Err(HandOverError::LeftBehind(count)),
+    };
+    if let Err(error) = left {
+        // They stay open when this process ends, since the keeper shares its descriptors. So do the
+        // sockets of sessions that come to rest too late.
         std::mem::forget(descriptors);
+        std::mem::forget(Arc::clone(threads));
         give_up::report(&shared.telemetry, state);
         board.inspect(|board| shared.locks.storage.files.remove_board(board.name()));
         return Err(error);
     }
     Ok(Count { sessions, locks, ended })
+}
+
+/// Counts the sessions that hold locks of the state, but are not in it: their threads are held up.
+fn holders_left_behind(shared: &Shared, state: &State) -> usize {
+    let handed: BTreeSet<SessionId> = state.connections.iter().map(HandedConnection::session).collect();
+    let holders: BTreeSet<SessionId> = state.locks.iter().flat_map(HandedLock::holders).collect();
+    holders.difference(&handed).filter(|session| shared.locks.mailboxes.is_open(**session)).count()
 }
 
 /// How a session stops, if it holds locks.
@@ -228,6 +245,8 @@ pub(super) struct Taken {
     next_session: u64,
     /// The epoch of the contact with the file server.
     epoch: Option<u64>,
+    /// Keeps a descriptor free for [`Resumed::watch`].
+    spare: Option<OwnedFd>,
 }
 
 /// Opens what the previous process left, if anything. If this process cannot continue it, the
@@ -293,6 +312,7 @@ fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<T
     if descriptors.len() != count {
         return Err(UnusableError::Count);
     }
+    let spare = descriptors.first().and_then(|descriptor| descriptor.try_clone().ok());
     let mut descriptors = descriptors.into_iter();
     let connections = connections.into_iter().zip(descriptors.by_ref()).collect();
     let mut open = |lock: Handed<HandedFile>| {
@@ -309,12 +329,12 @@ fn read(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<T
     }
     let epoch = contact.map(|lease| lease.epoch);
     shared.handed_over(hand_overs.saturating_add(1));
-    Ok(Some(Taken { connections, bytes: tail.to_vec(), locks, next_session, epoch }))
+    Ok(Some(Taken { connections, bytes: tail.to_vec(), locks, next_session, epoch, spare }))
 }
 
 /// Continues the sessions and locks where the previous process has stopped.
 pub(super) fn take_over(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, store: &Store, taken: Taken) {
-    let Taken { connections, bytes, locks, next_session, epoch } = taken;
+    let Taken { connections, bytes, locks, next_session, epoch, spare } = taken;
     let mut bytes = &bytes[..];
     let revive = |(mut connection, socket): (HandedConnection, OwnedFd)| {
         let mailbox = connection.open(shared);
@@ -332,9 +352,11 @@ pub(super) fn take_over(shared: &Arc<Shared>, threads: &Arc<SessionThreads>, sto
         MESSAGE_ID = ids::TAKE_OVER,
         "took over {sessions} sessions and {locked} locks of the previous process"
     );
+    drop(spare);
+    let resumed = Resumed::watch(threads, frozen);
     // Every mailbox is there, so that notices find it.
     locks.into_iter().for_each(|lock| shared.locks.take_over(lock));
-    frozen.into_iter().for_each(|frozen| resume(shared, threads, frozen));
+    resumed.serve(threads);
     // The previous process may not have had time to look.
     shared.deadlocks.look();
     // The lease may have run out in between: each lock is probed now, not in its turn.
@@ -361,6 +383,20 @@ mod tests {
         let (input, mut output) = (requests.join("\n") + "\n", Vec::new());
         session.turn(Wake::Input, &mut input.as_bytes(), &mut TimeSlice::endless(), &mut output);
         Frozen::of(session, mailbox, output)
+    }
+
+    /// A holder whose thread is held up does not come to rest. That is noticed, so that its lock
+    /// does not go to the next process without it.
+    #[test]
+    fn a_holder_that_stays_behind_is_counted() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let shared = Shared::of_directory(directory.path(), runtime.handle());
+        let _holds = frozen(&shared, &[r#"{"op":"acquire","lock":"a"}"#]);
+        let _waits = frozen(&shared, &[r#"{"op":"acquire","lock":"a","wait_ms":null}"#]);
+        let goes = frozen(&shared, &[r#"{"op":"acquire","lock":"b"}"#]);
+        let packed = pack(&shared, vec![goes], FileId(0, 0));
+        assert_eq!(holders_left_behind(&shared, &packed.state), 1);
     }
 
     /// A session ends since it waits for a call that does not come back. What it had only gathered

@@ -100,6 +100,29 @@ impl Session {
 
     /// Ends it, and tells the client so with everything it waits for: its connection cannot go on.
     pub(crate) fn close(&mut self, reason: &str, out: &mut Vec<u8>) {
+        self.announce_end(reason, out);
+        self.finish(End::Stop, CloseCode::Away, reason, out);
+    }
+
+    /// Ends it like [`Self::close`], since its connection cannot go on in the daemon's next
+    /// process. As at a stop, it keeps its locks until its work has stopped.
+    pub(crate) fn end_at_restart(&mut self, reason: &str, out: &mut Vec<u8>) {
+        // A client that has sent `timing` gets its delay when the connection ends. One that has
+        // said goodbye needs none.
+        if self.mailbox.facts.timing().is_some() || self.bye.is_some() {
+            self.close(reason, out);
+        } else if self.revoked.is_some() {
+            // It keeps the time that it was given.
+            self.close(reason, out);
+            self.keep_locks();
+        } else {
+            self.announce_end(reason, out);
+            self.end_keeping(reason, &BTreeSet::new(), out);
+        }
+    }
+
+    /// Refuses everything that it waits for, and says why.
+    fn announce_end(&mut self, reason: &str, out: &mut Vec<u8>) {
         // Nothing else is told to it. A goodbye would be answered before everything is released.
         self.work.clear();
         self.bye = None;
@@ -108,7 +131,6 @@ impl Session {
         if self.codec.dialect() == Dialect::JsonV1 {
             self.codec.send_v1(&Reply::no(None, Refusal::new(ErrorWord::Closing, reason)), out);
         }
-        self.finish(End::Stop, CloseCode::Away, reason, out);
     }
 
     /// Whether it has unfinished work for which nobody has to read.

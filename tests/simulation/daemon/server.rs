@@ -8,6 +8,8 @@ mod connection;
 mod hand_over;
 #[path = "../../../src/server/handshake_slots.rs"]
 mod handshake_slots;
+#[path = "../../../src/server/resume.rs"]
+mod resume;
 #[path = "../../../src/server/stream.rs"]
 mod stream;
 #[path = "../../../src/server/threads.rs"]
@@ -20,10 +22,11 @@ use std::sync::Arc;
 
 use crate::access::Identity;
 use crate::shared::Shared;
-pub(crate) use accept::{Endpoint, Transport, accept, resume};
+pub(crate) use accept::{Endpoint, Transport, accept};
 pub(crate) use hand_over::{Frozen, HandedConnection};
 pub(crate) use handshake::Handshakes;
 use handshake_slots::{DescriptorPool, HandshakeSlots};
+pub(crate) use resume::Resumed;
 pub(crate) use stream::{Listening, Stream};
 pub(crate) use threads::SessionThreads;
 pub(crate) use tls::{KernelTlsEvidence, try_kernel_tls};

@@ -33,6 +33,10 @@ impl<T: AsFd> AsFd for AsyncFd<T> {
 
 impl<T: AsFd> AsyncFd<T> {
     pub fn from_std(inner: T) -> io::Result<Self> {
+        // epoll_ctl(2) fails on a host that is short of memory, as file calls do.
+        if kernel::random::one_in(kernel::host::current().fail_one_in.get()) {
+            return Err(kernel::Errno::ENOMEM.into());
+        }
         Ok(Self(inner))
     }
 

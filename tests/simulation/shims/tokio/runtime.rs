@@ -60,6 +60,15 @@ impl fmt::Debug for Handle {
     }
 }
 
+/// Returns the thread to its previous runtime when it is dropped.
+pub struct EnterGuard(Option<Handle>);
+
+impl Drop for EnterGuard {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+    }
+}
+
 struct TaskWaker(Handle, u64);
 
 impl Wake for TaskWaker {
@@ -73,10 +82,10 @@ impl Handle {
         CURRENT.with(|current| current.borrow().clone()).expect("this thread has a runtime")
     }
 
-    /// The thread never leaves the runtime again.
-    pub fn enter(&self) -> Self {
+    pub fn enter(&self) -> EnterGuard {
+        let previous = CURRENT.with(|current| current.borrow().clone());
         CURRENT.set(Some(self.clone()));
-        self.clone()
+        EnterGuard(previous)
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -171,12 +180,13 @@ impl Runtime {
         &self.handle
     }
 
-    pub fn enter(&self) -> Handle {
+    pub fn enter(&self) -> EnterGuard {
         self.handle.enter()
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.enter();
+        // The thread never leaves the runtime again.
+        std::mem::forget(self.enter());
         let (mut future, waker) = (pin!(future), self.handle.schedule_new(MAIN));
         loop {
             let id = self.next_task();
