@@ -11,6 +11,8 @@ pub(crate) enum Kept {
     KeeperFile,
     /// The daemon's board, or its segment of the history: the keeper notes the death in them.
     Board,
+    /// A directory whose BSD lock keeps systemd-tmpfiles out.
+    Directory,
     /// The roster, whose lock shows that the daemon or its keeper lives.
     Roster {
         /// The daemon's index in it.
@@ -36,6 +38,7 @@ impl Kept {
             Self::LockFile => 1,
             Self::KeeperFile => 2,
             Self::Board => 3,
+            Self::Directory => 7,
             Self::Roster { index } => u32::from(index) << KIND_BITS | 6,
             Self::Holder { delay_ms, is_direct } => {
                 delay_ms.min(u32::MAX >> KIND_BITS) << KIND_BITS | 4 | u32::from(is_direct)
@@ -52,6 +55,7 @@ impl Kept {
             3 => Some(Self::Board),
             kind @ (4 | 5) => Some(Self::Holder { delay_ms: tag >> KIND_BITS, is_direct: kind == 5 }),
             6 => Some(Self::Roster { index: (tag >> KIND_BITS).try_into().ok()? }),
+            7 => Some(Self::Directory),
             _ => None,
         }
     }
@@ -86,6 +90,7 @@ mod tests {
             Kept::LockFile,
             Kept::KeeperFile,
             Kept::Board,
+            Kept::Directory,
             Kept::Roster { index: 511 },
             holder(0, false),
             holder(0, true),

@@ -179,6 +179,8 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
             Some(Kept::LockFile) => lock_files.push(KeptLock::new(descriptor)),
             Some(Kept::KeeperFile) => own_file = Some(descriptor),
             Some(Kept::Board) => boards.push(descriptor),
+            // It stays open until the keeper ends.
+            Some(Kept::Directory) => std::mem::forget(descriptor),
             Some(Kept::Roster { index }) => roster = Some((descriptor, index)),
             None => {}
         }

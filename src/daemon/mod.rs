@@ -17,6 +17,7 @@ mod report;
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -130,6 +131,8 @@ struct Daemon {
     /// The device and inode of the lock directory. They are looked up once: in the end the file
     /// server might not answer.
     directory_id: FileId,
+    /// Directories whose BSD locks keep systemd-tmpfiles out.
+    locked_directories: Vec<BorrowedFd<'static>>,
     /// Where sessions go when this process ends; without it they end with it.
     store: Option<Store>,
     notifier: Arc<Notifier>,
@@ -328,6 +331,8 @@ impl Daemon {
         // A file server that has just started makes everybody wait until its grace period is over.
         let own_file = prepared.map(|prepared| notifier.while_starting(|| prepared.start()));
         let crashed = notifier.while_starting(|| keeper::prepare_directory(&shared));
+        // Before the store is emptied, which has the previous process's locks on the directories.
+        let locked_directories = notifier.while_starting(|| directory.exclude_cleaners());
         notifier.while_starting(|| shared.settings_store.read());
         // A directory without settings has no pools, and the engine has to know that as well.
         shared.locks.set_pools(&shared.locks.name_settings.current());
@@ -350,6 +355,7 @@ impl Daemon {
             threads,
             directory,
             directory_id,
+            locked_directories,
             store,
             notifier,
             accepting: Vec::new(),
@@ -477,7 +483,8 @@ impl Daemon {
     async fn hand_over(&self, store: StoreWriter) -> bool {
         self.accepting.iter().for_each(JoinHandle::abort);
         self.end_tasks();
-        let handed = hand_over::hand_over(&self.shared, &self.threads, store, self.directory_id).await;
+        let handed =
+            hand_over::hand_over(&self.shared, &self.threads, store, self.directory_id, &self.locked_directories).await;
         match &handed {
             Ok(count) => {
                 tracing::info!(

@@ -2,6 +2,7 @@
 //! doubtful or wrong, why it matters, and how to fix it. `distrilock doctor` and `distrilockd
 //! --check` call it. The collector, which cleans a directory, is here as well.
 
+mod cleaning;
 mod collector;
 mod finding;
 mod locks;
@@ -46,6 +47,7 @@ pub(crate) fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
     match Directory::find(settings) {
         Ok(directory) => {
             storage::examine(&directory, &mut findings);
+            findings.extend(cleaning::examine(&directory.path));
             findings.extend(settings::examine(&directory));
             locks::examine(&directory, peer, &mut findings);
         }

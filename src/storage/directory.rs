@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
+use super::cleaners;
 use super::daemon_dir::DaemonDir;
 use super::lock_directory::Files;
 use super::mount::{Ceph, Doubt, Mount, MountError, Nfs4, has_died};
@@ -132,6 +134,12 @@ impl Directory {
 
     pub(crate) fn daemon_dir(&self) -> DaemonDir {
         DaemonDir::new(&self.path, &self.mount)
+    }
+
+    /// Keeps systemd-tmpfiles out until this process and its keeper have ended, and for as long as
+    /// copies of the returned descriptors are open. This may wait for a file server.
+    pub(crate) fn exclude_cleaners(&self) -> Vec<BorrowedFd<'static>> {
+        cleaners::lock_directories(&self.daemon_dir(), &self.mount)
     }
 
     /// Makes sure that no daemon of an earlier release uses it, where that would grant the same

@@ -6,6 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use nix::sys::stat::fstat;
 use serde::{Deserialize, Serialize};
 
+use super::cleaners::make_sticky;
 use super::file_id::FileId;
 use super::lock_directory::Files;
 use super::lock_file::{LockedSlots, OpenFile};
@@ -61,11 +62,18 @@ impl Files {
         descriptor: OwnedFd,
     ) -> Option<OpenFile> {
         let HandedFile { id, slots, epoch, lost } = handed;
-        let is_it = fstat(&descriptor).is_ok_and(|stat| FileId::from(&stat) == id);
+        let stat = fstat(&descriptor).ok()?;
+        if FileId::from(&stat) != id {
+            return None;
+        }
+        // The previous process may have been of an earlier release.
+        if self.network().is_none() {
+            make_sticky(&descriptor, &stat);
+        }
         let path = self.c_path(name);
         let low = self.network().is_some_and(|network| network.backend() == Backend::Ceph);
         let kept = KeptUntilDropped(descriptor.as_raw_fd());
-        let file = OpenFile {
+        let mut file = OpenFile {
             kept,
             descriptor,
             path,
@@ -79,7 +87,6 @@ impl Files {
             block: None,
             listing: None,
         };
-        let mut file = is_it.then_some(file)?;
         file.publish_lock();
         if file.is_locked() {
             self.list_unwritten(name, &mut file);

@@ -5,6 +5,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::unlink;
 
+use super::cleaners::STICKY;
 use super::lock_directory::Files;
 use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
 use super::pool::Search;
@@ -17,7 +18,7 @@ use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
 
 /// The mode of a new lock file, less the umask.
-const PERMISSIONS: u32 = 0o664;
+const PERMISSIONS: u32 = 0o664 | STICKY;
 
 /// Makes the calls of one operation.
 pub(super) struct LocalExecutor<'a> {

@@ -10,6 +10,7 @@ use nix::fcntl::{OFlag, open};
 use nix::libc::flock;
 use nix::sys::stat::{Mode as Permissions, SFlag, fstat, lstat};
 
+use super::cleaners::{STICKY, make_sticky};
 use super::file_id::FileId;
 use super::ofd_lock;
 use super::ranges::{ALL, Range, lowered, raised};
@@ -140,6 +141,10 @@ impl OpenFile {
         };
         if stat.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFREG.bits() {
             return (None, if reading { CallResult::Gone } else { failed(Operation::Open, &path, Errno::EINVAL) });
+        }
+        // The file may have been there already. Only one that is opened to be held is changed.
+        if flags.contains(OFlag::O_CREAT) && permissions & STICKY != 0 {
+            make_sticky(&descriptor, &stat);
         }
         let id = FileId::from(&stat);
         (

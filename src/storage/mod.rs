@@ -13,6 +13,7 @@
 //! in `.distrilock/`, through one file layer (`daemon_dir`).
 
 pub(crate) mod board_file;
+mod cleaners;
 mod collect;
 pub(crate) mod daemon_dir;
 pub(crate) mod directory;

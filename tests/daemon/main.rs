@@ -3,6 +3,7 @@
 mod access;
 mod bad_input;
 mod boards;
+mod cleaners;
 mod deadlocks;
 mod delays;
 mod fence_blocks;

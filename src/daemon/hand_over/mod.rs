@@ -10,7 +10,7 @@ mod handed_lock;
 mod state;
 
 use std::collections::BTreeSet;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -72,6 +72,7 @@ pub(super) async fn hand_over(
     threads: &Arc<SessionThreads>,
     store: StoreWriter,
     directory: FileId,
+    locked_directories: &[BorrowedFd<'_>],
 ) -> Result<Count, HandOverError> {
     shared.locks.shards.freeze();
     shared.locks.mailboxes.hand_over_all();
@@ -91,7 +92,8 @@ pub(super) async fn hand_over(
     bytes.splice(0..0, length.to_le_bytes());
     bytes.extend_from_slice(&tail);
     let (sockets, files) = descriptors.split_at(sessions);
-    let kept_open: Vec<_> = board.iter().map(AsFd::as_fd).collect();
+    let mut kept_open: Vec<_> = board.iter().map(AsFd::as_fd).collect();
+    kept_open.extend_from_slice(locked_directories);
     let left = match holders_left_behind(shared, &state) {
         0 => store.leave(&bytes, sockets, files, &kept_open).map_err(HandOverError::System),
         // The next process would free their locks at once, since it does not know the sessions.

@@ -158,6 +158,11 @@ impl Manager {
         assert!(child.wait().expect("it is our child").success(), "the daemon hands over");
     }
 
+    /// The id of the process.
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("there is a process").id()
+    }
+
     /// Kills the process.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL).wait().expect("it is our child");

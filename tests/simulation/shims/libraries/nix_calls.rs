@@ -181,6 +181,10 @@ pub mod sys {
             file::stat(fd.as_raw_fd())
         }
 
+        pub fn fchmod(fd: impl AsFd, mode: Mode) -> Result<()> {
+            at(fd, "", |path| path.chmod(mode.bits()))
+        }
+
         pub fn umask(_: Mode) {}
     }
 

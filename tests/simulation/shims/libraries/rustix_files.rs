@@ -63,8 +63,9 @@ pub mod fs {
         converted(file::allocate(fd.as_raw_fd(), offset + length))
     }
 
-    pub fn flock(_: impl AsFd, _: FlockOperation) -> Result<()> {
-        Err(Errno::NOSYS)
+    /// Only daemons lock directories here, and they share them.
+    pub fn flock(_: impl AsFd, operation: FlockOperation) -> Result<()> {
+        if operation == FlockOperation::NonBlockingLockShared { Ok(()) } else { Err(Errno::NOSYS) }
     }
 
     pub struct StatxTimestamp {
