@@ -102,10 +102,15 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// The client has received `revoke`, so its stop time has begun.
+    /// The client has received `revoke`, so its stop time has begun. If it says so again, its work
+    /// has outlasted SIGKILL.
     pub(super) fn stopping(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         if let Some(revoked) = &self.revoked {
-            self.set_revocation(revoked.why.acknowledged());
+            let mut revocation = revoked.why.acknowledged();
+            if revoked.is_stopping {
+                revocation = revocation.extended(self.mailbox.facts.timing());
+            }
+            self.set_revocation(revocation);
         }
         if let Some(revoked) = &mut self.revoked {
             revoked.is_stopping = revoked.is_stopping || self.requests.iter().all(|it| it.kind != RequestKind::Release);
@@ -123,6 +128,12 @@ impl Session {
 
     /// Revokes the session with a time that has already been fitted to it.
     pub(super) fn revoke_as(&mut self, revocation: Revocation, out: &mut Vec<u8>) {
+        // Even a kick or a stop that does not bring the end nearer must not be put off for ever.
+        if let Some(revoked) = &self.revoked
+            && revoked.why.may_be_extended()
+        {
+            self.set_revocation(revoked.why.made_final());
+        }
         if self.end.is_some() && self.keeps_locks_until().is_none() {
             return;
         }

@@ -811,6 +811,30 @@ fn a_release_comes_before_the_replacement() {
     assert_eq!(old.read(), [""; 0]);
 }
 
+/// A replaced holder says again that it is stopping, and gets more time. A kick ends that, even one
+/// with a later end.
+#[test]
+fn a_replaced_holder_that_still_stops_keeps_its_lock() {
+    for is_kicked in [false, true] {
+        let table = Table::new();
+        let (mut old, mut new) = (table.session(), table.session());
+        old.ask(r#"{"op":"timing","silence_ms":20000,"stop_ms":10000}"#);
+        old.ask_checked(&replacing("a", "all"));
+        new.ask_checked(&replacing("a", "all"));
+        old.read();
+        old.ask(r#"{"op":"stopping"}"#);
+        if is_kicked {
+            use crate::telemetry::description::{Cause, Revocation};
+            let kick = Revocation::of_daemon(Cause::NamedTime, "a test", 60_000);
+            old.0.revoked(&kick, &mut Vec::new());
+        }
+        old.ask(r#"{"op":"stopping"}"#);
+        let end_ms = old.0.revoked.as_ref().unwrap().why.end_ms();
+        let left_ms = end_ms.saturating_sub(crate::base::clock::now_ms());
+        assert_eq!(left_ms > 10_000, !is_kicked, "{left_ms}");
+    }
+}
+
 /// After a release, a cancel or a loss, nothing is left that could be replaced. A repeated acquire
 /// does not make a holder replaceable.
 #[test]

@@ -78,6 +78,9 @@ pub(crate) struct Revocation {
     /// What decides how long the session has.
     #[serde(default)]
     pub cause: Cause,
+    /// A kick or a stop has come on top of a replacement, which is therefore extended no more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_final: bool,
     /// How long the client may take to stop, from when it learns of this.
     #[serde(default)]
     stop_ms: u64,
@@ -98,7 +101,18 @@ impl Revocation {
     #[must_use]
     pub(crate) fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
         let (until_ms, replaced) = (now_ms().saturating_add(after_ms), cause == Cause::Replacement);
-        Self { by, reason, until_ms, replaced, cause, stop_ms: after_ms, stopped_ms: 0, proxy: None, overrules: false }
+        Self {
+            by,
+            reason,
+            until_ms,
+            replaced,
+            cause,
+            is_final: false,
+            stop_ms: after_ms,
+            stopped_ms: 0,
+            proxy: None,
+            overrules: false,
+        }
     }
 
     /// The same, but able to end an earlier revocation sooner. That is for a kick, and for the
@@ -151,6 +165,31 @@ impl Revocation {
     #[must_use]
     pub(crate) fn left_ms(&self) -> u64 {
         self.until_ms.saturating_sub(now_ms())
+    }
+
+    /// Whether the holder may put the end off. Nobody has asked for a newer job to start beside an
+    /// older one, so a replacement waits for work that cannot be killed.
+    #[must_use]
+    pub(crate) fn may_be_extended(&self) -> bool {
+        self.cause == Cause::Replacement && !self.is_final
+    }
+
+    /// Returns the revocation as it stands once the client has said that its work still goes on.
+    /// It then has as long as if its connection had broken just now.
+    #[must_use]
+    pub(crate) fn extended(&self, timing: Option<ClientTiming>) -> Self {
+        let mut extended = self.clone();
+        if self.may_be_extended() {
+            let more_ms = timing.map_or(self.stop_ms, |timing| timing.delay_ms(self.stop_ms));
+            extended.stopped_ms = now_ms() + more_ms;
+        }
+        extended
+    }
+
+    /// The same, but its holder can put the end off no more.
+    #[must_use]
+    pub(crate) fn made_final(&self) -> Self {
+        Self { is_final: true, ..self.clone() }
     }
 
     /// How long the client had when it began, in milliseconds.

@@ -56,8 +56,8 @@ impl Programs {
     }
 }
 
-/// We may not kill a program that runs as another user. We say so, and do not wait for it forever,
-/// whether or not /proc shows it (`hidepid` of proc(5)).
+/// We may not kill a program that runs as another user. We say so and exit, but the lock stays
+/// until it has ended, whether or not /proc shows it (`hidepid` of proc(5)).
 #[test]
 #[ignore = "needs root"]
 fn survivors_are_reported() {
@@ -75,8 +75,9 @@ fn survivors_are_reported() {
         assert_eq!(number_of(run.status), 124, "{}", run.err);
         assert!(run.err.contains("keeps running"), "{}", run.err);
         let survivor = run.err.split("process ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+        assert!(!V1::connect(&daemon.tcp()).gets("x"));
         kill(Pid::from_raw(survivor.parse().unwrap()), Signal::SIGKILL).unwrap();
-        assert!(V1::connect(&daemon.tcp()).gets("x"));
+        eventually("the lock is free", || V1::connect(&daemon.tcp()).gets("x"));
     }
 }
 

@@ -503,6 +503,16 @@ impl Client {
         self.ask::<serde::de::IgnoredAny>(&RequestObject::from(&Op::Restrict)).await.map(drop)
     }
 
+    /// For the command: says that the work has been killed, and has not ended yet. Not part of the
+    /// library's interface.
+    ///
+    /// # Errors
+    /// If the session has ended, or the daemon is too old to know the request.
+    #[doc(hidden)]
+    pub async fn still_stopping(&self) -> Result<(), RequestError> {
+        self.ask::<serde::de::IgnoredAny>(&RequestObject::from(&Op::Stopping)).await.map(drop)
+    }
+
     /// Asks whether the daemon answers.
     ///
     /// # Errors

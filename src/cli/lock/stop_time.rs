@@ -4,8 +4,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::acquire::AcquiredLock;
 use crate::base::omit::is_omitted;
 use crate::base::sync::locked;
 use crate::cli::error::is_daemon_stop;
@@ -29,6 +31,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// `--kill-after` if it is not given and nothing requires less.
 const KILL_AFTER: Duration = Duration::from_secs(5);
 
+/// When the daemon first hears that killed work has not ended. It fits into the margin.
+const STILL_STOPPING_AFTER: Duration = Duration::from_millis(100);
+
+/// How often it hears that from then on.
+const STILL_STOPPING_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Tells the client how long it takes. A given time has to fit the daemon's times; the default is
 /// made to fit them.
 pub(crate) fn tell(builder: Builder, given: Option<Duration>) -> Builder {
@@ -48,6 +56,30 @@ pub(crate) fn kill_after(given: Option<Duration>, stop_within: Option<Duration>)
 /// The longest time that it takes on any host with the same option, whatever its daemon's times.
 pub(crate) fn most(given: Option<Duration>) -> Duration {
     given.unwrap_or(KILL_AFTER).saturating_add(STOP_MARGIN)
+}
+
+/// Tells the daemon again and again that the work is still stopping. A replaced holder then keeps
+/// its locks beyond its stop time, for processes that SIGKILL does not end. A daemon of release 0.5
+/// or earlier ignores that.
+pub(crate) struct MoreTime(JoinHandle<()>);
+
+impl MoreTime {
+    pub(crate) fn ask_for(lock: &AcquiredLock) -> Self {
+        let client = lock.client.clone();
+        Self(tokio::spawn(async move {
+            // Nearly every job is gone by then, and the daemon hears nothing of this.
+            sleep(STILL_STOPPING_AFTER).await;
+            while client.still_stopping().await.is_ok() {
+                sleep(STILL_STOPPING_INTERVAL).await;
+            }
+        }))
+    }
+
+    /// Call this first: the release of a lost lock may go out only when the last client is gone.
+    pub(crate) async fn end(self) {
+        self.0.abort();
+        let _ = self.0.await;
+    }
 }
 
 /// Says when work has to be killed after a loss. A revocation does not say when it was sent: one

@@ -22,7 +22,7 @@ use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
 use super::connection_copy::ConnectionCopy;
-use super::process_tree::KillAll;
+use super::process_tree::{KillAll, SURVIVOR_INTERVAL};
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
 use super::step_link::{StepArguments, StepLink};
@@ -359,6 +359,10 @@ impl Launcher {
         let mut kill_all = KillAll::without(std::mem::take(&mut self.others));
         while let Some(pause) = kill_all.attempt()? {
             thread::sleep(pause);
+        }
+        // Our copy of the connection is all that keeps the lock for another user's processes.
+        while kill_all.has_survivors()? {
+            thread::sleep(SURVIVOR_INTERVAL);
         }
         Ok(Report { ending: Ending::Status(status), guard: GuardAfterwards::Ends })
     }

@@ -57,6 +57,8 @@ pub(super) struct KillAll {
     searches: u32,
     /// The children that /proc does not show, and that were killed.
     hidden: Vec<Pid>,
+    /// The children that lived on after the last attempt.
+    survivors: Vec<Pid>,
 }
 
 /// The pause between two attempts, at first and later.
@@ -74,6 +76,9 @@ const FRUITLESS_MAX: u32 = 3;
 /// How often children that /proc does not show are looked for. Each search goes one generation
 /// down, since the children of the killed become ours.
 const SEARCHES_MAX: u32 = 32;
+
+/// How often a process that cannot wait for SIGCHLD looks whether the survivors have ended.
+pub(super) const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);
 
 impl KillAll {
     /// Spares these, and what descends from them.
@@ -124,9 +129,28 @@ impl KillAll {
         }
         refused.sort_unstable();
         for pid in refused {
-            output::message(&format!("process {pid} keeps running: only the user that it runs as may end it"));
+            output::message(&format!(
+                "process {pid} keeps running: only the user that it runs as may end it; until then, only a kick \
+                 or an outage frees the lock"
+            ));
         }
         Ok(None)
+    }
+
+    /// Whether processes are left that could not be killed.
+    pub(super) fn has_survivors(&mut self) -> Result<bool, Errno> {
+        if children::reap()? {
+            return Ok(false);
+        }
+        if self.others.is_empty() {
+            return Ok(true);
+        }
+        // The search takes long, so it is repeated only when those that it found have ended.
+        self.survivors.retain(|pid| children::is_living_child(*pid));
+        if self.survivors.is_empty() {
+            self.survivors = self.living_children();
+        }
+        Ok(!self.survivors.is_empty())
     }
 
     /// The children that live, whether or not /proc shows them.

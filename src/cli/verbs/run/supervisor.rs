@@ -18,11 +18,11 @@ use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::once;
 use super::phase::{Action, Event, Facts, Phase, Timer};
 use super::plan::RunPlan;
-use super::process_tree::kill_all;
+use super::process_tree::{SURVIVOR_INTERVAL, kill_all};
 use super::signal_forwarding::{EchoTime, Pass, SignalForwarding};
 use crate::base::omit::is_omitted;
 use crate::cli::error::describe_loss;
-use crate::cli::lock::stop_time::{self, SHUTDOWN_WAIT, StopTime};
+use crate::cli::lock::stop_time::{self, MoreTime, SHUTDOWN_WAIT, StopTime};
 use crate::cli::options::values::OnLost;
 use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
@@ -52,6 +52,8 @@ pub(super) struct Supervisor<'a> {
     is_lost: bool,
     /// The time that is left after a loss that ends everything.
     stop_time: Option<StopTime>,
+    /// Runs from SIGKILL to the release.
+    more_time: Option<MoreTime>,
     /// When the first signal after a loss is due, and then when SIGKILL is.
     grace_until: Option<Instant>,
     /// When CMD is killed, after `--signal-once` has held a signal back.
@@ -84,6 +86,7 @@ impl<'a> Supervisor<'a> {
             kill_after: stop_time::kill_after(plan.options.kill_after, stop_within),
             is_lost: false,
             stop_time: None,
+            more_time: None,
             grace_until: None,
             kill_at: None,
             wake_at: None,
@@ -99,6 +102,9 @@ impl<'a> Supervisor<'a> {
         if ended.is_err() {
             // What cannot be guarded must not go on, and the lock is still held meanwhile.
             let _ = kill_all().await;
+            while children::reap() == Ok(false) {
+                sleep(SURVIVOR_INTERVAL).await;
+            }
             self.release().await;
         }
         ended
@@ -130,7 +136,7 @@ impl<'a> Supervisor<'a> {
 
     /// Whether CMD's own stops and end still matter, which reaping all children would swallow.
     fn follows_cmd(&self, phase: Phase) -> bool {
-        !self.job.is_reaped() && !matches!(phase, Phase::Stopping(_))
+        !self.job.is_reaped() && !matches!(phase, Phase::Stopping(_) | Phase::Killed(_) | Phase::Survivors)
     }
 
     async fn next_event(&mut self, phase: Phase, facts: Facts) -> io::Result<Event> {
@@ -211,7 +217,12 @@ impl<'a> Supervisor<'a> {
                 self.kill_at = None;
                 self.job.kill();
             }
-            Action::KillAndReap => kill_all().await?,
+            Action::KillAndReap => {
+                if let Some(lock) = &self.lock {
+                    self.more_time = Some(MoreTime::ask_for(&lock.acquired));
+                }
+                kill_all().await?;
+            }
             Action::ReturnTerminal => _ = self.job.ended(None),
             Action::Detach => self.detach_from_user()?,
             Action::Release => self.release().await,
@@ -398,12 +409,15 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn release(&mut self) {
+        if let Some(more_time) = self.more_time.take() {
+            more_time.end().await;
+        }
         let Some(lock) = self.lock.take() else { return };
         if let Some(status) = self.job_status.filter(|_| !self.is_lost) {
             job_status::report(lock.held(), status).await;
         }
         let is_min_hold_over = self.options.min_hold.is_none_or(|time| self.granted_at.elapsed() >= time);
-        // Processes can be left after `-o` or `--on-lost`, or if we may not kill them.
+        // Processes can be left after `-o` or `--on-lost`.
         lock.release(is_min_hold_over && children::reap() == Ok(true)).await;
     }
 }

@@ -12,8 +12,10 @@
 //!   | +--------------> Stopping <--------------------------+---|-----------------------+ |
 //!   |                      | SIGKILL                           |                         |
 //!   | the launcher died:   v                         none left |               none left |
-//!   +----------------> Released <------------------------------+-------------------------+
-//!     SIGKILL
+//!   +-----------------> Killed -----> Released <---------------+-------------------------+
+//!     SIGKILL              |             ^
+//!          we may not kill |             | none left
+//!               some of it +-------> Survivors
 //! ```
 //!
 //! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
@@ -49,6 +51,10 @@ pub(super) enum Phase {
     Kept,
     Lost(Outcome, Awaited),
     Stopping(Outcome),
+    /// All that we may kill is gone.
+    Killed(Outcome),
+    /// The launcher has ended, and processes of another user keep the lock, as under flock(1).
+    Survivors,
     Released,
 }
 
@@ -130,7 +136,7 @@ pub(super) enum Action {
     Terminate,
     /// Send SIGKILL.
     Kill,
-    /// Kill all processes, and wait until they are gone.
+    /// Kill all processes, and wait until those that we may kill are gone.
     KillAndReap,
     ReturnTerminal,
     /// Leave the user's streams, terminal and session.
@@ -152,7 +158,7 @@ impl Phase {
             Self::Kept => &[Timer::MaxHold],
             Self::Lost(..) => &[Timer::Echo, Timer::Grace],
             Self::Stopping(_) => &[Timer::Grace],
-            Self::Confirming(_) | Self::Recording(_) | Self::Released => &[],
+            Self::Confirming(_) | Self::Recording(_) | Self::Killed(_) | Self::Survivors | Self::Released => &[],
         }
     }
 
@@ -211,6 +217,16 @@ impl Phase {
             // Under --max-hold, the lock is still held, and somebody may take it away sooner.
             (Self::Stopping(_), Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
 
+            // Even after a loss, a release would let the next job start sooner than it has to.
+            (Self::Killed(outcome), _) if facts.has_processes => {
+                (Self::Survivors, outcome.report_after(Action::Detach, GuardAfterwards::Stays))
+            }
+            (Self::Killed(outcome), _) => {
+                (Self::Released, outcome.report_after(Action::Release, GuardAfterwards::Ends))
+            }
+            (Self::Survivors, _) if !facts.has_processes => (Self::Released, vec![Action::Release]),
+            (Self::Survivors, Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
+
             (_, Event::Signal(ArrivedSignal { signal: SIGTTIN | SIGTTOU, .. })) => stay(vec![]),
             (Self::Running | Self::Lost(..), Event::Signal(arrived)) => stay(vec![Action::Forward(arrived)]),
             (Self::Running | Self::Lost(..), Elapsed(Timer::Echo)) => stay(vec![Action::ForwardDue]),
@@ -252,8 +268,15 @@ impl Outcome {
         let mut actions = vec![Action::KillAndReap];
         actions.extend(self.report.map(|_| Action::ReturnTerminal));
         actions.extend(self.record.map(Action::Record));
-        actions.push(Action::Release);
-        actions.extend(self.report.map(|status| Action::Report(Ending::Status(status), GuardAfterwards::Ends)));
-        (Phase::Released, actions)
+        (Phase::Killed(self), actions)
+    }
+
+    /// This action, and then the report if a launcher waits for one.
+    fn report_after(self, first: Action, guard: GuardAfterwards) -> Vec<Action> {
+        let mut actions = vec![first];
+        if let Some(status) = self.report {
+            actions.push(Action::Report(Ending::Status(status), guard));
+        }
+        actions
     }
 }

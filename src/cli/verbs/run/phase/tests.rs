@@ -80,6 +80,9 @@ struct World {
     is_unlocked: bool,
     cmd_end: Option<Ending>,
     is_job_gone: bool,
+    /// Some of the job's processes belong to another user, so that SIGKILL does not reach them.
+    resists_kill: bool,
+    is_killed: bool,
     is_launcher_dead: bool,
     is_lost: bool,
     has_stop_time: bool,
@@ -110,7 +113,7 @@ impl World {
             events.extend([Signal::SIGTERM, Signal::SIGCONT, Signal::SIGTTOU].map(signal));
             events.extend(phase.timers(self.facts(), options).iter().copied().map(Event::Elapsed));
             events.extend((!self.is_reported).then_some(Event::LauncherDied));
-            if self.cmd_end.is_none() {
+            if self.cmd_end.is_none() && !self.is_killed {
                 events.extend([SUCCESS, Ending::Status(3), Ending::Signal(Signal::SIGINT)].map(Event::CmdEnded));
             }
         }
@@ -131,7 +134,7 @@ impl World {
             Event::Elapsed(Timer::MaxHold) => self.stopped_with = Some(124),
             _ => {}
         }
-        self.is_job_gone |= chance & 1 != 0 && self.cmd_end.is_some();
+        self.is_job_gone |= chance & 1 != 0 && (self.cmd_end.is_some() || self.is_killed);
         self.is_out_of_time |= chance & 2 != 0 && self.has_stop_time;
         let facts = Facts { awaits_echo: chance & 4 != 0, is_stopping: chance & 8 != 0, ..self.facts() };
         let (next, actions) = phase.step(event.clone(), facts, options);
@@ -142,14 +145,16 @@ impl World {
             Event::Elapsed(Timer::Grace) => check(next != phase, "R2: a deadline is ignored")?,
             _ => {}
         }
-        if self.is_lost && options.on_lost() == OnLost::Kill && !self.is_job_gone {
+        if self.is_lost && options.on_lost() == OnLost::Kill && !self.is_job_gone && !self.is_killed {
             check(self.has_stop_time && next.timers(facts, options).contains(&Timer::Grace), "R2: no deadline")?;
         }
         if next == Phase::Released {
             check(self.is_released && (self.is_reported || self.is_launcher_dead), "R3: no release, or no report")?;
         } else if self.performing.is_none() {
             let is_needed = !self.is_job_gone || matches!(next, Phase::MinHold(_) | Phase::Lost(..));
-            check(is_needed && !next.timers(facts, options).is_empty(), "it waits for nothing")?;
+            let has_timer = !next.timers(facts, options).is_empty();
+            check(is_needed && (has_timer || self.is_killed), "it waits for nothing")?;
+            check(!self.is_killed || self.is_reported || self.is_launcher_dead, "the launcher waits for survivors")?;
         }
         Ok((next, self))
     }
@@ -166,7 +171,10 @@ impl World {
             Action::Terminate => {
                 check(!replace(&mut self.is_terminated, true) && !self.is_out_of_time, "R2: a late signal")?
             }
-            Action::KillAndReap => self.is_job_gone = true,
+            Action::KillAndReap => {
+                self.is_killed = true;
+                self.is_job_gone |= !self.resists_kill;
+            }
             Action::Record(status) => {
                 check(!replace(&mut self.is_recorded, true) && !self.is_released, "R3: a late record")?;
                 check(status != 0 || self.is_confirmed && self.stopped_with.is_none(), "R4: a false record")?;
@@ -217,11 +225,11 @@ fn the_invariants_hold_for_every_order_of_events() {
     let mut phases = HashSet::new();
     for loss in ["", "--lost-exit-code 0", "--term-signal INT", "--on-lost warn", "--on-lost signal:USR1"] {
         for hold in ["", "-o", "--min-hold 9", "-o --min-hold 9"] {
-            for is_unlocked in [false, true] {
-                let seen = walk(&format!("{loss} {hold}"), World { is_unlocked, ..World::default() });
+            for (is_unlocked, resists_kill) in [(false, false), (true, false), (false, true)] {
+                let seen = walk(&format!("{loss} {hold}"), World { is_unlocked, resists_kill, ..World::default() });
                 phases.extend(seen.iter().map(|(phase, _)| discriminant(phase)));
             }
         }
     }
-    assert_eq!(phases.len(), 8, "the walk has to reach every phase");
+    assert_eq!(phases.len(), 10, "the walk has to reach every phase");
 }
