@@ -100,6 +100,67 @@ fn signals_to_the_job_leave_the_lock_to_its_cleanup() {
     }
 }
 
+/// The ways to hold a lock while a script runs that the manual of release 0.5 shows.
+#[test]
+fn a_lock_beside_a_script() {
+    let daemon = Daemon::start();
+    let in_bash = "exec 9< <($D lock --until-closed x)";
+    let in_any_shell = "fifo=$(mktemp -u) && mkfifo -m 600 \"$fifo\" || exit 1
+                        $D lock --until-closed x > \"$fifo\" &
+                        exec 9< \"$fifo\"; rm \"$fifo\"";
+    for (shell, lines) in [("bash", in_bash), ("sh", in_any_shell)] {
+        let text = format!(
+            "{lines}; read -r held <&9 || exit 1
+             $D peek x; echo peeked $?; exec 9<&-
+             until $D peek x >/dev/null; do sleep 0.1; done; echo free"
+        );
+        let mut shell = Command::new(shell);
+        shell.args(["-c", &text]).env("D", DISTRILOCK).env("DISTRILOCK_SERVER", daemon.tcp()).stdin(Stdio::null());
+        let run = ended(shell);
+        assert!(run.out.contains("peeked 1") && run.out.ends_with("free\n"), "{text}{}{}", run.out, run.err);
+    }
+}
+
+/// An exit trap ends the script's background jobs with `kill 0; wait`. The wait returns, and the
+/// rest of the trap still has its two locks, and learns of a loss.
+#[test]
+fn a_trap_that_waits_for_all_jobs_ends_under_the_lock() {
+    for (shell, option, is_lost) in [
+        ("sh", "--pid $$", false),
+        ("bash", "--pid $$", false),
+        ("sh", "--until-closed", false),
+        ("sh", "--pid $$ --on-lost signal:KILL", true),
+    ] {
+        let mut daemon = Daemon::start();
+        let mut looks = V1::connect(&daemon.tcp());
+        let folder = tempfile::tempdir().unwrap();
+        let text = format!(
+            "trap 'trap : TERM; kill 0; wait; echo cleaning; until [ -e cue ]; do sleep 0.05; done' EXIT
+             mkfifo x y; $D lock {option} x >x & $D lock {option} y >y &
+             exec 8<x 9<y; read -r held <&8; read -r held <&9; sleep 1000 &
+             until [ \"$(cat /proc/$!/comm)\" = sleep ]; do :; done"
+        );
+        let mut script = Command::new("setsid");
+        script.args([shell, "-c", &text]).current_dir(&folder).env("D", DISTRILOCK);
+        script.env("DISTRILOCK_SERVER", daemon.tcp());
+        let mut script = Running::start(script);
+        script.says("cleaning");
+        assert!(!looks.gets("x") && !looks.gets("y"), "{shell} {option}");
+        if is_lost {
+            daemon.kill();
+            assert_eq!(script.end().code(), 137);
+            continue;
+        }
+        std::fs::write(folder.path().join("cue"), "").unwrap();
+        assert_eq!((script.end().code(), script.err()), (0, String::new()));
+        script.tree.goes();
+        for name in ["x", "y"] {
+            eventually("the lock is free", || looks.gets(name));
+            looks.release(name);
+        }
+    }
+}
+
 /// `verify` on the input finds that the lock is lost: that is reported like any other loss, in one
 /// line, even with `--json`.
 #[test]

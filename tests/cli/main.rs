@@ -38,4 +38,5 @@ mod strangers;
 mod surroundings;
 mod suspended;
 mod terminal;
+mod until_exit;
 mod verify;

@@ -178,7 +178,7 @@ fn coming_from() {
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut said = String::new();
     let blocks = blocks(&page("guides/coming-from.md"));
-    assert_eq!(blocks.len(), 11);
+    assert_eq!(blocks.len(), 12);
     for block in blocks {
         let mut shell = Command::new("bash");
         shell.args(["-e", "-c", &block]).current_dir(folder.path()).env("PATH", &path).stdin(Stdio::null());
@@ -191,7 +191,7 @@ fn coming_from() {
         ("x", 2),
         ("y", 1),
         ("the config", 1),
-        ("backup.sh ran", 11),
+        ("backup.sh ran", 12),
         ("job.sh ran", 1),
         ("train.sh ran", 2),
         ("make ran", 2),
@@ -279,31 +279,6 @@ fn flocks_own_examples() {
     // shell> exec 4<>/var/lock/mylockfile; flock -n 4 || exit 1
     let descriptor = ended(command(&server, &["run", "-n", "4"]));
     assert_eq!(descriptor.code(), 64);
-    assert!(descriptor.err.contains("exec 9< <(distrilock lock"), "{}", descriptor.err);
+    assert!(descriptor.err.contains("distrilock lock --until-exit nightly || exit"), "{}", descriptor.err);
     holder.release("__tmp");
-}
-
-/// The manual's ways to hold a lock while a script runs, in bash and in any shell.
-#[test]
-fn a_lock_beside_a_script() {
-    let daemon = Daemon::start();
-    let server = daemon.tcp();
-    let manual = page("reference/distrilock.md");
-    let folder = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).unwrap();
-    for (shell, begins) in [("bash", "    exec 9< <(distrilock lock"), ("sh", "    fifo=$(mktemp -u)")] {
-        let (_, after) = manual.split_once(begins).expect("the manual shows it");
-        let lines = format!("{begins}{after}");
-        let lines = lines.lines().take_while(|line| line.starts_with("    ")).map(|line| format!("{}\n", &line[4..]));
-        // What the manual leaves out, and the end of the lock.
-        let script: String = lines.filter(|line| !line.starts_with("...") && !line.starts_with("exec 9<&-")).collect();
-        let script = script
-            + "distrilock peek nightly; echo peeked $?; exec 9<&-\n"
-            + "until distrilock peek nightly >/dev/null; do sleep 0.1; done; echo free\n";
-        let mut shell = Command::new(shell);
-        shell.args(["-c", &script]).env("DISTRILOCK_SERVER", &server).stdin(Stdio::null());
-        shell.env("PATH", format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap()));
-        let run = ended(shell);
-        assert!(run.out.contains("peeked 1") && run.out.ends_with("free\n"), "{script}{}{}", run.out, run.err);
-    }
 }

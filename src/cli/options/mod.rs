@@ -248,27 +248,41 @@ pub(super) enum Verb {
 
 /// The options of `lock` and `try`.
 #[derive(Args, Clone, Debug)]
+#[command(group(clap::ArgGroup::new("process").multiple(true)))]
 pub(super) struct LockOptions {
     #[command(flatten)]
     pub(super) acquire: AcquireOptions,
+
+    /// Return when the script that runs this has the lock, which then lasts until the script ends.
+    /// In place of flock 9, write: distrilock lock --until-exit NAME || exit
+    #[arg(long, group = "process", conflicts_with_all = ["until_signal", "until_closed"], help_heading = OF_LOCK)]
+    pub(super) until_exit: bool,
+
+    /// Release a lock that this script has taken with --until-exit
+    #[arg(short, long, conflicts_with_all = ["until_exit", "until_signal", "until_closed", "json"], help_heading = OF_LOCK)]
+    pub(super) unlock: bool,
 
     /// Hold the lock until a signal arrives. The input is not read
     #[arg(long, help_heading = OF_LOCK)]
     pub(super) until_signal: bool,
 
-    /// Hold the lock until nobody has the output open any more, as in: exec 9< <(distrilock lock
-    /// --until-closed NAME). The input is not read
+    /// Hold the lock until nobody has the output open any more. The input is not read
     #[arg(long, help_heading = OF_LOCK)]
     pub(super) until_closed: bool,
 
     /// Hold the lock until this process ends. The input is not read
-    #[arg(long, value_name = "PID", value_parser = values::pid, help_heading = OF_LOCK)]
+    #[arg(long, value_name = "PID", group = "process", value_parser = values::pid, help_heading = OF_LOCK)]
     pub(super) pid: Option<Pid>,
 
     /// What becomes of that process if the lock is lost: signal:SIG, or warn, which only prints a
-    /// message. Default: warn
-    #[arg(long, value_name = "WHAT", requires = "pid", value_parser = values::on_lost_of_process, help_heading = OF_LOCK)]
+    /// message. Default: warn; with --until-exit, the script is ended
+    #[arg(long, value_name = "WHAT", requires = "process", value_parser = values::on_lost_of_process, help_heading = OF_LOCK)]
     pub(super) on_lost: Option<OnLost>,
+
+    /// With --until-exit, when the lock is lost: time from SIGTERM to SIGKILL. Default: 5 seconds,
+    /// or less if the lease of the file server is short
+    #[arg(long, value_name = "TIME", requires = "until_exit", value_parser = values::time, help_heading = OF_LOCK)]
+    pub(super) kill_after: Option<Duration>,
 
     /// Print a line of JSON even if the lock is not acquired
     #[arg(long, help_heading = NO_HEADING)]

@@ -66,9 +66,8 @@ pub(crate) enum UsageError {
     )]
     NoCommand { names: String, locks: String },
     #[error(
-        "there is no command to run, and {0} looks like a file descriptor: a network lock cannot be put on one; put the \
-         commands that follow into a script and run that, or hold a lock, as in: exec 9< <(distrilock lock --until-closed \
-         nightly)"
+        "there is no command to run, and {0} looks like a file descriptor: a network lock cannot be put on one; to hold \
+         a lock until the script ends, use: distrilock lock --until-exit nightly || exit"
     )]
     Descriptor(String),
     #[error(

@@ -3,6 +3,7 @@
 
 pub(super) mod exec;
 pub(super) mod given_signals;
+pub(super) mod local_socket;
 pub(super) mod process_list;
 pub(super) mod signals;
 pub(super) mod units;

@@ -17,6 +17,9 @@ pub(crate) const GUARD_NAME: &str = "lock-guard";
 /// No process has more ancestors than that.
 const GENERATIONS_MAX: usize = 4096;
 
+/// `PF_FORKNOEXEC` among a process's flags, which ps(1) shows as "forked but didn't exec".
+const FORKED_WITHOUT_EXEC: u64 = 0x40;
+
 /// A process as /proc lists it.
 #[derive(Clone, Copy)]
 struct ListedProcess {
@@ -27,6 +30,10 @@ struct ListedProcess {
     alive: bool,
     /// Whether a signal has stopped it.
     stopped: bool,
+    /// Whether it waits for something.
+    sleeping: bool,
+    /// Whether it still runs the program of the process that it was forked from.
+    forked: bool,
     /// When it started. With its number, that is one process for good.
     started: u64,
 }
@@ -135,6 +142,8 @@ fn parse(stat: &str) -> Option<ListedProcess> {
         // A process whose first thread has ended looks like a zombie while others go on.
         alive: !matches!(state, "Z" | "X" | "x") || threads > 1,
         stopped: state == "T",
+        sleeping: state == "S",
+        forked: fields.get(6)?.parse::<u64>().is_ok_and(|flags| flags & FORKED_WITHOUT_EXEC != 0),
         started: fields.get(19)?.parse().ok()?,
     })
 }
@@ -210,6 +219,97 @@ impl ProcessHandle {
         let environment = fs::read(format!("/proc/{}/environ", self.listed)).unwrap_or_default();
         let wanted = format!("{name}={value}");
         environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
+    }
+}
+
+/// Two handles are equal if they stand for the same process.
+impl PartialEq for ProcessHandle {
+    fn eq(&self, other: &Self) -> bool {
+        self.birth() == other.birth()
+    }
+}
+
+/// What a process is and does, for those that look for their script or their run.
+impl ProcessHandle {
+    /// The process that has this number here.
+    pub(crate) fn of(pid: Pid) -> Option<Self> {
+        match Numbering::read()?.depth {
+            0 => Self::find(pid.as_raw()),
+            // Another namespace may have the same number, so only our ancestors are certain.
+            _ => Self::this()?.ancestors().find(|process| process.pid() == Some(pid)),
+        }
+    }
+
+    /// Its number here. `None` if it is outside of our PID namespace.
+    pub(crate) fn pid(self) -> Option<Pid> {
+        Numbering::read()?.here(self.listed)
+    }
+
+    /// A text that no other process of this host has had since it booted.
+    pub(crate) fn unique_name(self) -> String {
+        format!("{}-{}", self.listed, self.found.started)
+    }
+
+    /// Start times count in hundredths of a second. Within one, numbers rise.
+    fn birth(self) -> (u64, i32) {
+        (self.found.started, self.listed)
+    }
+
+    pub(crate) fn is_older_than(self, other: Self) -> bool {
+        self.birth() < other.birth()
+    }
+
+    pub(crate) fn parent(self) -> Option<Self> {
+        Self::find(self.found.parent)
+    }
+
+    pub(crate) fn is_child_of(self, other: Self) -> bool {
+        self.found.parent == other.listed && !self.is_older_than(other)
+    }
+
+    pub(crate) fn shares_group_with(self, other: Self) -> bool {
+        self.found.group == other.found.group
+    }
+
+    pub(crate) fn leads_its_group(self) -> bool {
+        self.found.group == self.listed
+    }
+
+    /// Whether it is a copy of its parent, as a subshell is.
+    pub(crate) fn is_forked(self) -> bool {
+        self.found.forked
+    }
+
+    /// Whether the process table calls it so.
+    pub(crate) fn is_called(self, name: &str) -> bool {
+        is_called(Pid::from_raw(self.listed), name)
+    }
+
+    /// If it sleeps right now: how often it has gone to sleep. The same number at two moments means
+    /// that it has done nothing in between.
+    pub(crate) fn sleep_number(self) -> Option<u64> {
+        if !Self::find(self.listed).is_some_and(|now| now == self && now.found.sleeping) {
+            return None;
+        }
+        let status = fs::read_to_string(self.file("status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse().ok()
+    }
+
+    /// The path of one of its files in /proc.
+    pub(crate) fn file(self, name: &str) -> String {
+        format!("/proc/{}/{name}", self.listed)
+    }
+
+    /// The variables with which its program was started, each as `NAME=VALUE`.
+    pub(crate) fn environment(self) -> Vec<String> {
+        let bytes = fs::read(self.file("environ")).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    /// Sends it a signal, unless it has ended.
+    pub(crate) fn signal(self, signal: Signal) -> Result<(), Errno> {
+        let pid = self.pid().ok_or(Errno::ESRCH)?;
+        Descendant { pid, listed: self.listed, started: self.found.started }.signal(signal)
     }
 }
 

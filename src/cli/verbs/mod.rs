@@ -38,7 +38,10 @@ use super::options::{CommandLine, Verb};
 use super::status;
 use super::text::{output, warnings};
 
-pub(super) use run::run_as_helper;
+/// Does the work of one of a verb's inner processes if this is one, and returns its exit status.
+pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
+    run::run_as_helper(arguments).or_else(|| lock::run_as_helper(arguments))
+}
 
 /// Does what the command line says. `arguments` are its words.
 pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
@@ -49,8 +52,8 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     let ended = match line.verb {
         Verb::Run(options) => return run::main(&options, servers, &arguments[1..], false),
         Verb::Elect(options) => return run::main(&options, servers, &arguments[1..], true),
-        Verb::Lock(options) => lock::main(&options, servers),
-        Verb::Try(options) => lock::main_of_try(options, servers),
+        Verb::Lock(options) => lock::main(&options, servers, &arguments[1..]),
+        Verb::Try(options) => lock::main_of_try(options, servers, &arguments[1..]),
         Verb::Hold(options) => hold::main(&options, servers),
         Verb::Verify(options) => verify::main(&options),
         Verb::Peek(options) => ask(servers, async |client| peek::main(client, &options, false).await),

@@ -1,13 +1,22 @@
 //! `distrilock lock` and `try`: a lock without a command, for scripts that use our input and
 //! output.
+//!
+//! - `hold_end` and `end_signals` say when a hold is over. `outcome` and `json` report on it.
+//! - `until_exit` is the form that returns, and leaves the lock to the script that has run it.
+//! - `stuck_wait` notices a script that waits for our end while we wait for its end. An `heir` then
+//!   keeps the lock.
 
 mod end_signals;
+mod heir;
 mod hold_end;
 mod json;
+mod outcome;
+mod stuck_wait;
+mod until_exit;
 
+use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::sync::Arc;
-use std::time::Duration;
 
 use nix::unistd::{getpgid, getpgrp, tcgetpgrp};
 use serde_json::Value;
@@ -26,47 +35,62 @@ use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
-use distrilock_client::{Client, DisconnectedError, LostError, RequestError};
+use distrilock_client::{Client, RequestError};
 use end_signals::EndSignals;
 use hold_end::{GivenProcess, HoldEnd, is_file_or_null, why_input_ends_at_once};
+use outcome::{print, report, time_to_stop};
+use stuck_wait::StuckWait;
 
 /// How much of an input line is kept: more than the longest command has.
 const LINE_BYTES_MAX: u64 = 64;
 
-/// Acquires the lock, prints it, and holds it until the end of the input or a signal.
-pub(super) fn main(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+/// Does the work of one of the inner processes if this is one, and returns its exit status.
+pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
+    let status = match arguments.get(1)?.to_str()? {
+        heir::WORD => heir::main(&arguments[2..]),
+        stuck_wait::WORD => stuck_wait::witness(&arguments[2..]),
+        until_exit::holder::WORD => until_exit::holder::main(&arguments[2..]),
+        _ => return None,
+    };
+    status.or_else(|| {
+        output::message("this command line is internal to distrilock lock, and not for people");
+        Some(status::USAGE)
+    })
+}
+
+/// Acquires the lock, prints it, and holds it until the end of the input or a signal. `arguments`
+/// are those of the whole command.
+pub(super) fn main(options: &LockOptions, servers: &ServerOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
     options.acquire.check()?;
+    if options.until_exit {
+        return until_exit::lock(arguments);
+    }
+    if options.unlock {
+        return until_exit::unlock(options, servers);
+    }
     // The lock may be held for long, and those who gave us their descriptors may wait for their
     // end.
     close_inherited(&open_descriptors().unwrap_or_default());
-    let busy = options.acquire.busy_status();
-    let ended = block_on(hold(options, servers));
-    // A loss has had its own lines.
-    if options.json
-        && let Err(error) = &ended
-        && !matches!(error, CommandError::Lost { .. })
-    {
-        print(&json::not_held(error, &options.acquire.names))?;
-    }
-    match ended {
-        Err(error) if error.is_busy() && !error.is_closed() && !options.acquire.verbose => Ok(busy),
-        Err(error) => Ok(output::report(&error, busy)),
-        done => done,
-    }
+    report(options, block_on(hold(options, servers)))
 }
 
 /// `try` is another way to write `lock -n`.
-pub(super) fn main_of_try(mut options: LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+pub(super) fn main_of_try(
+    mut options: LockOptions,
+    servers: &ServerOptions,
+    arguments: &[OsString],
+) -> Result<u8, CommandError> {
     if let Some(wait) = options.acquire.wait {
         return Err(UsageError::TryWaits { locks: typed(&options), wait }.into());
     }
     options.acquire.nonblock = true;
-    main(&options, servers)
+    main(&options, servers, arguments)
 }
 
 /// What to hold and for how long, as it can be typed into a shell.
 fn typed(options: &LockOptions) -> String {
     let flags = [
+        (options.until_exit, "--until-exit "),
         (options.until_signal, "--until-signal "),
         (options.until_closed, "--until-closed "),
         (options.json, "--json "),
@@ -109,7 +133,10 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     // Whoever reads the line may close the input in response, so look first.
     let early_end = reads_input.then(why_input_ends_at_once).flatten();
     let (is_typed, outlasts_job) = (is_typed(), is_for_own_job(options));
+    let mut stuck_wait = StuckWait::default();
     if outlasts_job {
+        // Its witness has to stay in the process group that we leave next.
+        stuck_wait = StuckWait::watch();
         signals.outlast_job();
     }
     print(&json::held(&lock, &options.acquire))?;
@@ -149,6 +176,15 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
             }
             _ = signals.next() => break,
             () = hold_end.wait() => break,
+            () = stuck_wait.happens(&lock.client) => {
+                if heir::start(&lock.client, options).is_ok() {
+                    // To drop it would end the session, which is the heir's now.
+                    std::mem::forget(lock);
+                    return Ok(status::DONE);
+                }
+                // The script gets on only if we end.
+                break;
+            }
             line = lines.recv(), if reads_input => match line.as_deref() {
                 // If the lock is lost, the next round says so.
                 Some("verify") => verify(&lock).await.as_ref().map_or(Ok(()), print)?,
@@ -191,21 +227,6 @@ fn how_to_release(lock: &AcquiredLock, options: &LockOptions, outlasts_job: bool
     format!("{} is held until {until}", names.join(","))
 }
 
-/// How long the daemon may still keep the lock after a loss, if the connection lasts. `has_former`:
-/// it is also held under a former name, which `locks` does not show.
-fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostError) -> Duration {
-    match lost {
-        LostError::Revoked { after, .. } | LostError::Replaced { after, .. } => *after,
-        // Only our own clock says so.
-        LostError::Unproven | LostError::Disconnected(DisconnectedError::Silent { .. }) => lock.client.stop_within(),
-        // The daemon, or its keeper, takes the end of the connection for the end of the work.
-        LostError::Disconnected(_) if lock.client.lock_delay().is_some() => lock.client.stop_within(),
-        // The others are still held.
-        LostError::Told { .. } if has_former || lock.held.locks().len() > 1 => lock.client.stop_within(),
-        _ => Duration::ZERO,
-    }
-}
-
 /// What the daemon says of the lock; `None` if it is lost.
 async fn verify(AcquiredLock { held, .. }: &AcquiredLock) -> Option<Value> {
     match held.verify().await {
@@ -213,10 +234,6 @@ async fn verify(AcquiredLock { held, .. }: &AcquiredLock) -> Option<Value> {
         Err(RequestError::Lost(_)) => None,
         Err(error) => Some(json::verified(Some(&error), held.valid_until().is_some())),
     }
-}
-
-fn print(object: &Value) -> Result<(), CommandError> {
-    output::write(&output::json_line(object)).map_err(CommandError::system("write to stdout, so the lock is released"))
 }
 
 /// Sends the lines of stdin. A thread reads them, since a read from a terminal cannot be cancelled.

@@ -1,0 +1,49 @@
+//! Sockets over which the processes of one job find each other. Their names are in the abstract
+//! namespace (unix(7)), so there is no file to clean up. But anybody can take such a name, so
+//! whoever connects has to check who answers.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::time::Duration;
+
+use nix::sys::socket::{UnixCredentials, getsockopt, sockopt::PeerCredentials};
+use socket2::{Domain, SockAddr, Socket, Type};
+
+/// Call this inside a runtime.
+pub(crate) fn listen(name: &str) -> io::Result<tokio::net::UnixListener> {
+    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
+    listener.set_nonblocking(true)?;
+    tokio::net::UnixListener::from_std(listener)
+}
+
+/// Connects, and returns who listens. No step on the connection takes longer than `patience`.
+pub(crate) fn connect(name: &str, patience: Duration) -> io::Result<(UnixStream, UnixCredentials)> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // This also limits connect(2), which waits while the listener's queue is full (socket(7)).
+    socket.set_write_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(patience))?;
+    socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
+    let stream = UnixStream::from(OwnedFd::from(socket));
+    let listener = getsockopt(&stream, PeerCredentials)?;
+    Ok((stream, listener))
+}
+
+/// The names in use that begin like this (proc_pid_net(5)).
+pub(crate) fn names_with(beginning: &str) -> Vec<String> {
+    let table = fs::read("/proc/self/net/unix").unwrap_or_default();
+    let mut names = Vec::new();
+    for line in String::from_utf8_lossy(&table).lines() {
+        if let Some((_, name)) = line.split_once(" @")
+            && name.starts_with(beginning)
+        {
+            names.push(name.to_owned());
+        }
+    }
+    // Accepted connections are listed under their listener's name.
+    names.sort_unstable();
+    names.dedup();
+    names
+}

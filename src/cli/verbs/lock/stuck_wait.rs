@@ -1,0 +1,112 @@
+//! A script that ends its background jobs with `kill 0; wait`. We outlast that signal, so that the
+//! script cleans up under the lock. But then it waits for our end, and we wait for its end.
+//!
+//! A `wait` alone may be meant: it returns when the lock is lost. So the script counts as stuck
+//! only after a signal to its process group. We have left that group, and a witness stays in it.
+
+use std::ffi::OsString;
+use std::future::pending;
+use std::os::fd::OwnedFd;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{SigSet, Signal};
+use nix::unistd::Pid;
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::sleep;
+
+use crate::cli::process::exec::own_command;
+use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::process::signals::die_with;
+use crate::cli::status;
+use distrilock_client::Client;
+
+/// The first argument that makes a process of our program the witness. Users do not type it.
+pub(super) const WORD: &str = "lock:witness";
+
+/// How often the script is looked at after the signal.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// See the module. The default watches nothing.
+#[derive(Default)]
+pub(super) struct StuckWait(Option<Watch>);
+
+struct Watch {
+    shell: ProcessHandle,
+    witness: Child,
+    /// The witness's output, which ends with it.
+    witness_output: Receiver,
+}
+
+impl StuckWait {
+    /// Starts the witness in our present process group. If that fails, nothing is watched.
+    pub(super) fn watch() -> Self {
+        Self(Watch::start())
+    }
+
+    /// Waits until the script is stuck, and no request of the client is under way.
+    ///
+    /// # Cancel safety
+    /// Nothing is missed when the future is dropped.
+    pub(super) async fn happens(&mut self, client: &Client) {
+        let Some(watch) = &self.0 else { return pending().await };
+        let _ = watch.witness_output.readable().await;
+        until_stuck(watch.shell).await;
+        while !client.is_settled() {
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+}
+
+impl Watch {
+    fn start() -> Option<Self> {
+        let shell = ProcessHandle::this()?.parent()?;
+        let (witness_output, witness_end) = std::io::pipe().ok()?;
+        let witness_output = Receiver::from_owned_fd(OwnedFd::from(witness_output)).ok()?;
+        let mut command = own_command(WORD);
+        command.arg(Pid::this().to_string()).stdin(Stdio::null()).stdout(witness_end).stderr(Stdio::null());
+        Some(Self { shell, witness: command.spawn().ok()?, witness_output })
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        let _ = self.witness.kill();
+        let _ = self.witness.wait();
+    }
+}
+
+/// Waits until the shell sleeps although it has no children but commands like this one.
+async fn until_stuck(shell: ProcessHandle) {
+    let mut last_checked = None;
+    loop {
+        let before = shell.sleep_number();
+        sleep(LOOK_INTERVAL).await;
+        // Its children are worth a look only once in each sleep, since their end wakes it.
+        if before.is_none() || before == last_checked || before != shell.sleep_number() {
+            continue;
+        }
+        last_checked = before;
+        if has_only_locks(shell) && before == shell.sleep_number() {
+            return;
+        }
+    }
+}
+
+/// Whether all children of the shell are holds that have left its process group.
+fn has_only_locks(shell: ProcessHandle) -> bool {
+    let is_lock = |child: ProcessHandle| {
+        let has_word = |words: &[&str]| child.arguments().iter().any(|word| words.contains(&word.as_str()));
+        child.leads_its_group() && has_word(&["lock", "try"])
+    };
+    ProcessHandle::all().into_iter().filter(|process| process.is_child_of(shell)).all(is_lock)
+}
+
+/// The witness. It ends at the first signal that would have ended a hold.
+pub(super) fn witness(arguments: &[OsString]) -> Option<u8> {
+    let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
+    if die_with(arguments.first()?) && signals.thread_block().is_ok() {
+        let _ = signals.wait();
+    }
+    Some(status::DONE)
+}

@@ -1,0 +1,144 @@
+//! The socket over which later commands reach the holder of a script's lock. It is named after the
+//! lock and the shell, since a command cannot leave a variable in its shell. A question is one
+//! byte, and the answer is JSON.
+
+use std::env;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use nix::unistd::Uid;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use tokio::io::Interest;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{sleep, timeout};
+
+use crate::cli::options::{AcquireOptions, ServerOptions};
+use crate::cli::process::local_socket;
+use crate::cli::process::process_list::ProcessHandle;
+
+/// How long the script's own holder may take: longer than a release does.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// How long a try waits for the holders of other scripts.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How long a process that has connected may take to ask, and the pause after a failed accept.
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    /// How is the lock held? If the script has ended, the holder releases before it answers.
+    Status = 1,
+    Unlock = 2,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// With the request as it can be typed, and the line of `--json`.
+    Held {
+        request: String,
+        line: Value,
+    },
+    Released,
+    Denied,
+}
+
+/// Where the holder of these names for this shell listens.
+pub(super) struct HolderAddress {
+    /// The beginning of the name, which is the same for all shells.
+    of_lock: String,
+    name: String,
+}
+
+impl HolderAddress {
+    pub(super) fn new(options: &AcquireOptions, servers: &ServerOptions, shell: ProcessHandle) -> Self {
+        let mut names: Vec<&str> = options.names.0.iter().map(|name| name.as_str()).collect();
+        names.sort_unstable();
+        // The same name may be another lock at another server.
+        let lock = format!("{names:?} {:?} {:?}", servers.typed(), env::var_os("DISTRILOCK_SERVER"));
+        let hash: String = Sha256::digest(lock)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let of_lock = format!("distrilock-script/{hash}/");
+        Self { name: format!("{of_lock}{}", shell.unique_name()), of_lock }
+    }
+
+    pub(super) fn listen(&self) -> io::Result<UnixListener> {
+        local_socket::listen(&self.name)
+    }
+
+    /// Asks the shell's holder. `None` means that it has none.
+    pub(super) fn ask(&self, question: Question) -> io::Result<Option<Answer>> {
+        let (mut stream, listener) = match local_socket::connect(&self.name, ANSWER_TIME_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
+            connected => connected?,
+        };
+        // A stranger must not make the script believe that it has the lock.
+        if !is_trusted(listener.uid()) {
+            return Ok(None);
+        }
+        let mut answer = Vec::new();
+        match stream.write_all(&[question as u8]).and_then(|()| stream.read_to_end(&mut answer)) {
+            // It has just lost the lock.
+            Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+            Ok(_) => Ok(serde_json::from_slice(&answer).ok()),
+        }
+    }
+
+    /// Waits until the holders on this host whose scripts have ended have released the lock. That
+    /// takes them a moment, in which the script's next start must not find the lock busy.
+    pub(super) fn let_others_release(&self) {
+        for name in local_socket::names_with(&self.of_lock) {
+            if let Ok((mut stream, _)) = local_socket::connect(&name, SETTLE_TIME_MAX) {
+                let _ = stream.write_all(&[Question::Status as u8]).and_then(|()| stream.read(&mut [0]));
+            }
+        }
+    }
+}
+
+fn is_trusted(uid: u32) -> bool {
+    let uid = Uid::from_raw(uid);
+    uid.is_root() || uid == Uid::effective()
+}
+
+/// A command that waits for the holder's answer.
+pub(super) struct Asker {
+    stream: UnixStream,
+    pub(super) question: Question,
+}
+
+impl Asker {
+    /// Waits for the next one; for ever without a socket.
+    pub(super) async fn next(listener: Option<&UnixListener>) -> Self {
+        let Some(listener) = listener else { return std::future::pending().await };
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(QUESTION_TIME_MAX).await;
+                continue;
+            };
+            let mut byte = [0];
+            let read = stream.async_io(Interest::READABLE, || stream.try_read(&mut byte));
+            let _ = timeout(QUESTION_TIME_MAX, read).await;
+            for question in [Question::Status, Question::Unlock] {
+                if byte[0] == question as u8 {
+                    return Self { stream, question };
+                }
+            }
+        }
+    }
+
+    /// Whether it may release the lock, or learn how it is held.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.stream.peer_cred().is_ok_and(|peer| is_trusted(peer.uid()))
+    }
+
+    /// An answer fits into the buffer of a new socket.
+    pub(super) fn answer(self, answer: &Answer) {
+        let text = serde_json::to_vec(answer).expect("texts and JSON are JSON");
+        // A stream counts as writable for tokio only once that was asked for.
+        let _ = nix::unistd::write(&self.stream, &text);
+    }
+}

@@ -1,0 +1,129 @@
+//! Which shell a lock is for. `$$` would not do, since a subshell has its parent's. It is the
+//! parent of the command, unless that is about to end and only stands between the two:
+//!
+//! - a wrapper, as in `timeout 10 distrilock lock ...`;
+//! - the subshell of a command substitution, as in `error=$(distrilock lock ... 2>&1)`.
+//!
+//! A lock for such a process would be free again while the script takes it for held.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use nix::unistd::Pid;
+
+use crate::cli::error::{CommandError, VerbError};
+use crate::cli::options::invocation::DISTRILOCK;
+use crate::cli::options::usage_error::UsageError;
+use crate::cli::process::process_list::{GUARD_NAME, ProcessHandle};
+use crate::cli::status;
+
+/// How long a shell gets to finish starting a pipeline: so many pauses of that length.
+const SETTLE_PAUSES_MAX: u32 = 500;
+const SETTLE_PAUSE: Duration = Duration::from_millis(2);
+
+/// The permissions of a link in /proc/PID/fd show how the file is open (proc_pid_fd(5)).
+const OPEN_TO_READ: u32 = 0o400;
+const OPEN_TO_WRITE: u32 = 0o200;
+
+/// Why there is nothing to hold a lock for.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoScriptError {
+    #[error(
+        "--until-exit is for a line in a script, but no script goes on after this command; to run a command under the \
+         lock, use {DISTRILOCK} run"
+    )]
+    Alone,
+    #[error("/proc does not show the script that runs this command, so its end could not be noticed")]
+    Hidden,
+}
+
+impl VerbError for NoScriptError {
+    fn status(&self) -> Option<u8> {
+        Some(match self {
+            Self::Alone => status::USAGE,
+            Self::Hidden => status::SYSTEM,
+        })
+    }
+}
+
+/// The process that a lock is for.
+#[derive(Clone, Copy)]
+pub(super) struct Script {
+    pub(super) shell: ProcessHandle,
+    /// The first process of the line that asks for the lock. Older ones do not work under it.
+    pub(super) line: ProcessHandle,
+}
+
+impl Script {
+    /// The script that has run this command, or the process that `--pid` has `named`.
+    pub(super) fn around(command: ProcessHandle, named: Option<Pid>) -> Result<Self, CommandError> {
+        if let Some(pid) = named {
+            let shell = ProcessHandle::of(pid).ok_or(UsageError::NoProcess(pid))?;
+            return Ok(Self { shell, line: command });
+        }
+        let mut line = command;
+        let mut shell = line.parent().ok_or(NoScriptError::Hidden)?;
+        while is_wrapper(shell) && !shell.is_called(GUARD_NAME) {
+            line = shell;
+            shell = line.parent().ok_or(NoScriptError::Hidden)?;
+        }
+        // The shell has died, or has become this command since it was its last one. Our parent is
+        // then cron, sshd, init or a guard, and a lock for one of those might never end.
+        if shell.is_called(GUARD_NAME) || !shell.shares_session_with(line) {
+            return Err(NoScriptError::Alone.into());
+        }
+        while let Some(parent) = shell.parent()
+            && is_substitution(shell, parent)
+        {
+            line = shell;
+            shell = parent;
+        }
+        Ok(Self { shell, line })
+    }
+}
+
+/// Whether a process has our command line in its own.
+fn is_wrapper(process: ProcessHandle) -> bool {
+    let arguments = process.arguments();
+    let mut after_verb = arguments.iter().skip_while(|word| *word != "lock" && *word != "try");
+    after_verb.any(|word| ["--until-exit", "--unlock", "-u"].contains(&word.as_str()))
+}
+
+/// Whether a process is a subshell whose output its parent collects.
+fn is_substitution(process: ProcessHandle, parent: ProcessHandle) -> bool {
+    if !process.is_forked() || pipes_between(process, parent).is_empty() {
+        return false;
+    }
+    // A shell that starts a pipeline has the reading end too, but only until it begins to wait.
+    for _ in 0..SETTLE_PAUSES_MAX {
+        if parent.sleep_number().is_some() {
+            break;
+        }
+        thread::sleep(SETTLE_PAUSE);
+    }
+    // A pipe that the parent can write to as well, such as that of make(1) for its jobs, is no
+    // subshell's output.
+    let written_by_parent = pipes(parent, OPEN_TO_WRITE);
+    pipes_between(process, parent).iter().any(|pipe| !written_by_parent.contains(pipe))
+}
+
+/// The pipes that lead from one process to the other.
+pub(super) fn pipes_between(writer: ProcessHandle, reader: ProcessHandle) -> Vec<PathBuf> {
+    let read = pipes(reader, OPEN_TO_READ);
+    pipes(writer, OPEN_TO_WRITE).into_iter().filter(|pipe| read.contains(pipe)).collect()
+}
+
+/// The unnamed pipes that a process has open in this way.
+fn pipes(process: ProcessHandle, how: u32) -> Vec<PathBuf> {
+    let mut pipes = Vec::new();
+    for descriptor in fs::read_dir(process.file("fd")).into_iter().flatten().flatten() {
+        let (Ok(link), Ok(target)) = (descriptor.metadata(), fs::read_link(descriptor.path())) else { continue };
+        if link.mode() & how != 0 && target.to_string_lossy().starts_with("pipe:") {
+            pipes.push(target);
+        }
+    }
+    pipes
+}

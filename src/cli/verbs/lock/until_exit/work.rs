@@ -1,0 +1,111 @@
+//! The processes that work under a script's lock: the shell, and what it has started since.
+//!
+//! Unlike the guard of `run`, we are not above the script, so the kernel does not hand us its
+//! orphans: the command that was running when the shell was killed, or a job that it has left in
+//! the background. We know them by their process group. If the shell does not lead that group,
+//! they may be another script's, so they keep the lock but get no signal.
+
+use nix::sys::signal::Signal;
+
+use super::script::Script;
+use crate::cli::process::process_list::ProcessHandle;
+
+/// What the process table calls the holder. Somebody who ends all processes called distrilock
+/// should not hit it.
+pub(super) const HOLDER_NAME: &str = "lock-holder";
+
+/// The verbs that can wait for a lock.
+const WAITING_VERBS: [&str; 5] = ["run", "lock", "try", "elect", "wait"];
+
+/// See the module.
+pub(super) struct Work {
+    script: Script,
+    /// The processes that are certainly the script's, as they were last seen, parents first.
+    known: Vec<ProcessHandle>,
+}
+
+impl Work {
+    pub(super) fn of(script: Script) -> Self {
+        Self { script, known: Vec::new() }
+    }
+
+    /// Whether the shell and all that it has left behind have ended.
+    pub(super) fn has_ended(&mut self) -> bool {
+        if self.script.shell.is_alive() {
+            return false;
+        }
+        // A list of processes is no snapshot: it misses a child whose parent forks and ends
+        // meanwhile. The next list has it.
+        self.is_nothing_left() && self.is_nothing_left()
+    }
+
+    fn is_nothing_left(&mut self) -> bool {
+        let all = ProcessHandle::all();
+        self.known = self.known_among(&all);
+        self.known.is_empty() && self.orphans_among(&all).is_empty()
+    }
+
+    /// Sends a signal to all that is certainly the script's. The shell gets it first, so that it
+    /// does not go on to its next command.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        let all = ProcessHandle::all();
+        if self.script.shell.leads_its_group() {
+            self.known.extend(self.orphans_among(&all));
+        }
+        self.known = self.known_among(&all);
+        // One that we may not signal keeps the lock until it ends by itself.
+        let _ = self.script.shell.signal(signal);
+        for process in &self.known {
+            let _ = process.signal(signal);
+        }
+    }
+
+    /// The shell's children since the lock, those that were known before, and their descendants.
+    fn known_among(&self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+        let Script { shell, line } = self.script;
+        // Its number may be another process's once it has ended.
+        let is_shell_alive = all.contains(&shell);
+        let is_new_child =
+            |process: &ProcessHandle| is_shell_alive && process.is_child_of(shell) && !process.is_older_than(line);
+        let roots = all.iter().copied().filter(|process| is_new_child(process) || self.known.contains(process));
+        with_descendants(roots.collect(), all)
+    }
+
+    /// The orphans in the shell's process group that have started since the lock.
+    fn orphans_among(&self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+        let Script { shell, line } = self.script;
+        let group: Vec<ProcessHandle> =
+            all.iter().copied().filter(|process| process.shares_group_with(shell)).collect();
+        let mut orphans = Vec::new();
+        for process in &group {
+            if process.is_older_than(line) || group.iter().any(|parent| process.is_child_of(*parent)) {
+                continue;
+            }
+            // It may be waiting for this very lock, and we would wait for each other.
+            if !with_descendants(vec![*process], all).into_iter().any(asks_for_lock) {
+                orphans.push(*process);
+            }
+        }
+        orphans
+    }
+}
+
+/// These processes and their descendants, parents first. Holders are left out: they end with their
+/// scripts, and they are the shell's children if that is process 1.
+fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+    let mut next = 0;
+    while let Some(parent) = found.get(next).copied() {
+        for process in all {
+            if process.is_child_of(parent) && !found.contains(process) {
+                found.push(*process);
+            }
+        }
+        next += 1;
+    }
+    found.retain(|process| !process.is_called(HOLDER_NAME));
+    found
+}
+
+fn asks_for_lock(process: ProcessHandle) -> bool {
+    process.is_called("distrilock") && process.arguments().iter().any(|word| WAITING_VERBS.contains(&word.as_str()))
+}

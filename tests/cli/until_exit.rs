@@ -1,0 +1,359 @@
+//! `distrilock lock --until-exit`, the line that replaces `flock 9`, as scripts use it.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use distrilock_testing::{DISTRILOCK, Daemon, Ended, Keyboard, Running, V1, command, ended, eventually};
+use nix::sys::signal::{Signal, killpg};
+use serde_json::json;
+use tempfile::TempDir;
+
+const GUIDE: &str = include_str!("../../docs/guides/coming-from.md");
+
+/// Every script begins with this. `state` says whether somebody else could get the lock.
+const FUNCTIONS: &str = "
+state() { if distrilock run -n x true; then echo free; else echo held; fi; }
+freed() { distrilock wait -w 50 x && echo freed; }
+until_exists() { until [ -e \"$1\" ]; do sleep 0.02; done; }
+";
+
+/// A daemon, and a folder in which scripts of one shell run.
+struct Place {
+    shell: &'static str,
+    daemon: Daemon,
+    folder: TempDir,
+}
+
+impl Place {
+    fn new(shell: &'static str) -> Self {
+        let folder = tempfile::tempdir().expect("there is room");
+        std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).expect("it is our folder");
+        let socket = format!("unix:{}/socket", folder.path().display());
+        Self { shell, daemon: Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start(), folder }
+    }
+
+    /// The script leads a session, as under cron. `$SH` is its shell.
+    fn script(&self, text: &str) -> Command {
+        let file = tempfile::Builder::new().tempfile_in(&self.folder).expect("there is room");
+        let (_, path) = file.keep().expect("it is our file");
+        fs::write(&path, format!("{FUNCTIONS}{text}\n")).expect("it is our file");
+        let mut script = Command::new("setsid");
+        script.args(self.shell.split(' ')).arg(path).current_dir(&self.folder).stdin(Stdio::null());
+        let path = std::env::var("PATH").expect("there is a PATH");
+        script.env("PATH", format!("{}:{path}", self.folder.path().display())).env("SH", self.shell);
+        script.env("DISTRILOCK_SERVER", self.daemon.tcp()).env_remove("CI");
+        script
+    }
+
+    fn start(&self, text: &str) -> Running {
+        Running::start(self.script(text))
+    }
+
+    fn run(&self, text: &str) -> Ended {
+        ended(self.script(text))
+    }
+
+    fn competitor(&self) -> V1 {
+        V1::connect(&self.daemon.tcp())
+    }
+
+    fn has_waiters(&self, count: usize) {
+        let mut looks = self.competitor();
+        eventually("it waits", || looks.request(json!({"op": "peek", "lock": "x"}))["waiters"] == count);
+    }
+
+    fn create(&self, file: &str) {
+        fs::write(self.folder.path().join(file), "").expect("it is our folder");
+    }
+}
+
+/// Makes a test of each scenario, for the two shells that every machine has, and one test of all of
+/// them for other shells.
+macro_rules! in_each_shell {
+    ($($scenario:ident),* $(,)?) => {
+        mod sh_and_bash {
+            $(#[test]
+            fn $scenario() {
+                super::$scenario("sh");
+                super::$scenario("bash");
+            })*
+        }
+
+        mod other_shells {
+            $(#[test]
+            #[ignore = "needs busybox, zsh, ksh93 and mksh"]
+            fn $scenario() {
+                for shell in ["busybox sh", "zsh", "ksh93", "mksh"] {
+                    super::$scenario(shell);
+                }
+            })*
+        }
+    };
+}
+
+in_each_shell!(
+    the_line_waits_for_the_lock,
+    a_refusal_has_its_status,
+    the_lock_belongs_to_the_shell_that_runs_the_line,
+    traps_run_under_the_lock,
+    a_cancelled_wait_leaves_the_queue,
+    what_outlives_the_script_keeps_the_lock,
+    subshells_take_turns,
+    a_loss_ends_the_script,
+    converted_scripts_exclude_each_other,
+);
+
+/// The script works only once it has the lock. The line prints nothing, and `wait` returns.
+fn the_line_waits_for_the_lock(shell: &'static str) {
+    let place = Place::new(shell);
+    let mut competitor = place.competitor();
+    competitor.acquire("x");
+    let mut script = place.start("set -eu; distrilock lock --until-exit x || exit\necho works; true & wait; state");
+    place.has_waiters(1);
+    assert_eq!(script.out(), "", "{shell}");
+    competitor.release("x");
+    let run = script.end();
+    assert_eq!((run.code(), run.out.as_str(), run.err.as_str()), (0, "works\nheld\n", ""), "{shell}");
+    script.tree.goes();
+    assert!(competitor.gets("x"), "{shell}");
+}
+
+/// The script does not work without the lock.
+fn a_refusal_has_its_status(shell: &'static str) {
+    let place = Place::new(shell);
+    let mut competitor = place.competitor();
+    competitor.acquire("x");
+    for (line, status) in [
+        ("lock --until-exit -n x", 1),
+        ("try --until-exit x", 1),
+        ("lock --until-exit -w 0.1 -E 75 x", 75),
+        ("lock --until-exit --server unix:/nonexistent x", 68),
+        ("lock --unlock x", 1),
+        ("run y distrilock lock --until-exit z", 64),
+        ("run y -c 'distrilock lock --until-exit y || exit'", 65),
+    ] {
+        let run = place.run(&format!("distrilock {line} || exit\necho works"));
+        assert_eq!((run.code(), run.out.as_str()), (status, ""), "{shell}, {line}: {}", run.err);
+    }
+    // As cron and sshd run a line: the shell becomes the command, and nothing follows.
+    let alone = place.run("exec distrilock lock --until-exit y");
+    assert!(alone.code() == 64 && alone.err.contains("distrilock run"), "{shell}: {}", alone.err);
+}
+
+/// However the line is wrapped, the script has the lock when it goes on.
+fn the_lock_belongs_to_the_shell_that_runs_the_line(shell: &'static str) {
+    let place = Place::new(shell);
+    let line = "distrilock lock --until-exit x";
+    // It outlasts a release that is merely late.
+    let state = "distrilock run -w 0.2 x echo free || echo held";
+    let mut forms = vec![
+        (format!("take() {{ {line} || exit; }}; take; take; {state}"), "held\n"),
+        (format!("timeout 50 {line}; {state}"), "held\n"),
+        (format!("{line} 2>&1 | cat; {state}"), "held\n"),
+        (format!("error=$({line} 2>&1) || exit; {state}"), "held\n"),
+        (format!("error=$({line} 2>&1 >/dev/null || exit); {state}"), "held\n"),
+        (format!("n=$({line} --fence --json | grep -c fence); echo $n; {state}"), "1\nheld\n"),
+        (format!("take() {{ {line} --pid $$; }}; take | cat; {state}"), "held\n"),
+        (format!("{line}; exec sh -c '{state}'"), "held\n"),
+        (format!("{line}; distrilock lock -u x; state; {line} -n; state"), "free\nheld\n"),
+        (format!("({line}; exec distrilock lock -u x) | cat; state"), "free\n"),
+        (format!("({line}; exec {line}) | cat; freed"), "freed\n"),
+        (format!("{line} -s; {line} 2>/dev/null; echo $?"), "65\n"),
+        (format!("$SH -c '{line} || exit; {state}'; freed"), "held\nfreed\n"),
+        (format!("({line} || exit; {state}) | cat; freed"), "held\nfreed\n"),
+        (format!("for n in 1 2 3 4 5; do ({line} -n || echo busy; :); done"), ""),
+    ];
+    // ksh93 makes no process for this subshell.
+    if shell != "ksh93" {
+        forms.push((format!("({line} || exit; {state}); freed"), "held\nfreed\n"));
+    }
+    for (text, out) in forms {
+        let run = place.run(&text);
+        assert_eq!((run.out.as_str(), run.err.as_str()), (out, ""), "{shell}: {text}");
+    }
+}
+
+/// Every process of the job gets signals, and the trap then ends its jobs with `kill 0; wait`.
+fn traps_run_under_the_lock(shell: &'static str) {
+    let place = Place::new(shell);
+    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
+        let mut script = place.start(
+            "trap 'trap \"\" INT TERM HUP; kill 0; wait; distrilock run -w 0.2 x true || echo held; exit 3' INT TERM HUP
+             distrilock lock --until-exit x || exit
+             echo works; while :; do sleep 0.05; done",
+        );
+        script.says("works");
+        nix::sys::signal::kill(script.tree.waits_for("lock-holder "), signal).expect("it lives");
+        killpg(script.pid(), signal).expect("it lives");
+        let run = script.end();
+        assert_eq!((run.code(), run.out.as_str()), (3, "works\nheld\n"), "{shell} {signal}: {}", run.err);
+        script.tree.goes();
+    }
+}
+
+/// The script gets Ctrl-C while it waits, or only its shell is killed.
+fn a_cancelled_wait_leaves_the_queue(shell: &'static str) {
+    let place = Place::new(shell);
+    let mut competitor = place.competitor();
+    competitor.acquire("x");
+    for signal in [Signal::SIGINT, Signal::SIGKILL] {
+        let mut script = place.start("distrilock lock --until-exit x || exit\necho works");
+        place.has_waiters(1);
+        if signal == Signal::SIGINT {
+            killpg(script.pid(), signal).expect("it lives");
+        } else {
+            script.signal(signal);
+        }
+        assert_eq!(script.end().out, "", "{shell}");
+        script.tree.goes();
+        place.has_waiters(0);
+    }
+}
+
+/// A background job, or the command of a killed shell, keeps the lock as under flock(1). A reader
+/// of the script's output does not wait for that, and a daemon does not count.
+fn what_outlives_the_script_keeps_the_lock(shell: &'static str) {
+    let place = Place::new(shell);
+    let mut competitor = place.competitor();
+    let job = "sh -c 'echo >started; until [ -e cue ]; do sleep 0.02; done; rm cue started' >/dev/null 2>&1";
+    for rest in [format!("{job} &"), format!("(until_exists started; kill -9 $$) & {job}; :")] {
+        let daemon = "setsid sh -c 'echo >apart; exec sleep 1000' >/dev/null 2>&1 & until_exists apart";
+        fs::write(
+            place.folder.path().join("inner"),
+            format!("{FUNCTIONS}distrilock lock --until-exit x; {daemon}; {rest}"),
+        )
+        .expect("it is our folder");
+        let mut script = place.start("$SH inner 2>&1 | cat");
+        script.end();
+        let asked = competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 300}));
+        assert_eq!(asked["error"], "timeout", "{shell}: {rest}");
+        place.create("cue");
+        eventually("the lock is free", || competitor.gets("x"));
+        assert!(!place.folder.path().join("started").exists(), "{shell}: the job still works");
+        competitor.release("x");
+    }
+}
+
+/// Background subshells compete for two locks, and their script does not wait for them.
+fn subshells_take_turns(shell: &'static str) {
+    let place = Place::new(shell);
+    let run = place.run(
+        "for name in x y x y x y; do
+             (distrilock lock --until-exit $name || exit; mkdir $name || exit; sleep 0.05; rmdir $name; echo >>done) &
+         done",
+    );
+    let done = fs::read_to_string(place.folder.path().join("done")).expect("they have worked");
+    assert_eq!(done.len(), 6, "{shell}: {}", run.err);
+}
+
+/// After a kick, the script's trap runs, and a child that ignores SIGTERM is killed. Only then does
+/// the next job start. What the script has started before the line is left alone.
+fn a_loss_ends_the_script(shell: &'static str) {
+    let place = Place::new(shell);
+    let mut script = place.start(
+        "env sleep 1001 &
+         trap 'echo cleans up; exit 3' TERM
+         distrilock lock --until-exit --kill-after 2 x || exit
+         sh -c 'trap \"\" TERM; exec sleep 1002' &
+         env sleep 1003; echo goes on",
+    );
+    script.tree.waits_for("sleep 1002");
+    script.tree.waits_for("sleep 1003");
+    let mut competitor = place.competitor();
+    assert_eq!(competitor.request(json!({"op": "peek", "lock": "x"}))["holders"][0]["pid"], script.pid().as_raw());
+    let _kick = place.start("distrilock --server unix:$PWD/socket kick --after 50 --reason 'a test' x");
+    assert_eq!(competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 40_000}))["ok"], true);
+    assert!(script.tree.find("sleep 1002").is_none() && script.tree.find("sleep 1001").is_some(), "{shell}");
+    let run = script.end();
+    // ksh93 adds 128 to the status of a trap that follows a killed command.
+    assert_eq!((run.code() % 128, run.out.as_str()), (3, "cleans up\n"), "{shell}: {}", run.err);
+    assert!(run.err.contains("a test") && run.err.contains("ending the script"), "{shell}: {}", run.err);
+}
+
+/// Three scripts that use flock(1) in different ways get the lines that the guide shows. Each then
+/// waits for a competitor, and several copies of it never work at once.
+fn converted_scripts_exclude_each_other(shell: &'static str) {
+    let work = "mkdir works; sleep 0.05; rmdir works; echo worked";
+    let whole = format!("set -e\nexec 9>/var/lock/nightly; flock 9\ntrap 'echo ends' EXIT\n{work}");
+    let part = format!("exec 9>/var/lock/nightly; flock 9\n{work}\nflock -u 9\nuntil_exists all");
+    let subshell = "until\n( flock -n 9 || exit 1; ./backup.sh ) 9>/var/lock/backup\ndo echo busy; sleep 0.05; done";
+    for (original, name) in [(whole.as_str(), "nightly"), (part.as_str(), "nightly"), (subshell, "backup")] {
+        let converted = converted(original);
+        assert!(!converted.contains("flock"), "the guide does not cover this: {converted}");
+        let place = Place::new(shell);
+        distrilock_testing::write_program(&place.folder.path().join("backup.sh"), &format!("#!/bin/sh\n{work}"));
+        let mut competitor = place.competitor();
+        competitor.acquire(name);
+        let mut copies: Vec<Running> = (0..3).map(|_| place.start(&converted)).collect();
+        eventually("all have asked", || {
+            let are_refused = copies.iter().all(|copy| copy.out().contains("busy"));
+            are_refused || competitor.request(json!({"op": "peek", "lock": name}))["waiters"] == 3
+        });
+        assert!(copies.iter().all(|copy| !copy.out().contains("worked")), "{shell}: {converted}");
+        competitor.release(name);
+        copies.iter().for_each(|copy| copy.says("worked"));
+        place.create("all");
+        for copy in &mut copies {
+            let run = copy.end();
+            assert_eq!((run.code(), run.err.as_str()), (0, ""), "{shell}: {converted}");
+        }
+    }
+}
+
+/// The guide shows lines with flock, and then the same number of lines that replace them.
+fn converted(script: &str) -> String {
+    let start = GUIDE.find("    exec 9>").expect("the guide has the lines with flock");
+    let (before, after) = GUIDE[start..].split_once("\n```sh\n").expect("their replacements follow");
+    let mut script = script.to_owned();
+    for (old, new) in before.lines().zip(after.lines()) {
+        script = script.replace(old.trim(), new);
+    }
+    script
+}
+
+/// Whoever names a replacement for `flock 9` prints the whole line.
+#[test]
+fn every_place_prints_the_same_line() {
+    let manual = include_str!("../../docs/reference/distrilock.md");
+    let mut texts = vec![GUIDE.to_owned(), manual.to_owned()];
+    for arguments in [&["run", "-n", "9"][..], &["lock", "--help"], &["lock", "-h"], &["help", "scripts"]] {
+        let run = ended(command("", arguments));
+        texts.push(run.out + &run.err);
+    }
+    for text in texts {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let is_line = |line: &[&str]| line[..3] == ["distrilock", "lock", "--until-exit"] && line[4] == "||";
+        assert!(words.windows(5).any(is_line) && !text.contains("exec 9<"), "{text}");
+    }
+}
+
+/// The daemon dies. With `--on-lost`, the script survives that, and cannot take the lock for held.
+#[test]
+fn a_script_may_handle_the_loss() {
+    let mut place = Place::new("sh");
+    let mut script = place.start(
+        "trap 'distrilock lock --until-exit x; exit' USR1
+         distrilock lock --until-exit --on-lost signal:USR1 x || exit
+         echo works; while :; do sleep 0.05; done",
+    );
+    script.says("works");
+    place.daemon.kill();
+    let run = script.end();
+    assert!(run.err.contains("sending the script a signal") && run.err.contains("cannot connect"), "{}", run.err);
+    script.tree.goes();
+}
+
+/// A person types the line, and learns how to release the lock.
+#[test]
+fn a_typed_line_says_how_to_release() {
+    let daemon = Daemon::start();
+    let mut competitor = V1::connect(&daemon.tcp());
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("$D lock --until-exit x; echo $((6*7))\n");
+    keyboard.shows("x is held until this shell ends", 1);
+    keyboard.shows("42", 1);
+    assert!(!competitor.gets("x"));
+    keyboard.press("$D lock --unlock x; echo $((6*8)) released\n");
+    keyboard.shows("48 released", 1);
+    assert!(competitor.gets("x"));
+}
