@@ -1,7 +1,7 @@
 //! `distrilock run` in `distrilock run`, where the inner one asks for what the outer one has.
 
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended};
+use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
 use serde_json::json;
 
 /// The inner run would wait for ever for the lock of the outer one: it is refused, also if another
@@ -51,15 +51,18 @@ fn a_writer_in_between() {
     let daemon = Daemon::start();
     let other = Daemon::setup().directory(daemon.directory()).start();
     for (lock, writers) in [("x", &daemon), ("y", &other)] {
-        let script = format!(
-            "env -i $0 --server {} run {lock} true >/dev/null 2>&1 &
-             while env -i $0 --server {} run -s -w 0.1 {lock} true 2>/dev/null; do :; done
-             $0 run -s {lock} echo ran; kill $!",
-            writers.tcp(),
-            daemon.tcp()
-        );
-        let run = ended(command(&daemon.tcp(), &["run", "-s", lock, "--", "sh", "-c", &script, DISTRILOCK]));
-        assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"), "{}", run.err);
+        let folder = tempfile::tempdir().expect("there is room");
+        let script = format!("echo holds; until [ -e go ]; do sleep 0.05; done; $0 run -s {lock} echo ran");
+        let mut outer = command(&daemon.tcp(), &["run", "-s", lock, "--", "sh", "-c", &script, DISTRILOCK]);
+        outer.current_dir(&folder);
+        let mut outer = Running::start(outer);
+        outer.says("holds");
+        let _writer = Running::start(command(&writers.tcp(), &["run", lock, "true"]));
+        let reader = || ended(command(&daemon.tcp(), &["run", "-s", "-w", "0.1", lock, "true"]));
+        eventually("the writer keeps other readers out", || reader().code() == 1);
+        std::fs::write(folder.path().join("go"), "").expect("it is our folder");
+        let run = outer.end();
+        assert_eq!((run.code(), run.out.as_str()), (0, "holds\nran\n"), "{}", run.err);
     }
 }
 
@@ -162,4 +165,43 @@ fn an_outer_run_without_a_key() {
     let run =
         ended(command(&daemon.tcp(), &["run", "x", "env", "-u", "DISTRILOCK_JOB", DISTRILOCK, "run", "x", "true"]));
     assert!(run.code() == 65 && run.err.contains("--reenter"), "{}", run.err);
+}
+
+/// The environment is cleared between the two runs: the inner one is nested all the same.
+#[test]
+fn a_cleared_environment_hides_no_outer_run() {
+    let daemon = Daemon::start();
+    let server = daemon.tcp();
+    for (outer, inner, code, out) in [
+        ("x", "$C run x echo ran", 65, ""),
+        ("x", "$C lock x", 65, ""),
+        ("x", "$C run y $C run x echo ran", 65, ""),
+        ("-o x", "$C run x echo ran", 65, ""),
+        ("-F x", "$C run x echo ran", 65, ""),
+        ("x", "$C run --reenter x $0 verify x", 0, ""),
+        ("--replace=all x", "$C run --replace=all x echo ran", 65, ""),
+        ("x", "$C run y echo ran", 0, "ran\n"),
+    ] {
+        let script = format!("C=\"env -i $0 --server {server}\"; {inner}; exit $?");
+        let mut arguments = vec!["run"];
+        arguments.extend(outer.split(' '));
+        arguments.extend(["--", "sh", "-c", &script, DISTRILOCK]);
+        let run = ended(command(&server, &arguments));
+        assert_eq!((run.code(), run.out.as_str()), (code, out), "{outer}, {inner}: {}", run.err);
+    }
+}
+
+/// What a run with `-o` leaves in the background waits for its turn, even under `env -i`.
+#[test]
+fn a_detached_run_without_environment_waits() {
+    let daemon = Daemon::start();
+    // The refusal in the foreground takes as long as one in the background would.
+    let script = "C=\"env -i $0 --server $DISTRILOCK_SERVER\"
+                  $C run x echo later &
+                  setsid -f $C run x echo later
+                  until $0 peek --json x | grep -q 'waiters_total.:2'; do :; done
+                  $C run x echo never; echo $?";
+    let running = Running::start(command(&daemon.tcp(), &["run", "-o", "x", "--", "sh", "-c", script, DISTRILOCK]));
+    running.says("later\nlater");
+    assert_eq!(running.out(), "65\nlater\nlater\n");
 }

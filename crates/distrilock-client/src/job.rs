@@ -28,6 +28,9 @@ const GENERATIONS_MAX: usize = 4096;
 /// The bit of SIGINT in a mask of signals.
 const INTERRUPT: u64 = 1 << 1;
 
+/// These start their command in a new session, and yet wait for it.
+const USER_SWITCHERS: [&str; 3] = ["sudo", "su", "runuser"];
+
 /// For how long a run keeps its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -137,6 +140,8 @@ struct Process {
     group: u32,
     session: u32,
     ignored: u64,
+    /// Whether it is one of [`USER_SWITCHERS`].
+    switches_user: bool,
 }
 
 impl Process {
@@ -144,16 +149,19 @@ impl Process {
     fn read(pid: u32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let fields: Vec<&str> = fields.split_whitespace().collect();
+        let switches_user = USER_SWITCHERS.contains(&name);
         let number = |at: usize| fields.get(at)?.parse().ok();
         let ignored = fields.get(30).and_then(|mask| mask.parse().ok()).unwrap_or_default();
-        Some(Self { pid, parent: number(1)?, group: number(2)?, session: number(3)?, ignored })
+        Some(Self { pid, parent: number(1)?, group: number(2)?, session: number(3)?, ignored, switches_user })
     }
 
     /// Whether its parent has started it without waiting for it, by the usual signs: setsid(2), or
     /// SIGINT ignored, as after `&` (POSIX, Shell Command Language, "Signals and Error Handling").
     fn is_detached_from(&self, parent: &Self) -> bool {
-        self.session != parent.session || self.ignored & !parent.ignored & INTERRUPT != 0
+        let has_left_session = self.session != parent.session && !parent.switches_user;
+        has_left_session || self.ignored & !parent.ignored & INTERRUPT != 0
     }
 }
 
@@ -174,8 +182,8 @@ pub(crate) fn is_above(pid: u32) -> bool {
 /// Whether a run waits for the first process of this line of ancestors.
 fn waits_for(run: &Entry, line: &[Process]) -> bool {
     let Some(place) = line.iter().position(|above| above.pid == run.pid) else { return false };
-    // The command leads a process group; the guard's other children are orphans.
-    let is_command = |process: &Process| process.group == process.pid;
+    // The command leads a process group in the guard's session; its other children are orphans.
+    let is_command = |process: &Process| process.group == process.pid && process.session == line[place].session;
     let below = &line[..place];
     !run.closes
         || below.last().is_none_or(is_command) && !below.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
@@ -197,14 +205,16 @@ mod tests {
     /// With `--close`, a run waits for its command's foreground only; otherwise for all of it.
     #[test]
     fn whom_a_run_waits_for() {
-        let process = |pid, group, session, ignored| Process { pid, parent: 0, group, session, ignored };
+        let process = |pid, group, session, ignored| Process { pid, group, session, ignored, ..Process::default() };
         let (guard, command) = (process(10, 10, 1, 0), process(11, 11, 1, 0));
         for (below, is_foreground) in [
             (vec![process(12, 11, 1, 0), command], true),
             (vec![process(12, 11, 1, INTERRUPT), Process { ignored: INTERRUPT, ..command }], true),
             (vec![process(12, 11, 1, INTERRUPT), command], false),
             (vec![process(12, 12, 12, 0), command], false),
+            (vec![process(12, 12, 12, 0), Process { switches_user: true, ..command }], true),
             (vec![process(12, 11, 1, 0)], false),
+            (vec![process(12, 12, 12, 0)], false),
         ] {
             let run = |pid, closes| Entry { key: JobKey::new(0), pid, closes, is_local: false };
             let line = [below, vec![guard]].concat();

@@ -37,6 +37,10 @@ const SESSION: &str = "DISTRILOCK_SESSION";
 /// [`job::VARIABLE`] does, unless this run adds to it.
 const ALL: [&str; 8] = [LOCK, SLOT, FENCE, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER];
 
+/// The variables by which an inner run knows the runs around it.
+pub(super) const OF_NESTING: [&str; 7] =
+    [LOCK, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER, job::VARIABLE];
+
 /// A `distrilock run` with a lock around this process, as the variables describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OuterRun {
@@ -183,6 +187,12 @@ impl LockEnvironment {
     pub(crate) fn with(mut self, name: &'static str, value: String) -> Self {
         self.0.push((name, value));
         self
+    }
+
+    /// The variables that an inner run needs.
+    pub(crate) fn for_inner_runs(&self) -> Vec<(String, String)> {
+        let needed = self.0.iter().filter(|(name, _)| OF_NESTING.contains(name));
+        needed.map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
     }
 
     /// The variables as systemd reads them from a file (`EnvironmentFile=`). Texts of a server that

@@ -8,7 +8,8 @@
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //! - `stop_time` is how long ending the work takes, which the client has to know.
 //! - `environment` and `guard_socket` are what a command that runs under a lock finds: variables,
-//!   and whom to ask. `nesting` deals with a lock under which this process already runs.
+//!   and whom to ask. `nesting` deals with a lock under which this process already runs,
+//!   and `cleared_environment` finds such a lock without the variables.
 //! - `holders` asks who holds a lock, and `live` follows the locks as they change. `former_names`
 //!   leaves each path in a list once.
 //! - `other_servers` is about the servers that are named beside the one that answers, and
@@ -17,6 +18,7 @@
 pub(super) mod account;
 pub(super) mod acquire;
 mod any;
+pub(super) mod cleared_environment;
 pub(super) mod connect;
 pub(super) mod environment;
 pub(super) mod former_names;

@@ -32,6 +32,7 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use super::lock::cleared_environment;
 use super::lock::connect::ask;
 use super::options::invocation::DISTRILOCK;
 use super::options::{CommandLine, Verb};
@@ -45,6 +46,9 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 
 /// Does what the command line says. `arguments` are its words.
 pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
+    if matches!(line.verb, Verb::Run(_) | Verb::Elect(_) | Verb::Lock(_) | Verb::Try(_)) {
+        cleared_environment::restore(arguments);
+    }
     output::be_quiet(line.quiet);
     DISTRILOCK.set_options(line.servers.typed());
     warnings::warn(&line, arguments);

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::children::{self, Ending};
 use super::connection_copy;
 use super::guarded_lock::GuardedLock;
+use super::inner_runs::{self, WaitsFor};
 use super::job::Job;
 use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::no_fork::{empty_stdin, report_not_acquired};
@@ -152,7 +153,7 @@ impl Guard<'_> {
         close_inherited(&[self.copy_sender]);
         // The delay must not use up --max-hold.
         let granted_at = Instant::now() + self.start_delay.get();
-        let mut job = match self.prepare_job(environment, lock.as_ref()).await {
+        let mut job = match self.prepare_job(&environment, lock.as_ref()).await {
             Ok(job) => job,
             Err(error) => {
                 if let Some(lock) = lock {
@@ -184,11 +185,15 @@ impl Guard<'_> {
         if options.ci {
             job.watch_for_sweep();
         }
+        if lock.is_some() {
+            let waits_for = if options.close { WaitsFor::Command(job.pid()) } else { WaitsFor::AllDescendants };
+            inner_runs::answer(&environment, waits_for);
+        }
         job.open_gate();
         Supervisor::new(&self.plan, &mut self.link, job, lock, granted_at).run().await
     }
 
-    async fn prepare_job(&self, environment: LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
+    async fn prepare_job(&self, environment: &LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
         // getent(1) may still look for a server that was given up. It must not count as CMD's.
         if !children::reap()? {
             kill_all().await?;
@@ -197,7 +202,7 @@ impl Guard<'_> {
         children::pid_max();
         let lock = lock.filter(|lock| lock.is_restricted && !is_omitted("copy"));
         let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
-        Job::prepare(self.link.user_job(), &self.plan, self.given_signals, &environment).await
+        Job::prepare(self.link.user_job(), &self.plan, self.given_signals, environment).await
     }
 
     /// Connects and acquires. Returns no lock if an outer run holds it (`--reenter`): that run's

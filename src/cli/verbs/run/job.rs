@@ -168,6 +168,10 @@ impl Job {
         }
     }
 
+    pub(super) fn pid(&self) -> Pid {
+        self.pid
+    }
+
     pub(super) fn is_reaped(&self) -> bool {
         self.reaped
     }

@@ -31,6 +31,7 @@
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.
+//! - `inner_runs` describes the run to those under it that have lost their environment.
 //! - `job_status` tells the daemon how CMD has ended.
 //! - `ci` is `--ci`: two more processes above the launcher, with `runner` and `step_link`.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
@@ -45,6 +46,7 @@ mod connection_copy;
 mod exec_shim;
 mod guard;
 mod guarded_lock;
+mod inner_runs;
 mod job;
 mod job_status;
 mod launcher;

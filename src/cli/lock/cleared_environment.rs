@@ -1,0 +1,83 @@
+//! A run in a run, behind a program that clears the environment: sudo(8), `su -`, `env -i`. The
+//! inner run finds the outer one among its ancestors, gets the variables that describe it, and
+//! starts again with them. From then on it is a nested run like any other.
+//!
+//! A guard hands the variables out over a socket that is named after its process, since the inner
+//! run may belong to a user who cannot read its /proc/PID/environ. `run -F` has no guard, and only
+//! that file.
+
+use std::env;
+use std::ffi::OsString;
+use std::io::Read;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+use super::environment::{HELD, OF_NESTING};
+use crate::cli::process::exec::become_program;
+use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::local_socket;
+use crate::cli::process::process_list::{GUARD_NAME, ProcessHandle};
+use distrilock_client::job;
+
+/// How long a guard may take to answer. It answers at once unless it is stopped.
+pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// More than the longest answer, in which `DISTRILOCK_OUTER` has up to 64 KiB.
+const ANSWER_BYTES_MAX: u64 = 256 * 1024;
+
+/// Names and values of variables.
+pub(crate) type Variables = Vec<(String, String)>;
+
+/// Where a guard hands out its variables, as JSON. To connect is the whole question.
+pub(crate) fn socket_name(guard: ProcessHandle) -> String {
+    format!("distrilock-job/{}", guard.unique_name())
+}
+
+/// Starts this program again with the variables of the run around it, if they have been cleared.
+/// Returns if there is nothing to restore, or if that fails.
+pub(crate) fn restore(arguments: &[OsString]) {
+    if env::var_os(HELD).is_some() || env::var_os(job::VARIABLE).is_some() {
+        return;
+    }
+    let Some(this) = ProcessHandle::this() else { return };
+    // The innermost run also describes those around it.
+    let Some(mut variables) = this.ancestors().find_map(variables_of) else { return };
+    variables.retain(|(name, _)| OF_NESTING.contains(&name.as_str()));
+    // Without this one, the next start would come here again.
+    if !variables.iter().any(|(name, _)| name == HELD) {
+        return;
+    }
+    // Through /proc/self/exe, the process table would call us "exe".
+    let (Ok(program), [first, rest @ ..]) = (env::current_exe(), arguments) else { return };
+    let mut again = Command::new(program);
+    again.arg0(first).args(rest).envs(variables);
+    let _ = become_program(&mut again, GivenSignals::of_this_process());
+}
+
+/// The variables that a process has given to its command, if it is a run with a lock.
+fn variables_of(process: ProcessHandle) -> Option<Variables> {
+    if process.is_called(GUARD_NAME) { ask_guard(process) } else { read_of_no_fork(process) }
+}
+
+fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
+    let (stream, listener) = local_socket::connect(&socket_name(guard), ANSWER_TIME_MAX).ok()?;
+    if listener.pid() != guard.pid()?.as_raw() {
+        return None;
+    }
+    let mut answer = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).ok()?;
+    serde_json::from_slice(&answer).ok()
+}
+
+/// Under `run -F`, the first entry of the job's variable names the very process that has it.
+fn read_of_no_fork(process: ProcessHandle) -> Option<Variables> {
+    let environment = process.environment();
+    let variables = environment.iter().filter_map(|variable| variable.split_once('='));
+    let (_, entries) = variables.clone().find(|(name, _)| *name == job::VARIABLE)?;
+    let pid = entries.split([':', ' ']).nth(1)?;
+    if pid != process.pid()?.to_string() {
+        return None;
+    }
+    Some(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+}

@@ -1,0 +1,70 @@
+//! The guard's answer to inner runs whose environment has been cleared (`cleared_environment`).
+
+use std::io::Write;
+use std::time::Duration;
+
+use nix::unistd::{Pid, Uid};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::cli::lock::cleared_environment::{ANSWER_TIME_MAX, socket_name};
+use crate::cli::lock::environment::LockEnvironment;
+use crate::cli::process::local_socket;
+use crate::cli::process::process_list::ProcessHandle;
+
+/// The pause after a failed accept, for example when descriptors run out.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// The processes that a run waits for.
+#[derive(Clone, Copy)]
+pub(super) enum WaitsFor {
+    AllDescendants,
+    /// `-o`: this process, and so perhaps for what descends from it.
+    Command(Pid),
+}
+
+/// Starts to answer, until this process ends. If that fails, inner runs wait like strangers.
+pub(super) fn answer(environment: &LockEnvironment, waits_for: WaitsFor) {
+    let Some(guard) = ProcessHandle::this() else { return };
+    let Ok(listener) = local_socket::listen(&socket_name(guard)) else { return };
+    let answer = serde_json::to_vec(&environment.for_inner_runs()).expect("texts are JSON");
+    tokio::spawn(answer_all(listener, answer, guard, waits_for));
+}
+
+async fn answer_all(listener: UnixListener, answer: Vec<u8>, guard: ProcessHandle, waits_for: WaitsFor) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        if !is_of_job(&stream, guard, waits_for) {
+            continue;
+        }
+        let Ok(mut stream) = stream.into_std() else { continue };
+        let answer = answer.clone();
+        // A long answer may not fit into the socket, and this thread has a lock to watch.
+        let write = move || {
+            stream.set_nonblocking(false)?;
+            stream.set_write_timeout(Some(ANSWER_TIME_MAX))?;
+            stream.write_all(&answer)
+        };
+        let _ = spawn_blocking(write).await;
+    }
+}
+
+/// Whether the process that asks is one that the run waits for. The answer has the job's key, with
+/// which a request may pass the queue.
+fn is_of_job(stream: &UnixStream, guard: ProcessHandle, waits_for: WaitsFor) -> bool {
+    let Ok(peer) = stream.peer_cred() else { return false };
+    let Some(pid) = peer.pid().map(Pid::from_raw) else { return false };
+    let Some(asker) = ProcessHandle::of(pid) else {
+        // /proc may hide other users' processes. These two could read the key there anyway.
+        let uid = Uid::from_raw(peer.uid());
+        return uid.is_root() || uid == Uid::effective();
+    };
+    match waits_for {
+        WaitsFor::AllDescendants => asker.ancestors().any(|above| above == guard),
+        WaitsFor::Command(command) => pid == command || asker.ancestors().any(|above| above.pid() == Some(command)),
+    }
+}
