@@ -35,6 +35,7 @@ mod slips;
 mod step_in;
 mod stopping;
 mod strangers;
+mod sudo;
 mod surroundings;
 mod suspended;
 mod terminal;
