@@ -1,5 +1,5 @@
 //! [`Gatherings`]: the lock that each request for several locks waits for. Listings show it, and a
-//! pause finds the requests to notify. Nothing is decided here.
+//! change of the settings finds the requests to notify. Nothing is decided here.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,11 +15,22 @@ pub(crate) struct Gatherings(Arc<Mutex<BTreeMap<Key, Arc<Progress>>>>);
 
 type Key = (SessionId, RequestId);
 
+/// How far a request has come.
 #[derive(Debug)]
-struct Progress {
+pub(super) struct Progress {
     /// In the order in which they are acquired.
-    locks: Box<[LockName]>,
+    pub(super) locks: Box<[LockName]>,
     granted: AtomicUsize,
+}
+
+impl Progress {
+    /// The lock that the request waits for, if it has some of the others.
+    pub(super) fn awaited(&self) -> Option<&LockName> {
+        match self.granted.load(Ordering::Relaxed) {
+            0 => None,
+            granted => self.locks.get(granted),
+        }
+    }
 }
 
 /// Keeps a request among the [`Gatherings`] until it is dropped.
@@ -38,13 +49,9 @@ impl Gatherings {
         Gathering { all: self.clone(), key, progress }
     }
 
-    /// The requests that have some of their locks, each with the one that it waits for.
-    pub(super) fn under_way(&self) -> Vec<(Key, LockName)> {
-        let awaited = |(key, progress): (&Key, &Arc<Progress>)| {
-            let granted = progress.granted.load(Ordering::Relaxed);
-            Some((*key, progress.locks.get(granted).filter(|_| granted > 0)?.clone()))
-        };
-        locked(&self.0).iter().filter_map(awaited).collect()
+    /// All requests, each with its progress.
+    pub(super) fn all(&self) -> Vec<(Key, Arc<Progress>)> {
+        locked(&self.0).iter().map(|(key, progress)| (*key, Arc::clone(progress))).collect()
     }
 
     /// What the request waits for that has reserved this name for a session.

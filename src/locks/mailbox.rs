@@ -48,8 +48,8 @@ pub(crate) enum Notice {
     },
     /// The wait for the disk that has this ticket is over.
     Ready(Ticket),
-    /// A request for several locks has some, and waits for one that is paused.
-    Paused(RequestId),
+    /// A request for several locks waits for one that is paused, or one of its pools has changed.
+    SettingsChanged(RequestId),
     /// There is a new snapshot for those who watch.
     NewSnapshot,
     /// Somebody ends the session.

@@ -22,13 +22,15 @@ impl Locks {
         self.name_settings.replace(Arc::clone(&new));
         show(Arc::clone(&new));
         self.set_admissions();
-        self.set_pools(&new);
+        let changed_pools = self.set_pools(&new);
         self.renew_passes(&old);
         self.name_settings.complete();
         self.set_admissions();
-        for ((session, request), awaited) in self.gatherings.under_way() {
-            if new.pause(&awaited).is_some() {
-                self.mailboxes.post(session, Notice::Paused(request)).into_iter().for_each(Waker::wake);
+        // Requests for several locks give back what they may no longer be granted.
+        for ((session, request), progress) in self.gatherings.all() {
+            let awaits_pause = progress.awaited().is_some_and(|awaited| new.pause(awaited).is_some());
+            if awaits_pause || progress.locks.iter().any(|lock| changed_pools.contains(lock)) {
+                self.mailboxes.post(session, Notice::SettingsChanged(request)).into_iter().for_each(Waker::wake);
             }
         }
         self.enforce_hosts();

@@ -1,5 +1,6 @@
 //! The pools of the settings, as the engine takes them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Locks;
@@ -22,11 +23,11 @@ impl Locks {
     }
 
     /// Gives the engine the pools of these settings. That admits the waiters for which they have
-    /// room, and parks those that they cannot serve.
-    pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) {
+    /// room, and parks those that they cannot serve. Returns the pools that have changed or gone.
+    pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) -> BTreeSet<LockName> {
         // What was last known stays, and nothing is granted meanwhile.
         if table.fault().is_some() {
-            return;
+            return BTreeSet::new();
         }
         // Large pools are compared and dropped here, and not under a shard's mutex.
         let old = self.shards.each().next().and_then(|shard| shard.pools()).unwrap_or_default();
@@ -38,6 +39,13 @@ impl Locks {
         let pools: Arc<Pools> = Arc::new(table.iter().filter_map(named).collect());
         self.member_queues.set_pools(&pools);
         self.submit_to_all(|| Input::Pools(Arc::clone(&pools)));
+        let mut changed = BTreeSet::new();
+        for (name, before) in old.iter() {
+            if !pools.get(name).is_some_and(|now| Arc::ptr_eq(before, now)) {
+                changed.insert(name.clone());
+            }
+        }
+        changed
     }
 }
 

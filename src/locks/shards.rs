@@ -129,6 +129,11 @@ impl Shards {
         self.of(name).holder_of_member(name, member).into_iter().collect()
     }
 
+    /// See [`Engine::has_shrunk_under`].
+    pub(crate) fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
+        self.of(name).has_shrunk_under(name, session)
+    }
+
     /// What a session holds of a pool.
     pub(crate) fn share_of(&self, name: &LockName, session: SessionId) -> Option<Share> {
         self.of(name).share(name, session).cloned()

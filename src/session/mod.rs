@@ -351,7 +351,7 @@ impl Session {
             }
             Notice::Doubt { .. } => {}
             Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
-            Notice::Paused(request) => self.drive(request, AcquireInput::Paused, out),
+            Notice::SettingsChanged(request) => self.drive(request, AcquireInput::SettingsChanged, out),
             Notice::NewSnapshot => self.snapshot_is_new(),
             Notice::Revoked(revocation) => self.revoked(&revocation, out),
             Notice::Replaced(replacement) => self.replaced(*replacement, out),

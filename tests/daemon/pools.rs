@@ -303,6 +303,53 @@ fn a_reserved_member_is_paused() {
     assert_eq!(got(&waiter.receive()["locks"][0]), "a2");
 }
 
+/// A request has reserved the first of two slots, and waits for another lock. The pool shrinks to
+/// one, or is removed and comes back with one, so the request has to wait for the other holder.
+#[test]
+fn reserved_slots_do_not_outlast_a_smaller_size() {
+    for is_removed in [false, true] {
+        let daemon = setup().start();
+        let server = daemon.tcp();
+        set_size(&server, 2);
+        let mut first = tries(&server, want(1, ""), "[0,1]");
+        let mut holder = tries(&server, want(1, ""), "[1,1]");
+        first.release(POOL);
+        let mut job = tries(&server, json!({"op": "acquire", "lock": "zjob"}), "granted");
+        let mut waiter = V1::connect(&server);
+        waiter.send(&json!({"op": "acquire", "locks": [{"lock": POOL, "mode": "pool"}, "zjob"], "wait_ms": null}));
+        eventually("a slot is reserved", || listed(&server)["pool"]["in_use"] == 2);
+        if is_removed {
+            configure(&server, json!({"do": "remove"}));
+        }
+        set_size(&server, 1);
+        job.release("zjob");
+        eventually("the slot is given back", || listed(&server)["pool"]["in_use"] == 1);
+        waiter.ping();
+        holder.release(POOL);
+        assert_eq!(got(&waiter.receive()["locks"][0]), "[0,1]");
+    }
+}
+
+/// Reserved slots stay with their request when the pool grows, and in a hand-over.
+#[test]
+fn reserved_slots_outlast_a_larger_size_and_a_hand_over() {
+    let mut manager = Manager::start_with(&["tcp"], vec!["--access".into(), RULES.into()]);
+    let server = manager.address();
+    set_size(&server, 1);
+    let mut job = tries(&server, json!({"op": "acquire", "lock": "zjob"}), "granted");
+    let mut waiter = V1::connect(&server);
+    waiter.send(&json!({"op": "acquire", "locks": [{"lock": POOL, "mode": "pool"}, "zjob"], "wait_ms": null}));
+    eventually("the slot is reserved", || listed(&server)["pool"]["in_use"] == 1);
+    set_size(&server, 2);
+    let later = waits(&server, want(2, ""));
+    manager.leave();
+    manager.run("");
+    job.release("zjob");
+    assert_eq!(got(&waiter.receive()["locks"][0]), "[0,1]");
+    drop((job, waiter, later));
+    manager.stop();
+}
+
 /// A grant that clients could not read is refused, and leaves nothing held.
 #[test]
 fn a_grant_fits_into_a_message() {

@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::member_queue::MemberQueue;
 use crate::member_states::MemberStates;
 use crate::message::{Answer, Asker, Effect, RemoteWaiter, Timer};
-use crate::pool::{Plan, Pools};
+use crate::pool::{Plan, Pools, places_of};
 use crate::spans::Spans;
 use crate::state::Contention;
 
@@ -122,6 +122,16 @@ impl<F> Engine<F> {
     #[must_use]
     pub fn share(&self, name: &LockName, session: SessionId) -> Option<&Share> {
         self.records.get(name)?.held_by(session)?.slots.share()
+    }
+
+    /// Whether a pool has shrunk, or has lost its size, since a session took its slots.
+    #[must_use]
+    pub fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        match (&record.waiters.pool, record.held_by(session)) {
+            (Some(pool), Some(holder)) => pool.has_shrunk_under(&places_of(&holder.slots)),
+            _ => false,
+        }
     }
 
     /// The session of this daemon that holds a member.

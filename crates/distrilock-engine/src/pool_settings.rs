@@ -32,7 +32,7 @@ impl<F> Record<F> {
             (Some(queue), Some(members)) => Some(queue.with_members(members, pool.held())),
             (_, members) => members.map(|members| MemberQueue::new(MemberStates::new(members, pool.held(), idle))),
         };
-        pool.settings = settings.cloned();
+        pool.set_settings(settings);
         self.recheck_all(cx);
     }
 

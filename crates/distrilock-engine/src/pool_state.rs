@@ -34,6 +34,8 @@ pub(crate) struct PoolState {
     polled_ms: Option<u64>,
     /// The places of all holders, so that no step has to go through them.
     held: Spans,
+    /// Those of them that were taken before the pool last shrank, or lost its size.
+    held_before_shrink: Spans,
 }
 
 impl PoolState {
@@ -48,7 +50,28 @@ impl PoolState {
 
     pub(crate) fn release(&mut self, places: &Spans) {
         self.held = self.held.without(places);
+        if !self.held_before_shrink.is_empty() {
+            self.held_before_shrink = self.held_before_shrink.without(places);
+        }
         self.members.iter_mut().for_each(|members| members.set_held(places, false));
+    }
+
+    /// Takes new settings. Slots that were counted against a larger size may not fit any more.
+    pub(crate) fn set_settings(&mut self, settings: Option<&Arc<Pool>>) {
+        let has_shrunk = match (self.settings.as_deref(), settings.map(Arc::as_ref)) {
+            (Some(Pool::Size(old)), Some(Pool::Size(new))) => new < old,
+            (Some(Pool::Size(_)), _) => true,
+            _ => false,
+        };
+        if has_shrunk {
+            self.held_before_shrink = self.held.clone();
+        }
+        self.settings = settings.cloned();
+    }
+
+    /// Whether the pool has shrunk since a holder took these places.
+    pub(crate) fn has_shrunk_under(&self, places: &Spans) -> bool {
+        places.iter().any(|span| self.held_before_shrink.contains(span.start))
     }
 
     pub(crate) fn plan_members(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {

@@ -6,6 +6,7 @@ use super::machine::{Acquire, Part, Reason, Rules};
 use super::reply::{describe_pause, is_overlong, overlong_pool, refusal_naming};
 use crate::base::omit::is_omitted;
 use crate::session::Session;
+use distrilock_engine::pool::Pool;
 use distrilock_engine::{Answer, Extent, Mode, Want};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
@@ -114,11 +115,27 @@ impl Rules for Session {
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
         let locks = &self.shared.locks;
+        if part.has_pool_slots() {
+            // Nobody knows here what other daemons hold. Only another take shows what still fits.
+            let is_as_large = match (part.pool_size, self.pool_size(&part.lock)) {
+                (Some(before), Some(now)) => now >= before,
+                _ => false,
+            };
+            let has_shrunk = !is_as_large || locks.shards.has_shrunk_under(&part.lock, self.id);
+            return has_shrunk && !is_omitted("reserved-slots");
+        }
         let (pool, identity) =
             (locks.shards.pool(&part.lock), locks.identity_for(&locks.name_settings.current(), self.id));
         let members = pool.as_ref().and_then(|pool| pool.members());
         let is_unchanged = |member| members.is_some_and(|members| members.offers(member, identity.as_deref()));
         !share.members.iter().all(is_unchanged) && !is_omitted("reserved-member")
+    }
+
+    fn pool_size(&self, lock: &LockName) -> Option<u32> {
+        match *self.shared.locks.shards.pool(lock)? {
+            Pool::Size(size) => Some(size),
+            Pool::Members(_) => None,
+        }
     }
 
     fn closing(&self) -> Option<Answer> {

@@ -46,6 +46,9 @@ impl Session {
         };
         let number = self.number();
         machine.check = self.newest_check(number, &machine, &precedence);
+        if machine.check.is_some() {
+            machine.since_ms.get_or_insert_with(now_ms);
+        }
         self.start_acquire(ReplyTo::V1(id), PendingAcquire::new(number, machine, deadline, &self.held), out);
     }
 

@@ -7,7 +7,7 @@
 
 use crate::locks::mailbox::Verdict;
 use crate::peers::newest::{Age, Candidate};
-use distrilock_engine::{Answer, Mode, Taken, Want};
+use distrilock_engine::{Answer, Extent, Mode, Taken, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v1::ErrorWord;
@@ -23,7 +23,8 @@ pub(crate) struct Acquire {
     /// Whether the client has sent a list (`locks`), even if that has only one name.
     pub(crate) is_batch: bool,
     pub(crate) waits: bool,
-    /// When a batch arrived. After a restart it has this place in each queue.
+    /// When a batch, or a request with a check, arrived. After a restart it has this place in each
+    /// queue.
     pub(crate) since_ms: Option<u64>,
     pub(crate) has_restarted: bool,
     pub(crate) check: Option<Box<NewestCheck>>,
@@ -43,6 +44,9 @@ pub(crate) struct Part {
     pub(crate) mode: Mode,
     pub(crate) slots: Taken,
     pub(crate) fence: Option<u64>,
+    /// For slots of a pool: its largest size since their grant. The engine knows when a pool
+    /// shrinks, but the next process of the daemon has only this.
+    pub(crate) pool_size: Option<u32>,
 }
 
 /// Keeps a request from being granted after a newer one. The lock directory gives a [`Verdict`]
@@ -65,6 +69,9 @@ enum Stage {
     /// The lock is busy. That answer waits for the first verdict, because a lower sequence number
     /// is refused as such, whoever has the lock.
     Deferring(Box<Answer>),
+    /// A reserved part is stale, so the request for the current one has been withdrawn. Once the
+    /// engine has answered, it goes back to the stale one.
+    Rewinding,
     /// The request will be refused like this, whatever the engine answers.
     Withdrawing(Box<(LockName, Reason)>),
     /// The engine has granted the last part, which does not count before the second verdict.
@@ -94,8 +101,8 @@ pub(crate) enum Input {
     Replaced(LockName, String),
     /// It takes the place of a request that arrived at this time.
     Inherited(u64),
-    /// The current part may have been paused.
-    Paused,
+    /// The current part may have been paused, or a reserved one may be stale.
+    SettingsChanged,
     /// A lock of the session is lost or released. If the acquire has it, this is the refusal.
     Gone(LockName, Answer),
     /// The client cancels it.
@@ -136,8 +143,11 @@ pub(crate) trait Rules {
     fn is_paused(&self, lock: &LockName) -> bool;
     /// Whether the session or an enclosing one holds a lock, so that a pause does not apply.
     fn is_held_by_job(&self, lock: &LockName) -> bool;
-    /// Whether a member that a part has reserved was paused, removed or given other labels.
+    /// Whether the pool of a granted part has shrunk since, or one of its members was paused,
+    /// removed or given other labels.
     fn is_stale(&self, part: &Part) -> bool;
+    /// The size of a pool, unless it has members or is gone.
+    fn pool_size(&self, lock: &LockName) -> Option<u32>;
     /// The refusal for unfinished batches, if the session or the daemon is closing.
     fn closing(&self) -> Option<Answer>;
     /// Why the session may not keep a part that was just granted.
@@ -148,7 +158,32 @@ pub(crate) trait Rules {
 
 impl Part {
     pub(crate) fn new(position: usize, lock: LockName, want: Want, labels: Labels) -> Self {
-        Self { lock, want, labels, position, already: false, mode: want.mode(), slots: Taken::default(), fence: None }
+        Self {
+            lock,
+            want,
+            labels,
+            position,
+            already: false,
+            mode: want.mode(),
+            slots: Taken::default(),
+            fence: None,
+            pool_size: None,
+        }
+    }
+
+    /// Whether it has been granted slots of a pool with a size.
+    pub(crate) fn has_pool_slots(&self) -> bool {
+        self.slots.share().is_some_and(|share| !share.ranges.is_empty())
+    }
+
+    /// Makes it want what it has been granted. A request for one lock does not keep its wishes in a
+    /// hand-over, so it needs this before it asks again.
+    fn want_as_granted(&mut self) {
+        self.want.extent = Extent::new(self.mode, self.slots.count());
+        self.want.fence = self.fence.is_some();
+        if let Some(share) = self.slots.share() {
+            self.labels = share.labels.clone();
+        }
     }
 
     /// Parts that are only tried come first.
@@ -203,7 +238,7 @@ impl Acquire {
     }
 
     fn is_arriving(&self) -> bool {
-        matches!(self.stage, Stage::Asking | Stage::Deferring(_))
+        matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Deferring(_))
             && self.check.as_ref().is_some_and(|it| it.is_arriving)
     }
 
@@ -215,6 +250,11 @@ impl Acquire {
     fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
         let is_paused = |lock: &&LockName| rules.is_paused(lock) && !rules.is_held_by_job(lock);
         (self.is_batch && self.waits).then(|| self.locks().find(is_paused).cloned())?
+    }
+
+    /// The position of the first stale part among the first `count`, which are granted.
+    fn first_stale(&self, count: usize, rules: &impl Rules) -> Option<usize> {
+        self.parts[..count].iter().position(|part| !part.already && rules.is_stale(part))
     }
 }
 
@@ -252,16 +292,7 @@ impl Acquire {
                     effects.push(Effect::Advance(place_ms));
                 }
             }
-            Input::Paused => {
-                let lock = self.current().lock.clone();
-                if self.is_batch
-                    && self.waits_for(self.current())
-                    && rules.is_paused(&lock)
-                    && !self.is_verifying(&lock)
-                {
-                    self.restart(Some(&lock), effects);
-                }
-            }
+            Input::SettingsChanged => self.on_settings(rules, effects),
             Input::Gone(lock, why) if self.is_verifying(&lock) => {
                 self.refuse_and_release(lock, Reason::Engine(why), effects);
             }
@@ -278,15 +309,47 @@ impl Acquire {
         }
     }
 
+    fn on_settings(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        for part in &mut self.parts[..self.granted] {
+            if part.pool_size.is_some() {
+                part.pool_size = part.pool_size.max(rules.pool_size(&part.lock));
+            }
+        }
+        // A try ends soon, and so does a check. Both look at the settings then.
+        let lock = self.current().lock.clone();
+        if self.granted == 0 || !self.waits_for(self.current()) || self.is_verifying(&lock) {
+            return;
+        }
+        if rules.is_paused(&lock) {
+            self.restart(Some(&lock), effects);
+        } else if matches!(self.stage, Stage::Asking) && self.first_stale(self.granted, rules).is_some() {
+            // If it waited on, it would keep what it cannot use, and then lose its turn for the
+            // current part.
+            self.stage = Stage::Rewinding;
+            effects.push(Effect::Withdraw);
+        }
+    }
+
     fn on_answer(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let refusal = match answer {
             Answer::Granted { mode, already, slots, fence } => {
                 let part = &mut self.parts[self.granted];
                 (part.mode, part.already, part.slots, part.fence) = (mode, already, slots, fence);
+                if part.has_pool_slots() {
+                    part.pool_size = rules.pool_size(&part.lock);
+                }
                 None
             }
             refusal => Some(refusal),
         };
+        if matches!(self.stage, Stage::Rewinding) {
+            self.stage = Stage::Asking;
+            // A session that is closing cancels its requests too, and must not ask again.
+            if matches!(refusal, Some(Answer::Cancelled)) && rules.closing().is_none() {
+                let position = self.first_stale(self.granted, rules).unwrap_or(self.granted);
+                return self.ask_again_from(position, effects);
+            }
+        }
         match (&self.stage, refusal) {
             (Stage::Asking, None) => self.on_grant(rules, effects),
             (Stage::Asking, Some(answer)) if is_busy(&answer) && self.is_arriving() && self.has_sequence() => {
@@ -309,10 +372,14 @@ impl Acquire {
             let paused = self.paused_part(rules);
             // It asked out of order only to learn when the pause is over.
             let is_resumed = self.granted == 0 && !self.parts.is_sorted_by_key(Part::order);
-            if paused.is_some() || is_resumed || self.reserved().any(|part| rules.is_stale(part)) {
+            if paused.is_some() || is_resumed {
                 self.granted += 1;
                 self.restart(paused.as_ref(), effects);
                 return self.ask(effects);
+            }
+            if let Some(position) = self.first_stale(self.granted, rules) {
+                self.granted += 1;
+                return self.ask_again_from(position, effects);
             }
         }
         if self.check.is_some() && self.granted + 1 == self.parts.len() {
@@ -342,16 +409,48 @@ impl Acquire {
                 effects.push(Effect::WatchSequence);
                 self.replace_older(effects);
             }
-            (Verdict::MayHold, Stage::Verifying) => {
-                self.replace_older(effects);
-                self.accept_part(rules, effects);
-            }
+            (Verdict::MayHold, Stage::Verifying) => self.on_verified(rules, effects),
             (Verdict::Refused(lock, word, message), _) => self.withdraw(lock, Reason::Rule(word, message), effects),
             (Verdict::Disagrees(lock, answer), _) if is_arriving => {
                 self.withdraw(lock, Reason::Engine(answer), effects)
             }
             // The first verdict has been overtaken by the grant, or by a refusal.
             _ => {}
+        }
+    }
+
+    /// The verdict may have waited for a slow disk, so the settings may no longer be those by which
+    /// the engine has granted the parts.
+    fn on_verified(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let is_paused = |part: &&Part| rules.is_paused(&part.lock) && !rules.is_held_by_job(&part.lock);
+        let paused = self.parts.iter().find(is_paused).map(|part| part.lock.clone());
+        let stale = self.first_stale(self.parts.len(), rules);
+        if paused.is_none() && stale.is_none() {
+            self.replace_older(effects);
+            return self.accept_part(rules, effects);
+        }
+
+        self.granted += 1;
+        let position = stale.unwrap_or(0);
+        let refusal = if self.waits { rules.closing() } else { Some(Answer::BusyHere(None)) };
+        if let Some(answer) = refusal {
+            let lock = paused.unwrap_or_else(|| self.parts[position].lock.clone());
+            return self.refuse_and_release(lock, Reason::Engine(answer), effects);
+        }
+
+        self.stage = Stage::Asking;
+        if !self.is_batch {
+            self.parts[0].want_as_granted();
+        }
+        if self.is_batch && paused.is_some() {
+            self.restart(paused.as_ref(), effects);
+            self.ask(effects);
+        } else {
+            self.ask_again_from(position, effects);
+        }
+        // The first verdict was ignored if the grant had overtaken it.
+        if self.is_arriving() {
+            effects.push(Effect::CheckArrival);
         }
     }
 
@@ -400,10 +499,23 @@ impl Acquire {
         (self.granted, self.has_restarted) = (0, true);
     }
 
+    /// Releases the parts from this position on, and asks for the first of them at the request's
+    /// old place. It keeps the earlier ones, so it still takes all in their order.
+    fn ask_again_from(&mut self, position: usize, effects: &mut Vec<Effect>) {
+        for part in &self.parts[position..self.granted] {
+            if !part.already {
+                effects.push(Effect::Release(part.lock.clone()));
+            }
+        }
+        self.granted = position;
+        self.has_restarted = true;
+        self.ask(effects);
+    }
+
     /// Refuses as soon as the engine has answered. The first reason counts.
     fn withdraw(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
         match self.stage {
-            Stage::Asking => {
+            Stage::Asking | Stage::Rewinding => {
                 self.stage = Stage::Withdrawing((lock, reason).into());
                 effects.push(Effect::Withdraw);
             }
@@ -414,7 +526,7 @@ impl Acquire {
 
     /// Refuses at once, even if the engine has yet to answer.
     fn abort(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
-        let is_unanswered = matches!(self.stage, Stage::Asking | Stage::Withdrawing(_));
+        let is_unanswered = matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Withdrawing(_));
         self.granted += usize::from(matches!(self.stage, Stage::Verifying));
         self.refuse_and_release(lock, reason, effects);
         effects.extend(is_unanswered.then_some(Effect::Abandon));

@@ -8,7 +8,7 @@
 //!    |                                                                                        |
 //!    |  +---+ a part is granted: ask for the next one                                         |
 //!    v  v   | a part is paused: release the others, wait for it alone, then start again       |
-//! Asking ---+                                                                                 |
+//! Asking ---+ a reserved part is stale**: withdraw (Rewinding), and ask for that one again    |
 //!  | | |                                                                                      |
 //!  | | +-- the engine refuses a part: busy, timed out, cancelled, deadlock, ... --------------+
 //!  | | +-- busy before its number is checked* --> Deferring ---- the verdict -----------------+
@@ -26,7 +26,9 @@
 //!  v                                                                                          v
 //! Done: grant; the session holds all parts                 Done: refuse; release what is reserved
 //!
-//! * only with `sequence` or `replace`, which the lock directory checks (`peers::newest`)
+//! * only with `sequence` or `replace`, which the lock directory checks (`peers::newest`). If a
+//!   part is paused or stale after that check, a request that waits goes back to Asking
+//! ** its pool has shrunk, or one of its members was paused, removed or given other labels
 //! ```
 //!
 //! The engine is asked for one part at a time, in the order of their names, so that two requests

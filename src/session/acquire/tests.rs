@@ -35,6 +35,10 @@ impl Rules for Condition {
         *self == Self::Stale
     }
 
+    fn pool_size(&self, _: &LockName) -> Option<u32> {
+        None
+    }
+
     fn closing(&self) -> Option<Answer> {
         (*self == Self::Closing).then_some(Answer::Closing)
     }
@@ -85,6 +89,8 @@ struct World {
     owes_second_verdict: bool,
     has_replaced: bool,
     must_refuse: bool,
+    /// It has withdrawn its request only to go back to an earlier part.
+    is_rewinding: bool,
 }
 
 /// The session held the lock `h` before.
@@ -94,7 +100,7 @@ fn was_held(lock: &LockName) -> bool {
 
 impl World {
     fn inputs(&self, acquire: &Acquire) -> Vec<Input> {
-        let mut inputs = vec![Input::Cancel, Input::Paused, Input::Replaced(name("a"), String::new())];
+        let mut inputs = vec![Input::Cancel, Input::SettingsChanged, Input::Replaced(name("a"), String::new())];
         inputs.extend(acquire.locks().map(|lock| Input::Gone(lock.clone(), Answer::Lost("gone"))));
         if let Some(lock) = &self.asked {
             inputs.extend([granted(was_held(lock)), Input::Answer(Answer::TimedOut), Input::Answer(Answer::Cancelled)]);
@@ -102,7 +108,7 @@ impl World {
         if acquire.check.is_some() && !self.is_queued {
             inputs.extend([false, true].map(|may_deadlock| Input::Queued { may_deadlock }));
         }
-        if self.owes_first_verdict {
+        if self.owes_first_verdict && self.is_queued {
             inputs.extend(
                 [Verdict::MayWait(Vec::new()), Verdict::Disagrees(name("a"), Answer::Mismatch)].map(Input::Verdict),
             );
@@ -116,7 +122,10 @@ impl World {
     /// Takes a step and checks it. Returns whether the acquire was granted, if it has replied.
     fn step(&mut self, acquire: &mut Acquire, input: Input, rules: &Condition) -> Option<bool> {
         let (mut lost, is_verified) = (None, matches!(input, Input::Verdict(Verdict::MayHold)));
+        let is_change = matches!(input, Input::SettingsChanged);
+        let was_rewinding = matches!(input, Input::Answer(_)) && std::mem::take(&mut self.is_rewinding);
         match &input {
+            Input::Answer(Answer::Cancelled) if was_rewinding => self.asked = None,
             Input::Answer(Answer::Granted { .. }) => self.granted.extend(self.asked.take()),
             Input::Answer(_) => (self.asked, self.must_refuse) = (None, true),
             Input::Gone(lock, _) => lost = self.granted.take(lock),
@@ -125,7 +134,7 @@ impl World {
             Input::Verdict(_) => self.owes_first_verdict = false,
             Input::Cancel => self.must_refuse |= acquire.is_batch,
             Input::Queued { .. } => self.is_queued = true,
-            Input::Start | Input::Paused | Input::Inherited(_) => {}
+            Input::Start | Input::SettingsChanged | Input::Inherited(_) => {}
         }
         let (mut effects, mut reply) = (Vec::new(), None);
         acquire.step(input, rules, &mut effects);
@@ -148,7 +157,8 @@ impl World {
                 Effect::ReplaceOlder => assert!(!self.must_refuse && !std::mem::replace(&mut self.has_replaced, true)),
                 Effect::Grant => assert_eq!(reply.replace(true), None, "A1"),
                 Effect::Refuse(..) => assert_eq!(reply.replace(false), None, "A1"),
-                Effect::Advance(_) | Effect::Withdraw | Effect::WatchSequence => {}
+                Effect::Withdraw => self.is_rewinding |= is_change,
+                Effect::Advance(_) | Effect::WatchSequence => {}
             }
         }
         assert_eq!(acquire.is_done(), reply.is_some(), "A1: {acquire:?}");
@@ -160,6 +170,10 @@ impl World {
             Some(true) => {
                 assert!(self.granted.len() == acquire.parts.len() && !self.must_refuse, "A3: {acquire:?}");
                 assert!(!is_checked || is_verified && self.has_replaced, "A3: {acquire:?}");
+                if is_verified {
+                    let is_outdated = |part: &Part| rules.is_paused(&part.lock) || rules.is_stale(part);
+                    assert!(!acquire.reserved().any(is_outdated), "A3: {acquire:?}");
+                }
                 assert!(*rules != Condition::PartDenied || was_held(current));
                 assert!(!acquire.is_batch || ![Condition::Closing, Condition::BatchDenied].contains(rules));
             }
@@ -229,9 +243,24 @@ fn a_batch_reserves_nothing_during_a_pause_and_keeps_its_place() {
     let (acquire, open) = (&mut batch("ba", true), &Condition::Open);
     assert_eq!(step(acquire, Input::Start, open), "Publish, Ask a");
     assert_eq!(step(acquire, granted(false), open), "Ask b");
-    assert_eq!(step(acquire, Input::Paused, &Condition::Paused(name("b"))), "Publish, Release a");
+    assert_eq!(step(acquire, Input::SettingsChanged, &Condition::Paused(name("b"))), "Publish, Release a");
     assert_eq!(step(acquire, granted(false), open), "Publish, Release b, Ask a, Advance(5)");
     assert_eq!(step(acquire, granted(false), open), "Ask b, Advance(5)");
+    assert_eq!(step(acquire, granted(false), open), "Grant");
+}
+
+/// A pool that a batch has reserved shrinks while the batch waits for its last lock. The lock that
+/// its session held before stays.
+#[test]
+fn a_batch_goes_back_to_a_stale_part_at_once_and_keeps_its_place() {
+    let (acquire, open) = (&mut batch("hpz", true), &Condition::Open);
+    assert_eq!(step(acquire, Input::Start, open), "Publish, Ask h");
+    assert_eq!(step(acquire, granted(true), open), "Ask p");
+    assert_eq!(step(acquire, granted(false), open), "Ask z");
+    assert_eq!(step(acquire, Input::SettingsChanged, open), "");
+    assert_eq!(step(acquire, Input::SettingsChanged, &Condition::Stale), "Withdraw");
+    assert_eq!(step(acquire, Input::Answer(Answer::Cancelled), &Condition::Stale), "Release p, Ask p, Advance(5)");
+    assert_eq!(step(acquire, granted(false), open), "Ask z, Advance(5)");
     assert_eq!(step(acquire, granted(false), open), "Grant");
 }
 

@@ -15,7 +15,7 @@ use super::work::Needs;
 use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::locks::jobs::Member;
-use crate::locks::mailbox::Mailbox;
+use crate::locks::mailbox::{Mailbox, Notice};
 use crate::locks::replacements::Consenting;
 use crate::shared::Shared;
 use crate::telemetry::description::{Aliases, ClientTiming, Revocation};
@@ -239,6 +239,8 @@ impl Session {
             if let Some(acquire) = &mut pending.acquire {
                 if acquire.machine.is_batch && acquire.machine.waits {
                     acquire.publish(self.id, &self.shared.locks.gatherings);
+                    // No process was there to notice a change between the two.
+                    self.mailbox.leave(Notice::SettingsChanged(acquire.number));
                 }
                 if let Some(check) = &acquire.machine.check {
                     self.shared.newest.watch((self.id, acquire.number), &check.candidate);

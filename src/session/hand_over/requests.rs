@@ -70,6 +70,9 @@ struct HandedPart {
     already: bool,
     slots: Taken,
     fence: Option<u64>,
+    /// Slots of a pool that come without it are taken again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pool_size: Option<u32>,
 }
 
 /// The state of `replace` and `sequence`.
@@ -144,8 +147,8 @@ pub(super) fn pack(
 fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
     let Acquire { ref parts, granted, waits, since_ms, has_restarted: has_started_over, .. } = acquire.machine;
     let part = |part: &Part| {
-        let Part { lock, want, labels, position, already, slots, fence, .. } = part.clone();
-        HandedPart { lock, want, labels, place: position, already, slots, fence }
+        let Part { lock, want, labels, position, already, slots, fence, pool_size, .. } = part.clone();
+        HandedPart { lock, want, labels, place: position, already, slots, fence, pool_size }
     };
     let (parts, deadline) = (parts.iter().map(part).collect(), acquire.deadline.map(to_clock_ms));
     HandedBatch { number: acquire.number, id, parts, granted, waits, deadline, since_ms, has_started_over }
@@ -187,8 +190,8 @@ pub(super) fn unpack(
 
 fn unpack_batch(batch: HandedBatch, held: &Held) -> (ReplyTo, Box<PendingAcquire>) {
     let part = |part| {
-        let HandedPart { lock, want, labels, place, already, slots, fence } = part;
-        Part { already, slots, fence, ..Part::new(place, lock, want, labels) }
+        let HandedPart { lock, want, labels, place, already, slots, fence, pool_size } = part;
+        Part { already, slots, fence, pool_size, ..Part::new(place, lock, want, labels) }
     };
     let mut machine = Acquire::batch(batch.parts.into_iter().map(part).collect(), batch.waits, batch.since_ms);
     (machine.granted, machine.has_restarted) = (batch.granted, batch.has_started_over);
