@@ -204,6 +204,18 @@ pub(crate) const SETTINGS_BYTES_MAX: usize = 8 << 20;
 /// with. The first pause is never refused for its size.
 pub(crate) const STACKED_PAUSES_BYTES_MAX: usize = 12 << 10;
 
+/// Pauses that have ended, and that the settings keep in case a clock was wrong, as JSON: some
+/// 1,500, which add little to a change.
+pub(crate) const ENDED_PAUSES_BYTES_MAX: usize = 256 << 10;
+
+/// How long before its beginning such a pause can be in force again, in milliseconds: the clock
+/// that began it may have been ahead of the one that is right.
+pub(crate) const ENDED_PAUSE_EARLY_MS: u64 = 3_600_000;
+
+/// Pools whose former members a change looks for on the way, so that the settings can forget them.
+/// Each costs a file server some five calls.
+pub(crate) const DEPARTURES_CHECKED_MAX: usize = 64;
+
 /// Outcomes of jobs that wait to be counted: all members of four of the largest pools.
 pub(crate) const JOB_OUTCOMES_MAX: usize = 4 * distrilock_protocol::limits::MEMBERS_MAX;
 

@@ -62,11 +62,12 @@ pub(crate) fn follow(server: &Server, report: &Report) {
     let found: Value = settings["names"].as_array().into_iter().flatten().map(describe).collect();
     let expected = [
         ("backup", 1),
+        ("bench", 1),
         ("gpu.host2", 4),
         ("lab", 50),
         ("licence", 8),
         ("memory.host1", 60_000),
-        ("rig", 5),
+        ("rig", 4),
         ("storage", 2),
     ];
     report.check("the file adds the lab, and keeps all that was exported", found == json!(expected), found);

@@ -12,6 +12,7 @@ pub(crate) mod human_values;
 pub(crate) mod kept;
 pub(crate) mod label_index;
 pub(crate) mod moment;
+pub(crate) mod moved_member;
 pub(crate) mod name_pattern;
 pub(crate) mod omit;
 pub(crate) mod origin;

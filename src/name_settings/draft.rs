@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use super::names::{bytes, sort_pauses};
 use super::refused::{Refused, mismatch, over_limit};
-use super::stored;
 use crate::limits::STACKED_PAUSES_BYTES_MAX;
 use distrilock_protocol::v1::{Change, NameSettings, Pause, PoolMember};
 
@@ -125,8 +125,8 @@ impl Draft {
         let stack = self.pauses.entry(pause.member.clone()).or_default();
         stack.retain(|other| other.reason != pause.reason);
         stack.push(pause);
-        stored::sort(stack);
-        if stored::bytes(&&stack[1..]) <= STACKED_PAUSES_BYTES_MAX {
+        sort_pauses(stack);
+        if bytes(&&stack[1..]) <= STACKED_PAUSES_BYTES_MAX {
             return Ok(());
         }
         let paused = stack[0].member.as_ref().unwrap_or(&self.rest.name);

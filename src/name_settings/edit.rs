@@ -4,14 +4,60 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::author::{Permitted, check_own, reservable_member};
 use super::draft::Draft;
+use super::names::{Names, bytes};
 use super::refused::{Refused, mismatch, over_limit};
-use super::stored::bytes;
 use crate::limits::{PATTERNS_MAX, SETTINGS_LOGGED_MAX, SETTINGS_NAMES_MAX};
 use distrilock_protocol::limits::{MEMBERS_MAX, NAME_SETTINGS_BYTES_MAX};
 use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, is_pattern};
 
-/// All settings, by their names.
-pub(super) type Names = BTreeMap<String, NameSettings>;
+/// The pauses that a change ends or replaces, for those that it cannot find in the settings: ended
+/// ones, and those of a move.
+#[derive(Debug, Default)]
+pub(super) struct EndedByAuthor(BTreeMap<(String, Option<String>), Vec<Ending>>);
+
+/// What one change does to the pauses of a name or a member.
+#[derive(Debug)]
+struct Ending {
+    /// `None` ends those with any reason.
+    reason: Option<String>,
+    is_lift: bool,
+    /// The author, if it may end only its own reservations.
+    only_of: Option<String>,
+}
+
+impl EndedByAuthor {
+    fn record(&mut self, name: &str, change: &Change, only_of: Option<&str>) {
+        let (member, reason) = match change {
+            Change::Resume { member, .. } => (member, None),
+            Change::Lift { member, reason, .. }
+            | Change::Pause { member, reason, .. }
+            | Change::Reserve { member, reason, .. } => (member, Some(reason.clone())),
+            _ => return,
+        };
+        let ending =
+            Ending { reason, is_lift: matches!(change, Change::Lift { .. }), only_of: only_of.map(str::to_owned) };
+        self.0.entry((name.to_owned(), member.clone())).or_default().push(ending);
+    }
+
+    /// Whether it would have ended or replaced this pause of a name.
+    pub(super) fn ends(&self, name: &str, pause: &Pause) -> bool {
+        !self.endings_of(name, pause).is_empty()
+    }
+
+    /// Whether it would have ended this pause by its reason.
+    pub(super) fn lifts(&self, name: &str, pause: &Pause) -> bool {
+        self.endings_of(name, pause).iter().any(|ending| ending.is_lift)
+    }
+
+    fn endings_of(&self, name: &str, pause: &Pause) -> Vec<&Ending> {
+        let Some(endings) = self.0.get(&(name.to_owned(), pause.member.clone())) else { return Vec::new() };
+        let applies = |ending: &&Ending| {
+            let may_end = ending.only_of.is_none() || ending.only_of == pause.owner;
+            may_end && ending.reason.as_ref().is_none_or(|reason| *reason == pause.reason)
+        };
+        endings.iter().filter(applies).collect()
+    }
+}
 
 /// Applies changes that `by`, whose verified name is `owner`, makes to the settings of a revision.
 pub(super) fn apply(
@@ -21,8 +67,9 @@ pub(super) fn apply(
     by: &str,
     owner: Option<&str>,
     now_unix_ms: u64,
-) -> Result<(), Refused> {
+) -> Result<EndedByAuthor, Refused> {
     let mut touched = BTreeSet::new();
+    let mut ended = EndedByAuthor::default();
     let mut drafts: BTreeMap<_, _> =
         std::mem::take(names).into_iter().map(|(name, it)| (name, Draft::new(it))).collect();
     for Permitted { change, only_own } in changes {
@@ -40,13 +87,15 @@ pub(super) fn apply(
         if only_own {
             check_own(&change, owner, draft.pauses_of(reservable_member(&change)), draft.pauses_of(None))?;
         }
+        ended.record(&name, &change, if only_own { owner } else { None });
         draft.apply(change, by, owner, now_unix_ms)?;
         touched.insert(name);
     }
     names.extend(drafts.into_iter().filter_map(|(name, draft)| Some((name, draft.finish()?))));
     touched.iter().filter_map(|name| names.get(name)).try_for_each(check_size)?;
     check_all(names)?;
-    check_groups(names, &touched)
+    check_groups(names, &touched)?;
+    Ok(ended)
 }
 
 /// Refuses groups in a circle through one of these names. `--hosts @self,new` looks like a way to

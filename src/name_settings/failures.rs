@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::edit::Names;
-use super::stored;
-use super::write::DAEMON;
+use super::names::{Names, sort_pauses};
+use crate::base::moved_member::DAEMON;
 use crate::locks::settings_table::SettingsTable;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::selector::Selector;
@@ -72,7 +71,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
             pausing.insert(index);
         }
         pool.pauses.extend(paused.into_values());
-        stored::sort(&mut pool.pauses);
+        sort_pauses(&mut pool.pauses);
     }
     pausing
 }

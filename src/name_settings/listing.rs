@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::stored::bytes;
+use super::moves::Moves;
+use super::names::bytes;
 use crate::limits::LIST_BYTES_ENOUGH;
 use crate::locks::settings_table::SettingsTable;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
@@ -23,6 +24,7 @@ pub(crate) struct Listing {
     pub(crate) table: Arc<SettingsTable>,
     /// They include pauses that have ended, so that they move only when the revision changes.
     pub(super) pieces: Arc<Pieces>,
+    pub(super) moves: Arc<Moves>,
 }
 
 impl Listing {

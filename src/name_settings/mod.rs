@@ -2,12 +2,21 @@
 //! `settings` polls for changes (`reader`). Each `configure` has a thread of its own, which applies
 //! it (`edit`) and waits for the other daemons (`write`). The outcomes of jobs are counted in
 //! batches (`failures`).
+//!
+//! A member that changes its pool takes its pauses along (`moved_pauses`), and is paused there
+//! (`moves`) until a daemon finds it free in the former one (`departures`). Pauses whose time is
+//! over are kept for a while (`ended`).
 
 mod author;
+mod departures;
 mod draft;
 mod edit;
+mod ended;
 mod failures;
 mod listing;
+mod moved_pauses;
+mod moves;
+mod names;
 mod reader;
 mod refused;
 mod stored;
@@ -21,6 +30,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crate::base::clock::now_ms;
+use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
 use crate::limits::{
@@ -28,15 +38,19 @@ use crate::limits::{
 };
 use crate::locks::Locks;
 pub(crate) use author::{Author, Permitted, reservable_member};
+use departures::{DepartureCheck, Finding};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
-use edit::Names;
+use edit::EndedByAuthor;
 use failures::JobOutcome;
 use listing::Listing;
+use moves::Moves;
+use names::Names;
 use reader::Reader;
 pub(crate) use refused::Refused;
+use write::Written;
 
 /// The result of a change.
 pub(crate) type Outcome = Result<Configured, Refused>;
@@ -59,6 +73,9 @@ pub(crate) struct SettingsStore {
     counter: Arc<Worker<Outcome, JobOutcome>>,
     /// Waits until the other daemons honour such a revision, while the counting goes on.
     confirmer: Arc<Worker<Vec<Unconfirmed>, u64>>,
+    departure_check: DepartureCheck,
+    /// Ends the pauses of moves. That may wait for other writers, which the poll must not.
+    mover: Arc<Worker<(), ()>>,
 }
 
 /// The changes of a session that has more to send.
@@ -84,6 +101,8 @@ impl SettingsStore {
             worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
             counter: Worker::new("failures", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
             confirmer: Worker::new("confirm", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            departure_check: DepartureCheck::default(),
+            mover: Worker::new("moves", 1, 0, Some(Duration::ZERO)),
         }
     }
 
@@ -99,6 +118,7 @@ impl SettingsStore {
                 thread::park_timeout(pause);
                 locked(&store.staged).retain(|_, staged| now_ms() - staged.last_ms < STAGED_KEPT_MS);
                 pause = store.read();
+                store.watch_moves();
             }
         };
         let thread = thread::Builder::new().name("settings".into()).spawn(poll)?;
@@ -196,13 +216,14 @@ impl SettingsStore {
         self.read();
         let (table, mut pausing) = (self.locks.name_settings.current(), BTreeSet::new());
         let written = match jobs.iter().any(|job| job.changes(&table)) {
-            true => self.write(write::DAEMON, false, |names, _, now_ms| {
+            true => self.write(DAEMON, false, &[], |names, _, now_ms| {
                 pausing = failures::count(names, jobs, now_ms);
-                Ok(())
+                Ok(EndedByAuthor::default())
             }),
-            false => Ok((table.revision, 0)),
+            false => Ok(Written { revision: table.revision, ..Written::default() }),
         };
-        let outcome = |index| Ok(Configured::new(written.clone()?.0, pausing.contains(&index).into(), Vec::new()));
+        let outcome =
+            |index| Ok(Configured::new(written.clone()?.revision, pausing.contains(&index).into(), Vec::new()));
         (0..jobs.len()).map(outcome).collect()
     }
 
@@ -224,10 +245,48 @@ impl SettingsStore {
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
         let clears = changes.first().is_some_and(|first| first.change == Change::clear());
-        let (revision, changed) = self.write(&author.by, clears, |names, revision, now_ms| {
+        let files = &self.locks.storage.files;
+        // Members that have left a pool earlier, and are free by now, need no pause in another.
+        let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
+        let written = self.write(&author.by, clears, &findings, |names, revision, now_ms| {
             edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)
         })?;
-        Ok(Configured::new(revision, changed, write::await_daemons(&self.locks.storage.files, revision)))
+        let mut unconfirmed = write::await_daemons(files, written.revision);
+        // The reply means that the new pool grants a member that was free. If a daemon is silent,
+        // nobody knows that, and the pause says so.
+        if written.has_moved && unconfirmed.iter().all(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE) {
+            self.settle_moves();
+            unconfirmed = write::await_daemons(files, self.listing().table.revision);
+        }
+        Ok(Configured::new(written.revision, written.changed, unconfirmed))
+    }
+
+    /// Settles moves in the background while there are any. Every daemon does, since the one that
+    /// made the change may be gone when the job ends.
+    fn watch_moves(self: &Arc<Self>) {
+        if self.listing().moves.awaited().is_empty() {
+            return;
+        }
+        let store = Arc::clone(self);
+        // If the last check is still under way, or no thread can start, the next poll tries again.
+        let _ = self.mover.run_in_batch((), move |calls| {
+            store.settle_moves();
+            vec![(); calls.len()]
+        });
+    }
+
+    /// Looks for the jobs that moved members wait for, and writes what follows from that.
+    fn settle_moves(&self) {
+        let known = self.listing().moves;
+        let findings = self.departure_check.run(&self.locks.storage.files, &known.awaited());
+        let mut settled = Moves::clone(&known);
+        settled.apply_findings(&findings, 0);
+        if settled.has_same_effect(&known) {
+            return;
+        }
+        if let Err((_, why)) = self.write(DAEMON, false, &findings, |_, _, _| Ok(EndedByAuthor::default())) {
+            tracing::debug!("a moved member stays paused for now: {why}");
+        }
     }
 
     /// Makes a [change](write::change), and puts it in force at this daemon.
@@ -235,10 +294,11 @@ impl SettingsStore {
         &self,
         by: &str,
         clears: bool,
-        edit: impl FnOnce(&mut Names, u64, u64) -> Result<(), Refused>,
-    ) -> Result<(u64, usize), Refused> {
+        findings: &[Finding],
+        edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
+    ) -> Result<Written, Refused> {
         let turn = locked(&self.writing);
-        let written = write::change(&self.locks, by, clears, edit);
+        let written = write::change(&self.locks, by, clears, findings, edit);
         drop(turn);
         // After a refusal, too: its cause may be a change that this daemon has not read yet.
         let mut reader = locked(&self.reader);

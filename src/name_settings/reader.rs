@@ -4,10 +4,15 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::edit::EndedByAuthor;
+use super::ended::EndedPauses;
 use super::listing::{Listing, Pieces, pieces};
-use super::stored::{is_of_earlier_release, parse};
+use super::moves::Moves;
+use super::names::{Names, by_name};
+use super::stored::{Notes, is_of_earlier_release, parse};
 use super::{edit, write};
 use crate::base::clock::now_ms;
+use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{
@@ -31,6 +36,10 @@ pub(super) struct Reader {
     /// When the version was last known to be the one that was read.
     known_ms: Option<u64>,
     next_end_unix_ms: Option<u64>,
+    /// The pauses of the settings that are over by this host's clock, which may yet be set back.
+    ended: EndedPauses,
+    /// Of the settings that were read last.
+    moves: Arc<Moves>,
     /// Stands in for a keeper file that cannot be created.
     revision_lock: Option<RevisionLock>,
     /// Of the settings that were read last.
@@ -63,10 +72,7 @@ impl Reader {
             }
         }
         let table = locks.name_settings.current();
-        if self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= unix_ms()) {
-            let left = SettingsTable::new(table.revision, table.iter().cloned(), unix_ms());
-            self.publish(locks, left.with_fault(table.fault().map(str::to_owned)));
-        }
+        self.follow_clock(locks, &table);
         let is_on_network = files.network().is_some();
         if polled.is_ok() && is_on_network {
             locks.settings_checked(begun_ms);
@@ -80,6 +86,37 @@ impl Reader {
         };
         let to_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
         Duration::from_millis((begun_ms + every_ms).saturating_sub(now_ms()).min(to_end_ms))
+    }
+
+    /// Ends the pauses whose time is over, and takes up again those whose time is not.
+    fn follow_clock(&mut self, locks: &Arc<Locks>, table: &SettingsTable) {
+        let now_ms = unix_ms();
+        let has_ended = self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= now_ms);
+        let was_wrong = self.ended.is_any_in_force(now_ms);
+        if !has_ended && !was_wrong {
+            return;
+        }
+        let mut names = by_name(table.iter().cloned());
+        if was_wrong {
+            tracing::warn!("this host's clock has gone back, so pauses that had ended are in force again");
+            self.ended.restore(&mut names, now_ms);
+            self.pieces = pieces(names.values());
+        }
+        self.ended.collect(&mut names, now_ms);
+        let current = SettingsTable::new(table.revision, names.into_values(), now_ms);
+        self.publish(locks, current.with_fault(table.fault().map(str::to_owned)));
+    }
+
+    /// Puts settings in force that have just been read.
+    fn accept(&mut self, locks: &Arc<Locks>, revision: u64, mut names: Names, notes: Notes) {
+        let now_ms = unix_ms();
+        self.moves = Arc::new(Moves::of(&names, notes.departures, revision));
+        self.ended = notes.ended;
+        // The daemon that has taken them for ended may have had a wrong clock.
+        self.ended.restore(&mut names, now_ms);
+        self.pieces = pieces(names.values());
+        self.ended.collect(&mut names, now_ms);
+        self.publish(locks, SettingsTable::new(revision, names.into_values(), now_ms));
     }
 
     /// This daemon has changed the files.
@@ -130,7 +167,7 @@ impl Reader {
                 locks.enforce_hosts();
             }
             Some((revision, content)) => match parse(content) {
-                Some(names) => {
+                Some((names, notes)) => {
                     if revision < known.revision {
                         tracing::warn!(
                             MESSAGE_ID = ids::SETTINGS_DAMAGED,
@@ -140,8 +177,7 @@ impl Reader {
                     if is_of_earlier_release(content) {
                         warn_of_dropped_fields(&known);
                     }
-                    self.pieces = pieces(names.iter());
-                    self.publish(locks, SettingsTable::new(revision, names, unix_ms()));
+                    self.accept(locks, revision, names, notes);
                 }
                 None => self.fail(locks, files.damage()),
             },
@@ -176,13 +212,14 @@ impl Reader {
         }
         if *known != kept {
             self.pieces = pieces(kept.iter());
+            self.moves = Arc::default();
             self.publish(locks, kept);
         }
         if has_pauses {
             self.is_settled = false;
             // Without the folder, the directory may be unmounted or about to be removed.
             if files.has_folder()
-                && let Err((_, why)) = write::change(locks, write::DAEMON, false, |_, _, _| Ok(()))
+                && let Err((_, why)) = write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default()))
             {
                 tracing::debug!("the pauses are not written yet: {why}");
             }
@@ -193,7 +230,7 @@ impl Reader {
         self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
         locks.set_name_settings(table, |table| {
-            let listing = Listing { table, pieces: Arc::clone(&self.pieces) };
+            let listing = Listing { table, pieces: Arc::clone(&self.pieces), moves: Arc::clone(&self.moves) };
             // A large one takes too long to drop under the lock.
             let _old = std::mem::replace(&mut *locked(&self.listing), listing);
         });

@@ -6,38 +6,71 @@
 //!
 //! They also drop the fields that they do not know. A line break after the JSON, which they do not
 //! write, shows that this has not happened.
+//!
+//! [`Notes`] come first in the list, as an entry with an empty name. Releases up to 0.5 skip it,
+//! as they skip any name without settings, and drop it when they write.
 
-use std::cmp::Reverse;
+use serde::{Deserialize, Serialize};
 
+use super::departures::Departure;
+use super::ended::EndedPauses;
+use super::names::{Names, sort_pauses, to_json};
 use crate::storage::settings_file::Content;
 use distrilock_client::escaped;
-use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
+use distrilock_protocol::v1::{NameSettings, is_pattern};
 
-/// The settings in a whole copy.
-pub(super) fn parse(content: &Content) -> Option<Vec<NameSettings>> {
+/// How a text with notes begins.
+const NOTES_START: &[u8] = br#"[{"name":"","#;
+
+/// What the daemons keep for themselves beside the settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Notes {
+    pub(super) ended: EndedPauses,
+    pub(super) departures: Vec<Departure>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Entry<'a> {
+    Notes {
+        name: &'a str,
+        #[serde(flatten)]
+        notes: &'a Notes,
+    },
+    Settings(&'a NameSettings),
+}
+
+/// The settings and the notes in a whole copy.
+pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
     if content.revision == 0 {
-        return Some(Vec::new());
+        return Some((Names::new(), Notes::default()));
     }
-    let mut names: Vec<NameSettings> = serde_json::from_slice(&content.text).ok()?;
-    for settings in &mut names {
+    let mut names = Names::new();
+    for mut settings in serde_json::from_slice::<Vec<NameSettings>>(&content.text).ok()? {
         settings.pauses.retain(|pause| pause.pattern.is_none());
         // A daemon of 0.4 replaces one pause of several in place.
-        sort(&mut settings.pauses);
+        sort_pauses(&mut settings.pauses);
+        if settings.is_defined() || !settings.pauses.is_empty() {
+            names.insert(settings.name.clone(), settings);
+        }
     }
-    Some(names)
+    let mut notes = Notes::default();
+    if content.text.starts_with(NOTES_START) {
+        notes = Notes::deserialize(&mut serde_json::Deserializer::from_slice(&content.text[1..])).ok()?;
+    }
+    Some((names, notes))
 }
 
-/// Puts pauses in the order of [`NameSettings::pauses`].
-pub(super) fn sort(pauses: &mut [Pause]) {
-    let end = |pause: &Pause| Reverse(pause.until_unix_ms.unwrap_or(u64::MAX));
-    pauses.sort_by(|one, other| (&one.member, end(one)).cmp(&(&other.member, end(other))));
-}
-
-/// The text for these settings. Twins come first, because the last entry of a name counts.
-pub(super) fn text(names: &[&NameSettings]) -> Vec<u8> {
-    let twins: Vec<NameSettings> = names.iter().copied().filter_map(twin).collect();
-    let all: Vec<&NameSettings> = twins.iter().chain(names.iter().copied()).collect();
-    let mut text = json(&all);
+/// The text for these settings. Twins precede them, because the last entry of a name counts.
+pub(super) fn text(names: &Names, notes: &Notes) -> Vec<u8> {
+    let twins: Vec<NameSettings> = names.values().filter_map(twin).collect();
+    let mut all = Vec::new();
+    if *notes != Notes::default() {
+        all.push(Entry::Notes { name: "", notes });
+    }
+    all.extend(twins.iter().chain(names.values()).map(Entry::Settings));
+    let mut text = to_json(&all);
     text.push(b'\n');
     text
 }
@@ -45,15 +78,6 @@ pub(super) fn text(names: &[&NameSettings]) -> Vec<u8> {
 /// Whether a daemon wrote this that knows neither policies nor reservations.
 pub(super) fn is_of_earlier_release(content: &Content) -> bool {
     !content.text.ends_with(b"\n")
-}
-
-/// The size of a part of the settings, in the files and in a message.
-pub(super) fn bytes(value: &impl serde::Serialize) -> usize {
-    json(value).len()
-}
-
-fn json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("text and numbers are valid JSON")
 }
 
 fn twin(settings: &NameSettings) -> Option<NameSettings> {
@@ -80,12 +104,25 @@ mod tests {
     fn both_releases_read_it() {
         let pause = |until_ms| json!({"by": "joe", "reason": "r", "since_unix_ms": 1, "until_unix_ms": until_ms});
         let settings = serde_json::from_value(json!({"name": "/my_jobs/*", "pauses": [pause(5), pause(9)]})).unwrap();
-        let text = text(&[&settings]);
+        let text = text(&Names::from([("/my_jobs/*".to_owned(), settings)]), &Notes::default());
         assert_eq!(serde_json::from_slice::<Value>(&text).unwrap()[0]["name"], "__my_5fjobs__*");
-        let table = SettingsTable::new(1, parse(&Content { revision: 1, text }).unwrap(), 0);
+        let table = SettingsTable::new(1, parse(&Content { revision: 1, text }).unwrap().0.into_values(), 0);
         assert_eq!(
             json!(Vec::from_iter(table.iter())),
             json!([{"name": "/my_jobs/*", "pauses": [pause(9), pause(5)]}])
         );
+    }
+
+    /// Notes come back, and a release that knows none reads a name without settings.
+    #[test]
+    fn notes_are_an_entry_without_settings() {
+        let pause = json!({"by": "joe", "reason": "r", "since_unix_ms": 1, "until_unix_ms": 5});
+        let departure = json!({"pool": "rig", "revision": 7, "hosts": ["a"], "members": ["rig1"]});
+        let entry = json!({"name": "", "ended": [["deploy", pause]], "departures": [departure]});
+        let notes: Notes = serde_json::from_value(entry.clone()).unwrap();
+        let text = text(&Names::new(), &notes);
+        assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), json!([entry]));
+        assert_eq!(serde_json::from_slice::<Vec<NameSettings>>(&text).unwrap(), [NameSettings::default()]);
+        assert_eq!(parse(&Content { revision: 1, text }), Some((Names::new(), notes)));
     }
 }

@@ -4,30 +4,81 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::edit::{self, Names};
+use super::departures::Finding;
+use super::edit::{self, EndedByAuthor};
+use super::ended::EndedPauses;
+use super::moved_pauses;
+use super::moves::{Arrival, Moves};
+use super::names::{Names, by_name};
 use super::refused::Refused;
-use super::stored::{self, parse};
+use super::stored::{self, Notes, parse};
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::locks::Locks;
-use crate::locks::settings_table::SettingsTable;
 use crate::storage::Files;
 use crate::storage::live_daemons::LiveDaemon;
 use crate::systemd::ids;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::v1::{ErrorWord, NameSettings, Unconfirmed};
 
-/// The author of the changes that a daemon makes by itself.
-pub(super) const DAEMON: &str = "distrilockd";
+/// What a change has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Written {
+    pub(super) revision: u64,
+    /// How many names have other settings than before.
+    pub(super) changed: usize,
+    /// Whether a pool now has to know if a member is still in use in another one.
+    pub(super) has_moved: bool,
+}
 
-/// Changes the files by `edit`, which gets their revision and the time. Only a change that `clears`
-/// them can replace lost ones. Returns the new revision, and how many names have changed.
+/// What the files say, sorted out for an edit.
+#[derive(Clone)]
+struct Contents {
+    /// Without the pauses that have ended, and those of moves.
+    names: Names,
+    ended: EndedPauses,
+    moves: Moves,
+}
+
+impl Contents {
+    fn new(mut names: Names, notes: Notes, revision: u64, now_unix_ms: u64) -> Self {
+        let mut ended = notes.ended;
+        ended.restore(&mut names, now_unix_ms);
+        ended.collect(&mut names, now_unix_ms);
+        let moves = Moves::take_from(&mut names, notes.departures, revision);
+        names.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
+        Self { names, ended, moves }
+    }
+
+    fn text(&self) -> Result<Vec<u8>, Refused> {
+        let mut names = self.names.clone();
+        self.moves.put_into(&mut names);
+        let mut notes = Notes { ended: self.ended.clone(), departures: self.moves.departures.clone() };
+        notes.ended.trim();
+        let mut text = stored::text(&names, &notes);
+        if text.len() > SETTINGS_BYTES_MAX {
+            notes.ended = EndedPauses::default();
+            text = stored::text(&names, &notes);
+        }
+        if text.len() > SETTINGS_BYTES_MAX {
+            return Err((
+                ErrorWord::Limit,
+                format!("all settings together can have at most {SETTINGS_BYTES_MAX} bytes"),
+            ));
+        }
+        Ok(text)
+    }
+}
+
+/// Changes the files by `edit`, which gets their revision and the time, and by the `findings` about
+/// members that have left their pools. Only a change that `clears` the files can replace lost ones.
 pub(super) fn change(
     locks: &Locks,
     by: &str,
     clears: bool,
-    edit: impl FnOnce(&mut Names, u64, u64) -> Result<(), Refused>,
-) -> Result<(u64, usize), Refused> {
+    findings: &[Finding],
+    edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
+) -> Result<Written, Refused> {
     let files = locks.storage.files.settings();
     let failed = |error: io::Error| {
         let path = files.path(0);
@@ -39,45 +90,69 @@ pub(super) fn change(
     let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
     let stored = writer.copies.content.as_ref().and_then(|content| Some((content.revision, parse(content)?)));
     let mut is_whole = stored.is_some() && writer.copies.bad.is_none();
-    let (revision, names) = match stored {
+    let (revision, (names, notes)) = match stored {
         // There are no settings yet, or the files have vanished. That ends no pause.
         Some((0, _)) => {
             let paused = edit::only_pauses(known.iter());
             is_whole = paused.is_empty();
-            (0, paused)
+            (0, (by_name(paused), Notes::default()))
         }
         Some(stored) => stored,
         // This replaces everything but the pauses, of which this daemon may still know.
-        None if clears => (known.revision, known.iter().cloned().collect()),
+        None if clears => (known.revision, (by_name(known.iter().cloned()), Notes::default())),
         None => return Err((ErrorWord::Storage, files.damage())),
     };
-    let old = SettingsTable::new(revision, names, now_ms);
-    let mut new: Names = old.iter().map(|settings| (settings.name.clone(), settings.clone())).collect();
-    edit(&mut new, revision, now_ms)?;
-    let all = new.keys().chain(old.iter().map(|settings| &settings.name));
-    let changed: BTreeSet<&String> = all.filter(|name| old.get(name) != new.get(*name)).collect();
-    if changed.is_empty() && is_whole {
-        return Ok((revision, 0));
-    }
-    let text = stored::text(&Vec::from_iter(new.values()));
-    if text.len() > SETTINGS_BYTES_MAX {
-        return Err((ErrorWord::Limit, format!("all settings together can have at most {SETTINGS_BYTES_MAX} bytes")));
-    }
     // With the time in it, a revision that daemons have confirmed does not come again after
     // somebody has deleted the files.
-    let revision = revision.max(known.revision).saturating_add(1).max(now_ms);
-    if let Some(error) = writer.write(revision, &text).map_err(failed)? {
+    let next_revision = revision.max(known.revision).saturating_add(1).max(now_ms);
+
+    let old = Contents::new(names, notes, revision, now_ms);
+    let mut new = old.clone();
+    let by_author = edit(&mut new.names, revision, now_ms)?;
+    let warnings = moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &by_author);
+    // What somebody has ended must not come back with another clock.
+    new.ended.0.retain(|(name, pause)| !by_author.ends(name, pause));
+    new.moves.apply_findings(findings, now_ms);
+    new.moves.follow(&old.names, &new.names, next_revision, now_ms);
+    new.moves.lift(&by_author);
+
+    let all = new.names.keys().chain(old.names.keys());
+    let changed: BTreeSet<&String> = all.filter(|name| old.names.get(*name) != new.names.get(*name)).collect();
+    if changed.is_empty() && is_whole && new.ended == old.ended && new.moves.has_same_effect(&old.moves) {
+        return Ok(Written { revision, ..Written::default() });
+    }
+    if let Some(error) = writer.write(next_revision, &new.text()?).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
-    log(&changed, &old, &new, by);
-    changed.iter().for_each(|name| locks.telemetry.history.backlog.add_edit(old.get(name), new.get(*name), by));
-    Ok((revision, changed.len()))
+    log(&changed, &old.names, &new.names, by);
+    log_moves(&old.moves, &new.moves);
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for name in &changed {
+        locks.telemetry.history.backlog.add_edit(old.names.get(*name), new.names.get(*name), by);
+    }
+    let has_arrived = new.moves.arrivals.keys().any(|arrival| !old.moves.arrivals.contains_key(arrival));
+    let has_moved = has_arrived || new.moves.departures.iter().any(|departure| !departure.also_in.is_empty());
+    Ok(Written { revision: next_revision, changed: changed.len(), has_moved })
 }
 
-fn log(changed: &BTreeSet<&String>, old: &SettingsTable, new: &Names, by: &str) {
+fn log_moves(old: &Moves, new: &Moves) {
+    let begun = new.arrivals.keys().filter(|arrival| !old.arrivals.contains_key(arrival));
+    for Arrival { former_pool, member, pool } in begun.take(SETTINGS_LOGGED_MAX) {
+        tracing::info!(
+            LOCK = pool.as_str(),
+            "{pool} does not grant {member:?} while a job may have it from {former_pool}"
+        );
+    }
+    let ended = old.arrivals.keys().filter(|arrival| !new.arrivals.contains_key(arrival));
+    for Arrival { former_pool, member, pool } in ended.take(SETTINGS_LOGGED_MAX) {
+        tracing::info!(LOCK = pool.as_str(), "{member:?} of {pool} no longer waits for a job of {former_pool}");
+    }
+}
+
+fn log(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) {
     let none = NameSettings::default();
     for name in changed.iter().take(SETTINGS_LOGGED_MAX) {
-        let what = edit::describe(old.get(name).unwrap_or(&none), new.get(*name).unwrap_or(&none));
+        let what = edit::describe(old.get(*name).unwrap_or(&none), new.get(*name).unwrap_or(&none));
         // Only the counts of failures differ.
         if what.is_empty() {
             continue;

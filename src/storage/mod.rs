@@ -29,6 +29,7 @@ pub(crate) mod live_daemons;
 mod local;
 mod lock_directory;
 mod lock_file;
+mod members_in_use;
 pub(crate) mod mount;
 pub(crate) mod network;
 mod ofd_lock;

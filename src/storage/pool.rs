@@ -138,7 +138,7 @@ impl OpenFile {
 
     /// Which of these places other processes have. The kernel returns one lock that is in the
     /// way; both sides of it are then asked for.
-    fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
+    pub(super) fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
         let (mut held, mut unknown) = (Vec::new(), vec![within]);
         while let Some(span) = unknown.pop() {
             let Some(found) = self.ask(Mode::Exclusive, places(&span))? else { continue };

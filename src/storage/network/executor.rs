@@ -117,6 +117,30 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
+    /// Asks about the locks on the name's file, if there is one, and takes none. As in a peek, the
+    /// gate keeps the file from being deleted while it is open.
+    pub(in crate::storage) fn read_locks<T>(
+        mut self,
+        read: impl FnOnce(&OpenFile) -> Result<T, CallResult>,
+    ) -> Result<Option<T>, CallResult> {
+        // The server may have dropped the locks of this daemon's holders, who still work.
+        if self.network.is_in_doubt() {
+            return Err(CallResult::No);
+        }
+        match self.make(Call::Gate(Some(Mode::Shared)), None) {
+            CallResult::Yes => {}
+            answer => return Err(answer),
+        }
+        let found = match self.make(Call::OpenToRead, None) {
+            CallResult::Yes => read(self.file()).map(Some),
+            CallResult::Gone => Ok(None),
+            answer => Err(answer),
+        };
+        self.close();
+        self.make(Call::Gate(None), None);
+        found
+    }
+
     fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         match call {
             Call::Gate(mode) => {

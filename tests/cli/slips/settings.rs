@@ -113,6 +113,13 @@ fn members_in_two_pools() {
         typed("echo 'perf.members = [\"rig2\"]' | distrilock pool apply -")
             .given(RIG)
             .given("distrilock pause rig rig2 --reason broken")
+            .says("has moved to perf with its pause")
+            .then(is_paused("--pool perf"))
+            .then(typed("distrilock resume perf rig2"))
+            .then(typed("distrilock pool ls").never("paused")),
+        typed("distrilock pool set perf rig2")
+            .given(RIG)
+            .given("distrilock pause rig rig2 --reason broken")
             .says("does not apply in perf")
             .then(advice("distrilock pause"))
             .then(is_paused("--pool perf")),

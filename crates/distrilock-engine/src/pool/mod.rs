@@ -35,7 +35,7 @@ pub use matching::assign;
 pub(crate) use members::{MemberSet, Selection};
 pub use members::{Members, Placed, Service};
 use places::count;
-pub use places::{MEMBERS, PLACES, SLOTS, places_of};
+pub use places::{MEMBERS, PLACES, SLOTS, place_of, places_of};
 pub use plan::Plan;
 pub(crate) use plan::{Candidate, Supply};
 

@@ -27,7 +27,8 @@ pub fn places_of(taken: &Taken) -> Spans {
 
 /// The place of a member: FNV-1a of its name, folded to 29 bits. All daemons have to agree on it,
 /// so it can never change. Two names with the same place exclude each other, which is safe.
-pub(crate) fn place_of(name: &str) -> u32 {
+#[must_use]
+pub fn place_of(name: &str) -> u32 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
     let folded = (hash ^ hash >> 29 ^ hash >> 58) % u64::from(MEMBERS.end - MEMBERS.start);

@@ -1,19 +1,18 @@
 //! Checks of the members, labels and hosts that a change adds. Each pool hands out its members by
-//! itself, so a device that two pools know can have two jobs at once.
+//! itself, so a device that two pools list can have two jobs at once. The daemon makes a move safe
+//! (decision 52); these checks say early what it will do, and what a daemon up to 0.5 does not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::advice::{argument, has_member, warn};
 use super::change::SettingsError;
 use super::target::Target;
+use crate::base::moved_member::{former_pool, is_local, is_one_device};
 use crate::cli::lock::{lists, pool_environment};
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
-use distrilock_client::{Client, NameSettings, shell};
-
-/// How devices are called that each host numbers for itself, before the number and in lower case.
-const LOCAL_DEVICES: [&str; 9] = ["", "gpu", "cuda", "nvidia", "card", "cpu", "slot", "ttyusb", "ttyacm"];
+use distrilock_client::{Client, NameSettings, Pause, shell};
 
 type ByName<'a> = BTreeMap<&'a str, &'a NameSettings>;
 
@@ -63,9 +62,26 @@ impl<'a> Additions<'a> {
     /// Prints all warnings. It asks for the holders again, since one may have come meanwhile.
     pub(super) async fn warn(&self, client: &Client) {
         let (moves, unknown) = self.moves_in_use(client).await;
+        // Without an answer, the warnings assume a daemon that does nothing for a moved member.
+        let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
+        let paused: ByName<'_> = paused.iter().map(|it| (&*it.name, it)).collect();
+        let pauses_in = |pool: &NameSettings, member: &str| match paused.get(&*pool.name) {
+            Some(now) => now.pauses_of(Some(member)),
+            None => &[],
+        };
         for Move { member, from, to } in moves {
-            let (from, to) = (shown(&from), shown(&to.name));
-            warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
+            if !pauses_in(to, &member).iter().any(|pause| former_pool(pause) == Some(&from)) {
+                let (from, to) = (shown(&from), shown(&to.name));
+                warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
+            }
+        }
+        for (member, pools) in &self.added {
+            for to in pools {
+                let before = self.before.get(&*to.name).map(|it| it.pauses_of(Some(member))).unwrap_or_default();
+                for pause in pauses_in(to, member).iter().filter(|pause| !before.contains(pause)) {
+                    warn_of_new_pause(to, member, pause);
+                }
+            }
         }
         // It may have left its old pool by an earlier change.
         if let Some((why, member)) = unknown.zip(self.added.keys().next()) {
@@ -74,7 +90,9 @@ impl<'a> Additions<'a> {
         }
         for (from, member, to) in self.namesakes(&self.before) {
             let (old, new) = (shown(&from.name), shown(&to.name));
-            if let Some(pause) = from.member_pause(member) {
+            let mut left_behind = from.pauses_of(Some(member)).iter().chain(from.pauses_of(None));
+            if let Some(pause) = left_behind.find(|it| former_pool(it).is_none() && !pauses_in(to, member).contains(it))
+            {
                 let command = Target::new(&to.name, Some(member)).command("pause", Some(&pause.reason));
                 warn(&format!("the pause of {member} in {old} does not apply in {new}; to pause it there: {command}"));
             }
@@ -109,8 +127,11 @@ impl<'a> Additions<'a> {
     fn namesakes(&self, pools: &ByName<'a>) -> impl Iterator<Item = (&'a NameSettings, &'a str, &'a NameSettings)> {
         let members = pools.values().flat_map(|&pool| pool.members.iter().map(move |it| (pool, &*it.name)));
         members.filter_map(|(pool, member)| {
-            let to =
-                self.added.get(member)?.iter().find(|to| to.name != pool.name && is_one_device(member, pool, to))?;
+            let to = self
+                .added
+                .get(member)?
+                .iter()
+                .find(|to| to.name != pool.name && is_one_device(member, &pool.hosts, &to.hosts))?;
             Some((pool, member, *to))
         })
     }
@@ -137,6 +158,18 @@ impl<'a> Additions<'a> {
     }
 }
 
+/// Says that a member has arrived in a pool with a pause.
+fn warn_of_new_pause(pool: &NameSettings, member: &str, pause: &Pause) {
+    let to = shown(&pool.name);
+    match former_pool(pause) {
+        Some(from) => warn(&format!("{to} grants {member} only once no job can have it from {}", shown(from))),
+        None => {
+            let command = Target::new(&pool.name, Some(member)).command("resume", Some(&pause.reason));
+            warn(&format!("{member} has moved to {to} with its pause, and stays {pause}; to end that: {command}"));
+        }
+    }
+}
+
 fn is_listed(pools: &ByName<'_>, pool: &str, member: &str) -> bool {
     pools.get(pool).is_some_and(|pool| has_member(pool, member))
 }
@@ -150,21 +183,6 @@ pub(super) fn stem(name: &str) -> &str {
 fn looks_like_several(member: &str) -> bool {
     let is_series = member.contains(' ') && member.split_whitespace().all(|word| stem(word) == stem(member));
     is_series || member.contains(['*', '?', '{', ';', '$']) || member.ends_with(']')
-}
-
-/// Whether each host may have its own device of this name, such as `0` or `gpu1`.
-fn is_local(member: &str) -> bool {
-    let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', ':']);
-    let is_of_host = ["/dev/", "localhost:", "127.0.0.1:"].iter().any(|start| member.starts_with(start));
-    (is_of_host && !member.contains("/by-id/")) || LOCAL_DEVICES.iter().any(|known| known.eq_ignore_ascii_case(kind))
-}
-
-/// Whether a member's name probably means the same device in two pools.
-fn is_one_device(member: &str, one: &NameSettings, other: &NameSettings) -> bool {
-    if one.hosts.is_empty() || other.hosts.is_empty() {
-        return !is_local(member);
-    }
-    one.hosts.iter().any(|host| other.hosts.iter().any(|it| it.eq_ignore_ascii_case(host)))
 }
 
 /// A job's environment has the keys of labels in capitals and with `_` for punctuation.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::advice::{has_member, is_typo, warn};
 use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
+use crate::base::moved_member::former_pool;
 use crate::base::name_pattern::matches;
 use crate::cli::error::CommandError;
 use crate::cli::options::pool::{PausedOptions, ResumeOptions, one_name};
@@ -94,7 +95,11 @@ async fn send(
 
 /// A line for each pause that has ended. Escaped.
 fn outcome(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -> String {
-    let ends = |pause: &Pause| reason.is_none_or(|reason| reason == pause.reason);
+    // The pause of a move ends only by its reason.
+    let ends = |pause: &Pause| match reason {
+        Some(reason) => reason == pause.reason,
+        None => former_pool(pause).is_none(),
+    };
     let mut lines = Vec::new();
     for target in targets {
         let pauses = target.pauses(all);
@@ -121,7 +126,11 @@ async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameS
         let mut pause = pause.clone();
         pause.pattern = (owner.name != target.name).then(|| owner.name.to_owned());
         let (who, command) = (Target::new(target.name, owner.member), command(owner, &pause, left));
-        message(&escaped(&format!("{who} is still {}; to end that: {command}", describe(&pause))));
+        let advice = match former_pool(&pause) {
+            Some(_) => "that ends with the job; if that has another device of this name",
+            None => "to end that",
+        };
+        message(&escaped(&format!("{who} is still {}; {advice}: {command}", describe(&pause))));
         is_paused = true;
     }
     // Access rules may hide patterns from the list.
@@ -135,7 +144,8 @@ async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameS
 
 /// The command line that ends one pause and no other.
 fn command(owner: Target<'_>, pause: &Pause, all: &[NameSettings]) -> String {
-    owner.command("resume", (owner.pauses(all).len() > 1).then_some(&pause.reason))
+    let needs_reason = owner.pauses(all).len() > 1 || former_pool(pause).is_some();
+    owner.command("resume", if needs_reason { Some(&pause.reason) } else { None })
 }
 
 /// Whether somebody who has named a target without pauses may have meant one that is paused.

@@ -1,0 +1,104 @@
+//! The pauses and reservations of a member go with it when it moves to another pool. A broken
+//! device is still broken there.
+
+use std::collections::BTreeSet;
+
+use super::edit::EndedByAuthor;
+use super::ended::EndedPauses;
+use super::moves::{Gains, gains, is_listed};
+use super::names::{Names, insert_pause};
+use crate::base::moved_member::{is_move, is_one_device};
+use crate::base::omit::is_omitted;
+use crate::limits::SETTINGS_LOGGED_MAX;
+use distrilock_protocol::v1::{NameSettings, Pause};
+
+/// One change of the settings, as far as it adds members to pools.
+struct Additions<'a> {
+    old: &'a Names,
+    new: &'a Names,
+    gains: Gains<'a>,
+}
+
+impl Additions<'_> {
+    /// The pools to which the member of a pause moves. It may have left its own in an earlier
+    /// change, since the pauses of a removed member stay.
+    fn destinations(&self, pool: &str, pause: &Pause) -> Vec<String> {
+        let Some(member) = &pause.member else { return Vec::new() };
+        let Some(gaining) = self.gains.get(member.as_str()) else { return Vec::new() };
+        // A pool that lists it needs the pause itself.
+        if is_listed(self.new, pool, member) {
+            return Vec::new();
+        }
+        let former_hosts = self.old.get(pool).map(|former| former.hosts.as_slice()).unwrap_or_default();
+        gaining.iter().filter(|to| is_move(member, former_hosts, &to.hosts)).map(|to| to.name.clone()).collect()
+    }
+
+    /// Says which pauses stay with a pool, and so do not apply to its member in another one.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for from in self.new.values().filter(|from| !from.pauses.is_empty()) {
+            let Some(before) = self.old.get(&from.name) else { continue };
+            for member in before.members.iter().map(|member| member.name.as_str()) {
+                let gaining = self.gains.get(member).into_iter().flatten();
+                for to in gaining.filter(|to| is_one_device(member, &before.hosts, &to.hosts)) {
+                    let keeps_own_pause = from.member(member).is_some() && from.member_pause(member).is_some();
+                    if (keeps_own_pause || from.pause().is_some()) && warnings.len() < SETTINGS_LOGGED_MAX {
+                        warnings
+                            .push(format!("{member:?} is paused in {}, but not for that in {}", from.name, to.name));
+                    }
+                }
+            }
+        }
+        warnings
+    }
+}
+
+/// Moves the pauses of the members that `new` has in other pools than `old`. Returns warnings of
+/// those that stay behind.
+pub(super) fn carry(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_author: &EndedByAuthor) -> Vec<String> {
+    let additions = Additions { old, new, gains: gains(old, new) };
+    if additions.gains.is_empty() || is_omitted("moved-pause") {
+        return Vec::new();
+    }
+    let warnings = additions.warnings();
+
+    // They may have ended only by a clock that is wrong.
+    for (pool, pause) in std::mem::take(&mut ended.0) {
+        let destinations = additions.destinations(&pool, &pause);
+        if destinations.is_empty() {
+            ended.0.push((pool, pause));
+        } else {
+            ended.0.extend(destinations.into_iter().map(|to| (to, pause.clone())));
+        }
+    }
+
+    let mut leaving = BTreeSet::new();
+    let mut arriving = Vec::new();
+    for from in additions.new.values() {
+        for pause in &from.pauses {
+            for to in additions.destinations(&from.name, pause) {
+                leaving.insert((from.name.clone(), pause.member.clone()));
+                arriving.push((to, pause.clone()));
+            }
+        }
+    }
+    for from in new.values_mut() {
+        from.pauses.retain(|pause| !leaving.contains(&(from.name.clone(), pause.member.clone())));
+    }
+    for (to, pause) in arriving {
+        // The same change may have resumed the member in its new pool.
+        if let Some(settings) = new.get_mut(&to)
+            && !by_author.ends(&to, &pause)
+        {
+            add(settings, pause);
+        }
+    }
+    new.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
+    warnings
+}
+
+fn add(settings: &mut NameSettings, pause: Pause) {
+    if !settings.pauses_of(pause.member.as_deref()).contains(&pause) {
+        insert_pause(&mut settings.pauses, pause);
+    }
+}

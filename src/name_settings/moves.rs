@@ -1,0 +1,246 @@
+//! [`Moves`]: keeps a member that moves to another pool from having two jobs (decision 52).
+//!
+//! Each pool locks its members in a file of its own, so the new pool cannot see the old job. The
+//! member therefore arrives with a pause, which ends when a daemon has found it free in its former
+//! pool. While the settings are edited, these pauses are kept apart here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::departures::{Departure, Finding};
+use super::edit::EndedByAuthor;
+use super::names::{Names, sort_pauses};
+use crate::base::moved_member::{self, is_move, is_one_device};
+use crate::base::omit::is_omitted;
+use distrilock_protocol::v1::{NameSettings, Pause};
+
+/// A member of a pool that waits for its job in another one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Arrival {
+    pub(super) former_pool: String,
+    pub(super) member: String,
+    pub(super) pool: String,
+}
+
+/// The pools that have gained a member in one change, by the member's name.
+pub(super) type Gains<'a> = BTreeMap<&'a str, Vec<&'a NameSettings>>;
+
+/// The members that have left their pools, and those that are paused in other pools for that.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Moves {
+    pub(super) departures: Vec<Departure>,
+    /// Each with the time at which its pause began, in milliseconds since 1970.
+    pub(super) arrivals: BTreeMap<Arrival, u64>,
+}
+
+impl Moves {
+    /// What the settings of a revision say of moves.
+    pub(super) fn of(names: &Names, departures: Vec<Departure>, revision: u64) -> Self {
+        let mut arrivals = BTreeMap::new();
+        for settings in names.values() {
+            for pause in &settings.pauses {
+                if let Some(arrival) = Arrival::of(&settings.name, pause) {
+                    arrivals.insert(arrival, pause.since_unix_ms);
+                }
+            }
+        }
+        let mut moves = Self { departures, arrivals };
+        moves.recover_departures(revision);
+        moves
+    }
+
+    /// The same, and takes the pauses of moves out of the settings.
+    pub(super) fn take_from(names: &mut Names, departures: Vec<Departure>, revision: u64) -> Self {
+        let moves = Self::of(names, departures, revision);
+        for settings in names.values_mut() {
+            settings.pauses.retain(|pause| moved_member::former_pool(pause).is_none());
+        }
+        moves
+    }
+
+    /// Puts those pauses back.
+    pub(super) fn put_into(&self, names: &mut Names) {
+        let mut paused = BTreeSet::new();
+        for (arrival, since_ms) in &self.arrivals {
+            if let Some(settings) = names.get_mut(&arrival.pool) {
+                settings.pauses.push(arrival.pause(*since_ms));
+                paused.insert(&arrival.pool);
+            }
+        }
+        for settings in names.values_mut().filter(|settings| paused.contains(&settings.name)) {
+            sort_pauses(&mut settings.pauses);
+        }
+    }
+
+    /// The departures on which it depends whether another pool may grant a member.
+    pub(super) fn awaited(&self) -> Vec<&Departure> {
+        let waiting: BTreeSet<(&String, &String)> =
+            self.arrivals.keys().map(|arrival| (&arrival.former_pool, &arrival.member)).collect();
+        let is_awaited = |departure: &&Departure| {
+            let has_arrived = |member| waiting.contains(&(&departure.pool, member));
+            !departure.also_in.is_empty() || departure.members.iter().any(has_arrived)
+        };
+        self.departures.iter().filter(is_awaited).collect()
+    }
+
+    /// Whether another pool would grant the same members under both.
+    pub(super) fn has_same_effect(&self, other: &Self) -> bool {
+        let unchecked = |moves: &Self| moves.departures.iter().map(|it| it.also_in.len()).sum::<usize>();
+        self.arrivals == other.arrivals && unchecked(self) == unchecked(other)
+    }
+
+    /// Ends the pauses of members that were found free, and pauses those in use where other pools
+    /// have listed them all along.
+    pub(super) fn apply_findings(&mut self, findings: &[Finding], now_unix_ms: u64) {
+        let findings: BTreeMap<_, _> = findings.iter().map(|it| ((it.pool.as_str(), it.revision), it)).collect();
+        for departure in &mut self.departures {
+            // With another revision, the member has been back in the pool since the finding.
+            let Some(finding) = findings.get(&(departure.pool.as_str(), departure.revision)) else { continue };
+            departure.members.retain(|member| finding.in_use.contains(member));
+            for (member, pools) in std::mem::take(&mut departure.also_in) {
+                for pool in pools {
+                    let arrival = Arrival { former_pool: departure.pool.clone(), member: member.clone(), pool };
+                    self.arrivals.entry(arrival).or_insert(now_unix_ms);
+                }
+            }
+        }
+        self.drop_settled();
+    }
+
+    /// Records the members that leave their pools in the change to `revision`, and pauses those
+    /// that arrive in others.
+    pub(super) fn follow(&mut self, old: &Names, new: &Names, revision: u64, now_unix_ms: u64) {
+        if is_omitted("moved-member") {
+            return;
+        }
+        // A pool that has its member back keeps a second job out by its own file.
+        for departure in &mut self.departures {
+            departure.members.retain(|member| !is_listed(new, &departure.pool, member));
+            departure.also_in.retain(|member, _| departure.members.contains(member));
+        }
+        self.add_departures(old, new, revision);
+
+        let gains = gains(old, new);
+        for departure in &self.departures {
+            for member in &departure.members {
+                let gaining = gains.get(member.as_str()).into_iter().flatten();
+                for pool in gaining.filter(|pool| is_move(member, &departure.hosts, &pool.hosts)) {
+                    let former_pool = departure.pool.clone();
+                    let arrival = Arrival { former_pool, member: member.clone(), pool: pool.name.clone() };
+                    self.arrivals.insert(arrival, now_unix_ms);
+                }
+            }
+        }
+        self.arrivals.retain(|arrival, _| is_listed(new, &arrival.pool, &arrival.member));
+        self.drop_settled();
+    }
+
+    /// Ends the pauses that an administrator has lifted by their exact reason. A plain `resume`
+    /// means the pause of a broken device, and must not let a second job in.
+    pub(super) fn lift(&mut self, ended: &EndedByAuthor) {
+        self.arrivals.retain(|arrival, since_ms| !ended.lifts(&arrival.pool, &arrival.pause(*since_ms)));
+    }
+
+    fn add_departures(&mut self, old: &Names, new: &Names, revision: u64) {
+        let mut departures = Vec::new();
+        // The indexes in `departures`, by member.
+        let mut left = BTreeMap::<&str, Vec<usize>>::new();
+        for pool in old.values() {
+            let mut members = BTreeSet::new();
+            for member in pool.members.iter().filter(|member| !is_listed(new, &pool.name, &member.name)) {
+                members.insert(member.name.clone());
+                left.entry(&member.name).or_default().push(departures.len());
+            }
+            if !members.is_empty() {
+                let hosts = pool.hosts.clone();
+                departures.push(Departure {
+                    pool: pool.name.clone(),
+                    revision,
+                    hosts,
+                    members,
+                    also_in: BTreeMap::new(),
+                });
+            }
+        }
+        if departures.is_empty() {
+            return;
+        }
+        // Somebody may have added the member to its new pool first.
+        for pool in new.values() {
+            for member in &pool.members {
+                for index in left.get(member.name.as_str()).into_iter().flatten() {
+                    let departure = &mut departures[*index];
+                    let was_listed = is_listed(old, &pool.name, &member.name);
+                    if was_listed && is_one_device(&member.name, &departure.hosts, &pool.hosts) {
+                        departure.also_in.entry(member.name.clone()).or_default().push(pool.name.clone());
+                    }
+                }
+            }
+        }
+        self.departures.append(&mut departures);
+    }
+
+    /// Daemons of earlier releases keep the pauses when they write, but drop the departures.
+    fn recover_departures(&mut self, revision: u64) {
+        let departed = departed(&self.departures);
+        let mut lost = BTreeMap::<String, BTreeSet<String>>::new();
+        for Arrival { former_pool, member, .. } in self.arrivals.keys() {
+            if !departed.contains(&(former_pool, member)) {
+                lost.entry(former_pool.clone()).or_default().insert(member.clone());
+            }
+        }
+        for (pool, members) in lost {
+            match self.departures.iter_mut().find(|it| it.pool == pool && it.revision == revision) {
+                Some(departure) => departure.members.extend(members),
+                None => {
+                    self.departures.push(Departure {
+                        pool,
+                        revision,
+                        hosts: Vec::new(),
+                        members,
+                        also_in: BTreeMap::new(),
+                    });
+                }
+            }
+        }
+    }
+
+    fn drop_settled(&mut self) {
+        self.departures.retain(|departure| !departure.members.is_empty());
+        let departed = departed(&self.departures);
+        self.arrivals.retain(|arrival, _| departed.contains(&(&arrival.former_pool, &arrival.member)));
+    }
+}
+
+impl Arrival {
+    fn of(pool: &str, pause: &Pause) -> Option<Self> {
+        let former_pool = moved_member::former_pool(pause)?.to_owned();
+        Some(Self { former_pool, member: pause.member.clone()?, pool: pool.to_owned() })
+    }
+
+    fn pause(&self, since_unix_ms: u64) -> Pause {
+        moved_member::pause(&self.member, &self.former_pool, since_unix_ms)
+    }
+}
+
+/// The members that a change adds to pools.
+pub(super) fn gains<'a>(old: &Names, new: &'a Names) -> Gains<'a> {
+    let mut gains = Gains::new();
+    for pool in new.values() {
+        let before = old.get(&pool.name);
+        for member in &pool.members {
+            if before.and_then(|before| before.member(&member.name)).is_none() {
+                gains.entry(&member.name).or_default().push(pool);
+            }
+        }
+    }
+    gains
+}
+
+pub(super) fn is_listed(names: &Names, pool: &str, member: &str) -> bool {
+    names.get(pool).is_some_and(|pool| pool.member(member).is_some())
+}
+
+/// Each pool with each member that has left it.
+fn departed(departures: &[Departure]) -> BTreeSet<(&String, &String)> {
+    departures.iter().flat_map(|it| it.members.iter().map(move |member| (&it.pool, member))).collect()
+}

@@ -1,0 +1,188 @@
+//! Members that move from one pool to another, while jobs have them or pauses keep jobs off them.
+
+use distrilock_testing::queue::enqueue;
+use distrilock_testing::{Daemon, Setup, V1, eventually};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml");
+
+fn setup() -> Setup {
+    Daemon::setup().flag("--access", RULES)
+}
+
+fn add(pool: &str, member: &str) -> Value {
+    json!({"do": "set", "name": pool, "members": [{"name": member}]})
+}
+
+fn remove(pool: &str, member: &str) -> Value {
+    json!({"do": "remove", "name": pool, "members": [member]})
+}
+
+fn configure(daemon: &Daemon, changes: &[Value]) {
+    V1::connect(&daemon.tcp()).configure(&json!(changes));
+}
+
+fn want(pool: &str, member: &str) -> Value {
+    json!({"op": "acquire", "lock": pool, "mode": "pool", "where": {"@member": member}})
+}
+
+#[track_caller]
+fn take(daemon: &Daemon, pool: &str, member: &str) -> V1 {
+    let mut session = V1::connect(&daemon.tcp());
+    let reply = session.request(want(pool, member));
+    assert_eq!(reply["members"][0]["name"], member, "{reply}");
+    session
+}
+
+#[track_caller]
+fn assert_busy(daemon: &Daemon, pool: &str, member: &str, cause: &str) {
+    let reply = V1::connect(&daemon.tcp()).request(want(pool, member));
+    assert!(reply["error"] == "busy" && reply["message"].as_str().is_some_and(|it| it.contains(cause)), "{reply}");
+}
+
+/// Each way to move a member that a job has: the new pool grants it when that job has ended.
+#[test]
+fn the_new_pool_waits_for_the_job() {
+    let moves = [
+        vec![vec![remove("staging", "env1"), add("perf", "env1")]],
+        vec![vec![remove("staging", "env1")], vec![add("perf", "env1")]],
+        vec![vec![add("perf", "env1")], vec![remove("staging", "env1")]],
+        vec![vec![json!({"do": "remove", "name": "staging"})], vec![add("perf", "env1")]],
+        vec![vec![json!({"do": "clear"}), add("perf", "env1")]],
+        vec![vec![remove("staging", "env1"), add("qa", "env1")], vec![remove("qa", "env1"), add("perf", "env1")]],
+    ];
+    let check = |steps: Vec<Vec<Value>>| {
+        let daemon = setup().start();
+        configure(&daemon, &[add("staging", "env1"), add("staging", "env2")]);
+        let mut job = take(&daemon, "staging", "env1");
+        let _neighbour = take(&daemon, "staging", "env2");
+        steps.iter().for_each(|changes| configure(&daemon, changes));
+        configure(&daemon, &[json!({"do": "resume", "name": "perf", "member": "env1"})]);
+        assert_busy(&daemon, "perf", "env1", "moved");
+        let mut waiter = enqueue(V1::connect(&daemon.tcp()), "perf", want("perf", "env1"));
+        job.release("staging");
+        assert_eq!(waiter.receive()["members"][0]["name"], "env1");
+    };
+    std::thread::scope(|scope| {
+        for steps in moves {
+            scope.spawn(move || check(steps));
+        }
+    });
+}
+
+/// The job has just got the member at another daemon. The daemon that moves it ends afterwards.
+#[test]
+fn the_job_may_be_at_any_daemon() {
+    let at_job = setup().start();
+    let mut mover = setup().directory(at_job.directory()).start();
+    configure(&at_job, &[add("staging", "env1")]);
+    let mut job = take(&at_job, "staging", "env1");
+    configure(&mover, &[remove("staging", "env1"), add("perf", "env1")]);
+    assert_busy(&mover, "perf", "env1", "from staging");
+    mover.terminate();
+    assert_busy(&at_job, "perf", "env1", "from staging");
+    let mut waiter = enqueue(V1::connect(&at_job.tcp()), "perf", want("perf", "env1"));
+    job.release("staging");
+    assert_eq!(waiter.receive()["members"][0]["name"], "env1");
+}
+
+/// A free member can be had at every daemon as soon as its move is confirmed. If it moves back
+/// while a job has it, its first pool waits.
+#[test]
+fn a_free_member_moves_at_once() {
+    let one = setup().start();
+    let other = setup().directory(one.directory()).start();
+    configure(&one, &[add("staging", "env1")]);
+    configure(&one, &[remove("staging", "env1"), add("perf", "env1")]);
+    let _job = take(&other, "perf", "env1");
+    configure(&one, &[remove("perf", "env1"), add("staging", "env1")]);
+    assert_busy(&other, "staging", "env1", "from perf");
+}
+
+/// The daemon of the job is killed, and its keeper still keeps the member.
+#[test]
+fn a_lock_delay_counts_as_use() {
+    let other = setup().start();
+    let mut daemon = setup().directory(other.directory()).start();
+    configure(&daemon, &[add("staging", "env1")]);
+    let mut job = V1::connect(&daemon.tcp());
+    let address = job.stream().local_addr().unwrap().to_string();
+    let timing = json!({"op": "timing", "silence_ms": 20_000, "stop_ms": 20_000, "address": address});
+    assert_eq!(job.request(timing)["ok"], true);
+    assert_eq!(job.request(want("staging", "env1"))["ok"], true);
+    daemon.signal(Signal::SIGKILL);
+    daemon.wait();
+    job.closed();
+    configure(&other, &[remove("staging", "env1"), add("perf", "env1")]);
+    assert_busy(&other, "perf", "env1", "from staging");
+    let mut waiter = enqueue(V1::connect(&other.tcp()), "perf", want("perf", "env1"));
+    drop(job);
+    assert_eq!(waiter.receive()["members"][0]["name"], "env1");
+}
+
+/// A request for two pools has reserved the member in the first when it moves to the second. It
+/// must not wait for itself.
+#[test]
+fn a_reserved_member_is_given_back_for_its_move() {
+    let daemon = setup().start();
+    configure(&daemon, &[add("a", "env1"), add("a", "env2"), add("b", "env3")]);
+    let _job = take(&daemon, "b", "env3");
+    let mut waiter = V1::connect(&daemon.tcp());
+    let locks = json!([{"lock": "a", "mode": "pool"}, {"lock": "b", "mode": "pool"}]);
+    waiter.send(&json!({"op": "acquire", "locks": locks, "wait_ms": null}));
+    eventually("env1 is reserved", || {
+        let listed = V1::connect(&daemon.tcp()).request(json!({"op": "list", "all": true}));
+        listed["locks"][0]["pool"]["members_in_use"] == json!(["env1"])
+    });
+    configure(&daemon, &[remove("a", "env1"), add("b", "env1")]);
+    let granted = waiter.receive();
+    assert_eq!([0, 1].map(|part| granted["locks"][part]["members"][0]["name"].clone()), ["env2", "env1"]);
+}
+
+/// A pause and a reservation go with their members, in one step or two, and end there for good.
+#[test]
+fn pauses_move_with_their_member() {
+    let daemon = setup().start();
+    let pause = json!({"do": "pause", "name": "staging", "member": "env1", "reason": "broken"});
+    let reserve =
+        json!({"do": "reserve", "name": "staging", "member": "env2", "reason": "soak", "allow": ["token:ann"]});
+    configure(&daemon, &[add("staging", "env1"), add("staging", "env2"), pause, reserve]);
+    configure(&daemon, &[remove("staging", "env1"), add("perf", "env1"), remove("staging", "env2")]);
+    configure(&daemon, &[add("perf", "env2")]);
+    let pauses = V1::connect(&daemon.tcp()).request(json!({"op": "settings", "paused": true}))["names"].take();
+    assert_eq!(pauses.as_array().map(Vec::len), Some(1), "{pauses}");
+    assert_eq!(pauses[0]["pauses"][1]["allow"], json!(["token:ann"]), "{pauses}");
+    assert_busy(&daemon, "perf", "env1", "broken");
+    assert_busy(&daemon, "perf", "env2", "soak");
+    configure(&daemon, &[json!({"do": "resume", "name": "perf", "member": "env1"})]);
+    configure(&daemon, &[remove("perf", "env1"), add("staging", "env1")]);
+    take(&daemon, "staging", "env1");
+}
+
+/// Two pools that list one name each grant it, and device numbers never count as moved.
+#[test]
+fn namesakes_stay_independent() {
+    let daemon = setup().start();
+    configure(&daemon, &[add("eu", "primary"), add("gpu.a", "gpu0"), add("gpu.a", "gpu1")]);
+    let _jobs = [take(&daemon, "eu", "primary"), take(&daemon, "gpu.a", "gpu0")];
+    configure(&daemon, &[json!({"do": "pause", "name": "gpu.a", "member": "gpu1", "reason": "hot"})]);
+    configure(&daemon, &[add("us", "primary"), json!({"do": "remove", "name": "gpu.a"})]);
+    configure(&daemon, &[add("gpu.b", "gpu0"), add("gpu.b", "gpu1")]);
+    for (pool, member) in [("us", "primary"), ("gpu.b", "gpu0"), ("gpu.b", "gpu1")] {
+        take(&daemon, pool, member);
+    }
+}
+
+/// An administrator who knows that it is another device lifts the pause by its reason.
+#[test]
+fn the_pause_of_a_move_can_be_lifted_by_its_reason() {
+    let daemon = setup().start();
+    configure(&daemon, &[add("eu", "primary")]);
+    let _job = take(&daemon, "eu", "primary");
+    configure(&daemon, &[remove("eu", "primary"), add("us", "primary")]);
+    let reason = "moved while a job may still have it from eu";
+    assert_busy(&daemon, "us", "primary", reason);
+    configure(&daemon, &[json!({"do": "lift", "name": "us", "member": "primary", "reason": reason})]);
+    take(&daemon, "us", "primary");
+}
