@@ -17,7 +17,8 @@ fn hundred_seeds_pass(first: u64) {
     let others = ["grants", "fault HandOver", "fault KillWithKeeper", "lost by a revoke", "operator Pause"];
     let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
     let delays = ["slow jobs", "promised times that are used"];
-    for counted in [&refusals[..], &checks, &others, &pools, &delays].concat() {
+    let moves = ["a moved member", "checks of an idle move", "operator StepClock"];
+    for counted in [&refusals[..], &checks, &others, &pools, &delays, &moves].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }
 }

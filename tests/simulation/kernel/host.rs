@@ -26,6 +26,8 @@ pub struct Host {
     pub is_remote: bool,
     /// How long it has run when the simulation begins. Containers of one machine have the same.
     pub uptime_us: u64,
+    /// How far its wall clock is ahead.
+    pub clock_ahead_us: Cell<u64>,
     /// One file call in this many is slow, or none if it is 0.
     pub slow_one_in: Cell<u64>,
     /// One file call in this many fails, or none if it is 0.
@@ -66,9 +68,14 @@ pub fn uptime_us() -> u64 {
     current().uptime_us + thread::tick()
 }
 
-/// CLOCK_REALTIME, on which all hosts agree.
+/// The true time, with which files are stamped.
 pub fn unix_us() -> u64 {
     START_UNIX_US + thread::tick()
+}
+
+/// CLOCK_REALTIME of the running thread's host.
+pub fn wall_clock_us() -> u64 {
+    unix_us() + current().clock_ahead_us.get()
 }
 
 impl HostId {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::{Node, REPLY_US_MAX, is_calm_since};
+use crate::moves::BENCH;
 use crate::plan::{Action, Feature, plan, uses};
 use crate::request::{Request, set};
 use crate::settings::{self, Key};
@@ -132,7 +133,7 @@ impl Job {
         }
         if is_outermost && uses(Feature::SecondLock, 4) {
             self.lock_and_work(&request.names());
-        } else if !self.is_nested && uses(Feature::Nest, 4) {
+        } else if !self.is_nested && request.names() != [BENCH] && uses(Feature::Nest, 4) {
             self.run_inner_job();
         }
     }

@@ -7,6 +7,7 @@ mod cluster;
 mod faults;
 mod job;
 mod members;
+mod moves;
 mod operator;
 mod plan;
 mod policy;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use kernel::host::USERS;
+use kernel::host::{START_UNIX_US, USERS};
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND, now_us, sleep};
 use serde_json::{Value, json};
@@ -10,10 +10,14 @@ use serde_json::{Value, json};
 use crate::client::Client;
 use crate::cluster::{self, Node, is_calm_since};
 use crate::members::{self, MEMBERS};
+use crate::moves::{self, BENCH};
 use crate::plan::{Action, KICK_AFTER_US, plan};
 use crate::request::set;
 use crate::settings::{self, Key, reservations};
 use crate::trace;
+
+/// No seed lasts so long.
+const HOUR_US: u64 = 3600 * SECOND;
 
 /// Does one thing after a while.
 pub(crate) fn act() {
@@ -22,6 +26,10 @@ pub(crate) fn act() {
     trace::count(&format!("operator {action:?}"));
     match action {
         Action::Resize => _ = apply(Key::Size, within(1..5)),
+        // A member that `rigs` got back while `bench` has it could rightly have two jobs.
+        Action::MoveMember | Action::SwapMember if moves::are_planned() => moves::there_and_back(),
+        Action::MoveMember => {}
+        Action::StepClock => step_clock(name),
         // A pool keeps at least one member.
         Action::SwapMember => for_a_while(Key::HasMember(pick(&MEMBERS[2..]).0), 0),
         Action::PauseMember => for_a_while(Key::MemberPaused(pick(&MEMBERS[..2]).0), 1),
@@ -67,6 +75,37 @@ fn for_a_while(key: Key, value: u64) {
     apply(key, 1 - value);
 }
 
+/// While a name is paused, one host's clock is past the end of every pause for a while. Its daemon
+/// may write the settings meanwhile.
+fn step_clock(name: &'static str) {
+    /// Within this time a daemon looks at its clock again.
+    const POLL_US: u64 = 3 * SECOND;
+    let node = Node::any();
+    if node.0.get().clock_ahead_us.get() > 0 || settings::may_be(Key::ClockAhead(node), 1, now_us()) {
+        return;
+    }
+    let lasts_us = within(0..4 * SECOND);
+    let pause = pick(&[Key::Paused(name), Key::Reserved(name, "alice"), Key::MemberPaused(MEMBERS[0].0)]);
+    settings::record(Key::ClockAhead(node), 1);
+    apply(pause, 1);
+    trace::event(node.name(), "FAULT", "its clock is ahead");
+    node.disturb(lasts_us + POLL_US);
+    node.0.get().clock_ahead_us.set(3 * HOUR_US);
+    let mut client = Client::connect("operator", node);
+    if one_in(2) {
+        // The clock is corrected in time, however long the reply takes.
+        let change = json!({"do": "set", "name": "unused", "size": within(1..1000)});
+        client.send(json!({"op": "configure", "changes": [change]}));
+    }
+    sleep(lasts_us);
+    node.0.get().clock_ahead_us.set(0);
+    trace::event(node.name(), "FAULT", "its clock is right again");
+    sleep(POLL_US);
+    settings::record(Key::ClockAhead(node), 0);
+    sleep(within(0..6 * SECOND));
+    apply(pause, 0);
+}
+
 /// Makes `rigs` a large pool, if the seed wants that.
 pub(crate) fn add_spares() {
     let spares: Vec<Value> = members::spares().map(|name| members::to_json(&name)).collect();
@@ -83,6 +122,7 @@ pub(crate) fn reset() {
         // A report that is under way may still pause a member.
         sleep(SECOND);
     }
+    moves::reset();
     let names = || plan().names.iter().copied();
     let members = MEMBERS.into_iter().flat_map(|(name, _)| [(Key::HasMember(name), 1), (Key::MemberPaused(name), 0)]);
     let off = names().chain(["*"]).map(Key::Paused).chain(names().map(Key::Restricted));
@@ -105,11 +145,12 @@ pub(crate) fn apply(key: Key, value: u64) -> bool {
         set(&mut change, "reason", is_on.then_some("a test"));
         change
     };
-    let change = match key {
+    let mut change = match key {
         Key::Size => json!({"do": "set", "name": "seats", "size": value}),
         Key::FixedOrder => json!({"do": "policy", "name": "rigs", "fixed_order": is_on}),
         Key::PauseAfter => json!({"do": "policy", "name": "rigs", "pause_after": value}),
         Key::Reserved(name, user) => reservation(name, user, is_on),
+        Key::OnBench(_) | Key::Moving(_) | Key::ClockAhead(_) => unreachable!("{key:?} follows from other changes"),
         Key::HasMember(name) if is_on => json!({"do": "set", "name": "rigs", "members": [members::to_json(name)]}),
         Key::HasMember(name) => json!({"do": "remove", "name": "rigs", "members": [name]}),
         Key::MemberPaused(name) | Key::Failed(name) => pause("rigs", Some(name)),
@@ -130,7 +171,17 @@ pub(crate) fn apply(key: Key, value: u64) -> bool {
         }
         _ => vec![key],
     };
-    settings::change(&keys, value, || configure(&change))
+    if change["do"] == "pause" || change["do"] == "reserve" {
+        let ends = plan().actions.contains(&Action::StepClock);
+        set(&mut change, "until_unix_ms", if ends { Some((START_UNIX_US + HOUR_US) / 1000) } else { None });
+    }
+    let mut changes = vec![change.clone()];
+    // The member may have taken its pause along.
+    if change["do"] == "resume" && change["member"].is_string() && moves::are_planned() {
+        change["name"] = BENCH.into();
+        changes.push(change);
+    }
+    settings::change(&keys, value, || configure_all(&changes))
 }
 
 fn reservation(name: &str, user: &str, is_on: bool) -> Value {
@@ -144,10 +195,14 @@ fn reservation(name: &str, user: &str, is_on: bool) -> Value {
 }
 
 fn configure(change: &Value) -> Option<u64> {
-    submit(Node::any(), json!({"op": "configure", "changes": [change]}))
+    configure_all(std::slice::from_ref(change))
 }
 
-fn call(node: Node, request: Value) -> Option<Value> {
+pub(crate) fn configure_all(changes: &[Value]) -> Option<u64> {
+    submit(Node::any(), json!({"op": "configure", "changes": changes}))
+}
+
+pub(crate) fn call(node: Node, request: Value) -> Option<Value> {
     Client::connect("operator", node).call(request)
 }
 

@@ -38,7 +38,8 @@ choices! {
 
 choices! {
     /// What the operator may do.
-    Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read, Policy, Reserve, ReserveMember, KickMember
+    Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read, Policy, Reserve, ReserveMember, KickMember,
+    MoveMember, StepClock
 }
 
 choices! {

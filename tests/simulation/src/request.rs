@@ -5,6 +5,7 @@ use kernel::thread::{SECOND, now_us};
 use serde_json::{Value, json};
 
 use crate::members::{self, Kind};
+use crate::moves::{self, BENCH};
 use crate::plan::{Feature, plan, uses};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ pub(crate) struct Request {
 impl Part {
     /// One slot or member of a pool, or else the whole lock.
     pub(crate) fn plain(name: &'static str) -> Self {
-        let mode = if matches!(name, "seats" | "rigs") { Mode::Pool } else { Mode::Exclusive };
+        let mode = if matches!(name, "seats" | "rigs" | BENCH) { Mode::Pool } else { Mode::Exclusive };
         Self { name, mode, take: 1, kinds: Vec::new(), is_resource: false }
     }
 
@@ -83,6 +84,14 @@ impl Request {
 
     /// A request for names other than these, if there are any.
     pub(crate) fn random(held: &[&str]) -> Option<Self> {
+        // A job that has a moved member waits for nothing else, and one that wants such a member
+        // gives up in time: no daemon finds a deadlock through a pause.
+        if held.contains(&BENCH) {
+            return None;
+        }
+        if moves::are_planned() && one_in(3) {
+            return Some(Self::of(Part::plain(BENCH), pick(&[0, 2000, 5000])));
+        }
         let names: Vec<_> = plan().names.iter().copied().filter(|name| !held.contains(name)).collect();
         let (main, is_several) = ((!names.is_empty()).then(|| pick(&names))?, uses(Feature::Several, 3));
         let names = names.into_iter().filter(|name| *name == main || is_several && !one_in(3));

@@ -7,7 +7,7 @@ use kernel::thread::{self, NEVER, SECOND, now_us, sleep};
 use kernel::{process, random};
 
 use crate::plan::{Action, plan};
-use crate::{account, cluster, faults, job, operator, policy, trace, witness};
+use crate::{account, cluster, faults, job, moves, operator, policy, trace, witness};
 
 /// Within this time, some request must end while others are left: a deadlock across daemons lasts
 /// 20 s at most, and a lock delay or a job's work less.
@@ -47,9 +47,11 @@ fn play() -> u8 {
     operator::reset();
     await_jobs(&clients);
     account::check_nothing_is_left();
+    moves::await_settled();
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();
     }
+    moves::check_idle();
     account::check_obstacles();
     0
 }

@@ -13,6 +13,10 @@ pub(crate) enum Key {
     /// Of the pool `seats`.
     Size,
     HasMember(&'static str),
+    /// Whether the pool `bench` has a member of `rigs`.
+    OnBench(&'static str),
+    /// Whether a member may be paused because it has moved.
+    Moving(&'static str),
     MemberPaused(&'static str),
     /// A name, or `*`.
     Paused(&'static str),
@@ -27,6 +31,8 @@ pub(crate) enum Key {
     /// Whether a name's hosts lack the first one.
     Restricted(&'static str),
     Drained(Node),
+    /// Whether a host's clock is past the end of every pause.
+    ClockAhead(Node),
 }
 
 struct Change {
@@ -50,6 +56,11 @@ pub(crate) fn change(keys: &[Key], value: u64, send: impl FnOnce() -> Option<u64
     true
 }
 
+/// Records a change that takes no time.
+pub(crate) fn record(key: Key, value: u64) {
+    change(&[key], value, || Some(now_us() + 1));
+}
+
 /// All reservations that a name or a member can have.
 pub(crate) fn reservations(name: &'static str) -> [Key; 3] {
     USERS.map(|user| Key::Reserved(name, user))
@@ -62,6 +73,24 @@ pub(crate) fn possible(key: Key, since_us: u64) -> Vec<u64> {
         let binding_sent_us = own().filter(|change| change.confirmed_us <= since_us).map(|change| change.sent_us).max();
         let possible = own().filter(|change| binding_sent_us.is_none_or(|sent_us| change.confirmed_us > sent_us));
         possible.map(|change| change.value).chain(binding_sent_us.is_none().then_some(0)).collect()
+    })
+}
+
+/// The values since then that were replaced before all daemons had confirmed them, so that a daemon
+/// may never have seen them.
+pub(crate) fn skipped(key: Key, since_us: u64) -> Vec<u64> {
+    CHANGES.with_borrow(|changes| {
+        let own: Vec<&Change> = changes.iter().filter(|change| change.key == key).collect();
+        let mut values = Vec::new();
+        for (index, change) in own.iter().enumerate() {
+            let overlaps = |other: &Change| other.sent_us < change.confirmed_us && other.confirmed_us > change.sent_us;
+            let is_raced =
+                |(at, other): (usize, &&Change)| at != index && overlaps(other) && other.confirmed_us > since_us;
+            if own.iter().enumerate().any(is_raced) {
+                values.push(change.value);
+            }
+        }
+        values
     })
 }
 

@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::cluster::{self, Node, REPLY_US_MAX, is_calm_since};
 use crate::faults::calls_may_have_failed_since;
 use crate::members::{self, MEMBERS};
+use crate::moves::BENCH;
 use crate::plan::plan;
 use crate::request::{Mode, Part, Request};
 use crate::settings::{self, Key, is_on, is_paused, may_be, reservations};
@@ -123,6 +124,7 @@ impl RecordId {
                     all.iter().filter(is_earlier).filter(|it| it.part.name == record.part.name).collect();
                 let decided_after_us = decided_after_us.max(record.asked_us);
                 record.check_settings(&earlier, decided_after_us);
+                record.check_moved_members(all);
                 for other in earlier {
                     record.check_overlap(other);
                     record.check_newness(other);
@@ -175,7 +177,8 @@ impl Record {
         let number = |value: &Value| value.as_u64().expect("slots are numbers");
         let ranges = list("ranges").flat_map(|range| number(&range[0])..number(&range[0]) + number(&range[1]));
         let members: Vec<Value> = list("members").collect();
-        let kinds = &self.part.kinds;
+        let any_member = [members::Kind { take: 1, ..members::Kind::default() }];
+        let kinds = if self.part.name == BENCH { &any_member[..] } else { &self.part.kinds };
         assert!(members::are_as_selected(kinds, &members), "selection: {self} wants {kinds:?}, and got {grant}");
         if kinds.len() > 1 {
             count("grants of several kinds");
@@ -219,12 +222,23 @@ impl Record {
         }
     }
 
-    fn check_settings(&self, earlier: &[&Self], decided_after_us: u64) {
+    /// No member works in two jobs, whichever pools they have it from.
+    fn check_moved_members(&self, all: &[Self]) {
+        if self.part.name == BENCH {
+            count("grants of a moved member");
+        }
+        let works = |other: &&Self| other.work_began_us != NEVER && other.work_ended_us == NEVER;
+        for other in all.iter().filter(works).filter(|other| other.part.name != self.part.name) {
+            for member in self.rigs() {
+                assert!(!other.rigs().any(|it| it == member), "moved: {self} works on {member} while {other} does");
+            }
+        }
+    }
+
+    fn check_pauses(&self, decided_after_us: u64) {
         let name = self.part.name;
         // A nested job may join the hold of the one around it.
         assert!(self.context.is_nested || !is_paused(name, decided_after_us), "pause: {self} was granted during one");
-        let is_unlisted = self.node == cluster::nodes()[0] && is_on(Key::Restricted(name), decided_after_us);
-        assert!(!is_unlisted, "hosts: {self} was granted on a host that is not listed");
         for reserved in self.rigs().chain((!self.context.is_nested).then_some(name)) {
             for key in self.reservations_of_others(reserved) {
                 assert!(!is_on(key, decided_after_us), "pause: {self} of {} has passed {key:?}", self.user);
@@ -235,14 +249,31 @@ impl Record {
         }
         for member in self.rigs() {
             assert!(!is_on(Key::MemberPaused(member), decided_after_us), "pause: {self} got the paused {member}");
-            assert!(may_be(Key::HasMember(member), 1, decided_after_us), "members: {self} got the removed {member}");
+        }
+    }
+
+    fn check_settings(&self, earlier: &[&Self], decided_after_us: u64) {
+        let name = self.part.name;
+        // Pauses end by each host's own clock.
+        if !may_be(Key::ClockAhead(self.node), 1, decided_after_us) {
+            self.check_pauses(decided_after_us);
+        }
+        let is_unlisted = self.node == cluster::nodes()[0] && is_on(Key::Restricted(name), decided_after_us);
+        assert!(!is_unlisted, "hosts: {self} was granted on a host that is not listed");
+        for member in self.rigs() {
+            let listed = if name == BENCH { Key::OnBench(member) } else { Key::HasMember(member) };
+            assert!(may_be(listed, 1, decided_after_us), "members: {self} got the removed {member}");
         }
         let size = match self.part.mode {
             Mode::Slots(size) => Some(size),
             Mode::Pool if name == "seats" => {
-                // A request for several names keeps what it has reserved under an earlier size.
-                let since_us = if self.request.parts.len() > 1 { self.asked_us } else { decided_after_us };
-                settings::possible(Key::Size, since_us).into_iter().max()
+                let mut sizes = settings::possible(Key::Size, decided_after_us);
+                // A daemon that never saw a larger size does not know that the pool has shrunk, and
+                // lets a request for several names keep what it has reserved (decision 41).
+                if self.request.parts.len() > 1 {
+                    sizes.extend(settings::skipped(Key::Size, self.asked_us));
+                }
+                sizes.into_iter().max()
             }
             _ => None,
         };
@@ -310,17 +341,21 @@ impl Record {
         match self.part.name {
             "seats" => may_be(Key::Size, self.part.take - 1, self.asked_us),
             "rigs" => MEMBERS.into_iter().any(|(name, _)| may_be(Key::HasMember(name), 0, self.asked_us)),
+            BENCH => MEMBERS.into_iter().all(|(name, _)| may_be(Key::OnBench(name), 0, self.asked_us)),
             _ => false,
         }
     }
 
     fn may_lack_units(&self) -> bool {
         let may_be_on = |key| may_be(key, 1, self.asked_us);
-        let is_out =
-            |name| may_be_on(Key::MemberPaused(name)) || may_be_on(Key::Failed(name)) || self.may_be_reserved(name);
+        let is_out = |name| {
+            [Key::MemberPaused(name), Key::Failed(name), Key::Moving(name)].into_iter().any(may_be_on)
+                || self.may_be_reserved(name)
+        };
         let can_use = |name| self.part.kinds.is_empty() || self.part.kinds.iter().any(|kind| kind.can_use(name));
         self.may_not_fit()
-            || self.part.name == "rigs" && MEMBERS.into_iter().any(|(name, _)| can_use(name) && is_out(name))
+            || matches!(self.part.name, "rigs" | BENCH)
+                && MEMBERS.into_iter().any(|(name, _)| can_use(name) && is_out(name))
     }
 
     fn may_hold_while_waiting(&self) -> bool {

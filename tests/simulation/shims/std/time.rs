@@ -81,7 +81,7 @@ impl SystemTime {
     pub const UNIX_EPOCH: Self = Self(Duration::ZERO);
 
     pub fn now() -> Self {
-        Self(Duration::from_micros(kernel::host::unix_us()))
+        Self(Duration::from_micros(kernel::host::wall_clock_us()))
     }
 
     pub fn elapsed(&self) -> Result<Duration, Duration> {
