@@ -113,6 +113,7 @@ fn members_in_two_pools() {
         typed("echo 'perf.members = [\"rig2\"]' | distrilock pool apply -")
             .given(RIG)
             .given("distrilock pause rig rig2 --reason broken")
+            .prints("rig2 of perf stays paused")
             .says("has moved to perf with its pause")
             .then(is_paused("--pool perf"))
             .then(typed("distrilock resume perf rig2"))

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::advice::warn;
 use super::change::{failure, failure_of_pools, is_unknown_change, report};
 use super::file::{self, FileError};
-use super::members::Additions;
+use super::members::{Additions, Stage};
 use super::table;
 use crate::cli::error::CommandError;
 use crate::cli::options::names::shown;
@@ -57,11 +57,12 @@ pub(super) async fn apply(
             }
             read => read.map_err(failure(client))?,
         };
-        let (said, additions) = (differences(&present, wanted), Additions::new(&present, wanted));
+        let additions = Additions::new(&present, wanted);
+        let said = differences(&present, wanted, &additions);
         if dry_run {
             print(&said)?;
             match additions.refuse_moves_in_use(client).await {
-                Ok(()) => additions.warn(client).await,
+                Ok(()) => additions.warn(client, Stage::DryRun).await,
                 Err(refusal) => warn(&format!("this would be refused now: {refusal}")),
             }
             return Ok(status::DONE);
@@ -73,7 +74,7 @@ pub(super) async fn apply(
             done => done,
         };
         let status = report(&done.map_err(failure_of_pools(client))?, reply, said)?;
-        additions.warn(client).await;
+        additions.warn(client, Stage::Done).await;
         return Ok(status);
     }
 }
@@ -88,7 +89,7 @@ fn paired<K: Ord, V>(sides: [impl IntoIterator<Item = (K, V)>; 2]) -> BTreeMap<K
 }
 
 /// A line for each name and each member that differs, and for each pause.
-fn differences(present: &[NameSettings], wanted: &[NameSettings]) -> String {
+fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Additions<'_>) -> String {
     let defined = [present, wanted].map(|names| names.iter().filter(|it| it.is_defined()).map(|it| (&it.name, it)));
     let mut lines = Vec::new();
     for (name, sides) in paired(defined) {
@@ -110,9 +111,16 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings]) -> String {
     if lines.is_empty() {
         lines.push("nothing to change".to_owned());
     }
-    for NameSettings { name, pauses, .. } in present {
-        let whom = |member: &Option<String>| member.as_ref().map(|member| format!("{member} of ")).unwrap_or_default();
-        lines.extend(pauses.iter().map(|pause| format!("{}{} stays {pause}", whom(&pause.member), shown(name))));
+    for settings in present {
+        for pause in &settings.pauses {
+            lines.push(match &pause.member {
+                Some(member) => {
+                    let pool = additions.destination(settings, member).unwrap_or(settings);
+                    format!("{member} of {} stays {pause}", shown(&pool.name))
+                }
+                None => format!("{} stays {pause}", shown(&settings.name)),
+            });
+        }
     }
     lines.iter().map(|line| escaped(line) + "\n").collect()
 }

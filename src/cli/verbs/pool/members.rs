@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::advice::{argument, has_member, warn};
 use super::change::SettingsError;
 use super::target::Target;
-use crate::base::moved_member::{former_pool, is_local, is_one_device};
+use crate::base::moved_member::{former_pool, is_local, is_move, is_one_device};
 use crate::cli::lock::{lists, pool_environment};
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -29,6 +29,13 @@ struct Move<'a> {
     member: String,
     from: String,
     to: &'a NameSettings,
+}
+
+/// Whether the change that is warned of has been made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    DryRun,
+    Done,
 }
 
 impl<'a> Additions<'a> {
@@ -59,8 +66,16 @@ impl<'a> Additions<'a> {
         Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })
     }
 
+    /// The pool to which a member takes the pauses that it has in this one.
+    pub(super) fn destination(&self, from: &NameSettings, member: &str) -> Option<&'a NameSettings> {
+        if is_listed(&self.after, &from.name, member) {
+            return None;
+        }
+        self.added.get(member)?.iter().copied().find(|to| is_move(member, &from.hosts, &to.hosts))
+    }
+
     /// Prints all warnings. It asks for the holders again, since one may have come meanwhile.
-    pub(super) async fn warn(&self, client: &Client) {
+    pub(super) async fn warn(&self, client: &Client, stage: Stage) {
         let (moves, unknown) = self.moves_in_use(client).await;
         // Without an answer, the warnings assume a daemon that does nothing for a moved member.
         let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
@@ -90,9 +105,12 @@ impl<'a> Additions<'a> {
         }
         for (from, member, to) in self.namesakes(&self.before) {
             let (old, new) = (shown(&from.name), shown(&to.name));
-            let mut left_behind = from.pauses_of(Some(member)).iter().chain(from.pauses_of(None));
-            if let Some(pause) = left_behind.find(|it| former_pool(it).is_none() && !pauses_in(to, member).contains(it))
-            {
+            let is_carried = |pause: &Pause| match stage {
+                Stage::DryRun => pause.member.is_some() && self.destination(from, member).is_some(),
+                Stage::Done => pauses_in(to, member).contains(pause),
+            };
+            let mut pauses = from.pauses_of(Some(member)).iter().chain(from.pauses_of(None));
+            if let Some(pause) = pauses.find(|pause| former_pool(pause).is_none() && !is_carried(pause)) {
                 let command = Target::new(&to.name, Some(member)).command("pause", Some(&pause.reason));
                 warn(&format!("the pause of {member} in {old} does not apply in {new}; to pause it there: {command}"));
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::advice::{argument, has_member, member_named, pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, report};
-use super::members::{Additions, stem};
+use super::members::{Additions, Stage, stem};
 use super::table;
 use crate::cli::error::CommandError;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -70,7 +70,7 @@ pub(super) async fn change_one(
     } else if !old.is_defined() {
         warn_of_name(&name, &change, done.changed > 0, &before);
     }
-    additions.warn(client).await;
+    additions.warn(client, Stage::Done).await;
     Ok(status)
 }
 
