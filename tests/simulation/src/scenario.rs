@@ -51,6 +51,9 @@ fn play() -> u8 {
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();
     }
+    if plan().names.contains(&"seats") && plan().actions.contains(&Action::Resize) {
+        policy::check_shrinking();
+    }
     moves::check_idle();
     account::check_obstacles();
     0
