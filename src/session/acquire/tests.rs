@@ -142,6 +142,9 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Ask(_) => {
+                    // A lock that was held before has to be granted again if it goes back past it.
+                    let is_kept = |lock: &LockName| acquire.locks().take(acquire.granted).any(|kept| kept == lock);
+                    self.granted.retain(|lock| !was_held(lock) || is_kept(lock));
                     assert_eq!(self.asked.replace(current.clone()), None, "A2");
                     let is_in_order = |lock: &LockName| lock < current || was_held(lock) || lock.as_str() == "t";
                     assert!(self.granted.iter().all(is_in_order), "it could deadlock: {acquire:?}");
