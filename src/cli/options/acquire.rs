@@ -104,6 +104,11 @@ impl AcquireOptions {
         self.replace.is_none_or(|whom| whom == Replace::Waiting && self.sequence.is_some())
     }
 
+    /// Whether `-n` or `-w` is given.
+    pub(crate) fn limits_its_wait(&self) -> bool {
+        self.nonblock || self.wait.is_some()
+    }
+
     /// Whether one of the NAMEs is a pool.
     pub(crate) fn name_is_pool(&self) -> bool {
         self.names.0.iter().any(|name| self.pool.is(name))

@@ -44,9 +44,23 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     run::run_as_helper(arguments).or_else(|| lock::run_as_helper(arguments))
 }
 
+/// Whether the verb has to know of a run around it, even behind a cleared environment. A wait with
+/// a limit ends by itself, and scripts rely on the status with which it does.
+fn needs_outer_run(verb: &Verb) -> bool {
+    match verb {
+        Verb::Run(run) | Verb::Elect(run) => {
+            let only_tries = run.skip_if_busy && run.acquire.resources().next().is_none();
+            let has_limit = run.acquire.limits_its_wait() || run.once().is_some() || only_tries;
+            run.reenter || !has_limit
+        }
+        Verb::Lock(lock) => !lock.acquire.limits_its_wait(),
+        _ => false,
+    }
+}
+
 /// Does what the command line says. `arguments` are its words.
 pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
-    if matches!(line.verb, Verb::Run(_) | Verb::Elect(_) | Verb::Lock(_) | Verb::Try(_)) {
+    if needs_outer_run(&line.verb) {
         cleared_environment::restore(arguments);
     }
     output::be_quiet(line.quiet);
