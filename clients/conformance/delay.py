@@ -162,7 +162,7 @@ def no_close_within_the_time_of_a_kick(stage: Stage) -> None:
     stage.peer.stream.shutdown(socket.SHUT_WR)
     _stays_open(stage, _timing(stage)["stop_ms"] / 1000 + QUIET)
     stage.client.do("release", "lost")
-    stage.peer.end(LATE, but="bye")
+    stage.peer.end(LATE)
 
 
 def no_close_after_nonsense(stage: Stage) -> None:
