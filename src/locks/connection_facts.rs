@@ -22,13 +22,10 @@ pub(crate) struct ConnectionFacts {
     socket: AtomicI32,
     /// Its lock delay if the daemon dies, in milliseconds.
     delay_ms: AtomicU32,
-    /// Until when it was told that it keeps its locks, if that is beyond its stop time; or 0.
-    promised_until_ms: AtomicU64,
     /// The parts of [`ClientTiming`]; `heard_ms` is 0 unless the client has sent `timing`.
     heard_ms: AtomicU64,
     silence_ms: AtomicU32,
     stop_ms: AtomicU32,
-    delay_max_ms: AtomicU32,
     route: AtomicU8,
     /// Whether one of its waits has a time limit.
     has_deadline: AtomicBool,
@@ -81,11 +78,9 @@ impl Default for ConnectionFacts {
             transport: AtomicU8::new(0),
             socket: AtomicI32::new(-1),
             delay_ms: AtomicU32::new(0),
-            promised_until_ms: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             silence_ms: AtomicU32::new(0),
             stop_ms: AtomicU32::new(0),
-            delay_max_ms: AtomicU32::new(0),
             route: AtomicU8::new(Route::Unknown as u8),
             has_deadline: AtomicBool::new(false),
         }
@@ -152,7 +147,6 @@ impl ConnectionFacts {
     pub(crate) fn set_timing(&self, timing: ClientTiming) {
         self.silence_ms.store(timing.silence_ms, Ordering::Relaxed);
         self.stop_ms.store(timing.stop_ms, Ordering::Relaxed);
-        self.delay_max_ms.store(u32::try_from(timing.delay_max_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
         let route = match (timing.is_direct, timing.is_proxied) {
             (true, _) => Route::Direct,
             (false, true) => Route::Proxied,
@@ -163,7 +157,8 @@ impl ConnectionFacts {
         self.set_delay(timing.delay_ms(timing.stop_ms.into()).min(timing.delay_max_ms));
     }
 
-    fn set_delay(&self, delay_ms: u64) {
+    /// It has this lock delay if the daemon dies, in milliseconds.
+    pub(crate) fn set_delay(&self, delay_ms: u64) {
         self.delay_ms.store(u32::try_from(delay_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }
@@ -177,7 +172,7 @@ impl ConnectionFacts {
             is_direct: self.has_route(Route::Direct),
             is_proxied: self.has_route(Route::Proxied),
             heard_ms,
-            delay_max_ms: self.delay_max_ms.load(Ordering::Relaxed).into(),
+            delay_max_ms: self.delay_ms(),
         })
     }
 
@@ -191,16 +186,6 @@ impl ConnectionFacts {
         if self.heard_ms.load(Ordering::Relaxed) > 0 {
             self.heard_ms.store(now_ms(), Ordering::Relaxed);
         }
-        // The keeper counts from the daemon's death, so it needs what is left of a promise.
-        if self.promised_until_ms.load(Ordering::Relaxed) > 0 {
-            self.tell_keeper();
-        }
-    }
-
-    /// The client is told that it keeps its locks until this moment; 0 takes that back.
-    pub(crate) fn is_promised_until(&self, until_ms: u64) {
-        self.promised_until_ms.store(until_ms, Ordering::Relaxed);
-        self.tell_keeper();
     }
 
     /// The end of the connection says nothing of the client any more.
@@ -220,13 +205,7 @@ impl ConnectionFacts {
     }
 
     fn tell_keeper(&self) {
-        let mut delay_ms = self.delay_ms.load(Ordering::Relaxed);
-        let promised_until_ms = self.promised_until_ms.load(Ordering::Relaxed);
-        if promised_until_ms > 0 {
-            let left_ms = promised_until_ms.saturating_sub(now_ms());
-            delay_ms = delay_ms.max(u32::try_from(left_ms).unwrap_or(u32::MAX));
-        }
-        let is_direct = self.has_route(Route::Direct);
+        let (delay_ms, is_direct) = (self.delay_ms.load(Ordering::Relaxed), self.has_route(Route::Direct));
         keep(self.socket.load(Ordering::Relaxed), (self.locks() > 0).then_some(Kept::Holder { delay_ms, is_direct }));
     }
 

@@ -64,7 +64,7 @@ impl Session {
         let (mut after_ms, mut end_ms, mut may_overlap) = (revocation.stop_ms(), 0, false);
         let blank = Revocation::new(revocation.cause, String::new(), String::new(), after_ms);
         for timing in sessions.iter().filter_map(|session| self.shared.locks.mailboxes.timing(*session)) {
-            let fitted = blank.fitted(Some(timing));
+            let fitted = blank.fitted(Some(timing), self.shared.settings.lock_delay_ms());
             (after_ms, end_ms) = (after_ms.max(fitted.stop_ms()), end_ms.max(fitted.end_ms()));
             may_overlap |= fitted.end_ms() < timing.stopped_at_ms(timing.stop_ms.into());
         }

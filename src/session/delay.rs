@@ -44,6 +44,10 @@ pub(super) struct Revoked {
     pub(super) is_keeping: bool,
     /// The client has sent `stopping` while none of its releases was under way.
     is_stopping: bool,
+    /// The session's lock delay before it was revoked, in milliseconds.
+    usual_delay_ms: u64,
+    /// Until when its client relies on its locks, if that is beyond its stop time.
+    promised_until_ms: Option<u64>,
     /// Lasts as long as other daemons have to wait longer than usual if this one is killed.
     _promise: Option<Promise>,
 }
@@ -123,7 +127,8 @@ impl Session {
     /// connection at once, and the locks stay held as long.
     pub(super) fn revoked(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         let timing = self.mailbox.facts.timing().filter(|_| !is_omitted("kick"));
-        self.revoke_as(revocation.fitted(timing), out);
+        let fitted = revocation.fitted(timing, self.shared.settings.lock_delay_ms());
+        self.revoke_as(fitted, out);
     }
 
     /// Revokes the session with a time that has already been fitted to it.
@@ -168,32 +173,48 @@ impl Session {
         Some(self.set_revocation(new))
     }
 
-    /// If the daemon dies, the usual lock delay covers a client's stop time. A client that is told
-    /// a longer time relies on it, so the keeper and the other daemons have to know of it first.
-    fn promise_time_of(&self, revocation: &Revocation) -> Option<Promise> {
+    /// Until when the client relies on its locks, if a revocation tells it more than its stop time.
+    /// The usual lock delay covers only the stop time.
+    fn promised_until_ms(&self, revocation: &Revocation, usual_delay_ms: u64) -> Option<u64> {
         let can_be_told = self.codec.dialect() == Dialect::JsonV1 && revocation.cause != Cause::Connection;
-        if !can_be_told || self.held.is_empty() || revocation.left_ms() <= self.stop_ms() {
-            self.mailbox.facts.is_promised_until(0);
+        let covered_ms = self.stop_ms().min(usual_delay_ms);
+        if !can_be_told || self.held.is_empty() || revocation.left_ms() <= covered_ms {
             return None;
         }
-        let mut until_ms = revocation.until_ms();
         if revocation.cause == Cause::Replacement {
             // The client has named this time itself, and all locks of a dead daemon would wait.
-            until_ms = until_ms.min(now_ms() + self.shared.settings.lock_delay_ms());
+            return Some(revocation.until_ms().min(now_ms() + self.shared.settings.lock_delay_ms()));
         }
-        self.mailbox.facts.is_promised_until(until_ms);
-        self.shared.locks.promise_until(until_ms)
+        Some(revocation.until_ms())
+    }
+
+    /// Tells the keeper what is left of a promised time, since it counts from the daemon's death.
+    pub(super) fn renew_promise(&self) {
+        let Some(revoked) = &self.revoked else { return };
+        let left_ms = revoked.promised_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms()));
+        self.mailbox.facts.set_delay(revoked.usual_delay_ms.max(left_ms));
     }
 
     fn set_revocation(&mut self, revocation: Revocation) -> Arc<Revocation> {
         let why = Arc::new(revocation);
         let is_keeping = self.revoked.as_ref().is_some_and(|old| old.is_keeping);
         let is_stopping = self.revoked.as_ref().is_some_and(|old| old.is_stopping);
-        let promise = self.promise_time_of(&why);
+        let usual_delay_ms = self.revoked.as_ref().map_or(self.mailbox.facts.delay_ms(), |old| old.usual_delay_ms);
+        // The other daemons and the keeper have to know of a promise before the client does.
+        let promised_until_ms = self.promised_until_ms(&why, usual_delay_ms);
+        let promise = promised_until_ms.and_then(|until_ms| self.shared.locks.promise_until(until_ms));
         self.mailbox.revoke(Arc::clone(&why));
-        let until = why.deadline();
-        self.revoked =
-            Some(Revoked { why: Arc::clone(&why), until, is_keeping, is_stopping, _promise: promise }.into());
+        let revoked = Revoked {
+            why: Arc::clone(&why),
+            until: why.deadline(),
+            is_keeping,
+            is_stopping,
+            usual_delay_ms,
+            promised_until_ms,
+            _promise: promise,
+        };
+        self.revoked = Some(revoked.into());
+        self.renew_promise();
         why
     }
 
@@ -219,7 +240,8 @@ impl Session {
     /// not come back. Returns whether it keeps other locks until its work has stopped. It then
     /// gives up those names and all that it asks for, and can be handed over after all.
     pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
-        let may_work = self.is_left() && self.bye.is_none() && self.shared.settings.lock_delay_ms() > 0;
+        let delay_max_ms = self.shared.settings.lock_delay_ms();
+        let may_work = self.is_left() && self.bye.is_none() && delay_max_ms > 0;
         self.finish(End::Stop, CloseCode::Away, reason, out);
         let kept: Vec<LockName> = self.held.iter().filter(|name| !hung.contains(*name)).cloned().collect();
         if !may_work || kept.is_empty() {
@@ -234,7 +256,7 @@ impl Session {
             self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         }
         let revocation = Revocation::of_daemon(Cause::Stop, reason, self.stop_ms());
-        self.try_revocation(revocation.fitted(self.mailbox.facts.timing()));
+        self.try_revocation(revocation.fitted(self.mailbox.facts.timing(), delay_max_ms));
         self.keep_locks();
         true
     }

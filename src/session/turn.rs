@@ -65,6 +65,7 @@ impl Session {
             _ => self.receive_all(input, slice, out),
         };
         if self.revoked.is_some() {
+            self.renew_promise();
             self.end_if_stopped(out);
         }
         if self.hands_over() {

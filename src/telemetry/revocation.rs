@@ -22,8 +22,8 @@ pub(crate) struct ClientTiming {
     /// When its last bytes arrived, on the clock that all processes share. It counts the silence
     /// from a request that it sent no later.
     pub heard_ms: u64,
-    /// The longest lock delay that it was promised, in milliseconds. It is 0 in a hand-over from a
-    /// release up to 0.5.
+    /// The lock delay that it has been granted at most, in milliseconds. It is 0 in a hand-over
+    /// from a release up to 0.5.
     #[serde(default)]
     pub delay_max_ms: u64,
 }
@@ -136,16 +136,17 @@ impl Revocation {
     }
 
     /// Extends the times for a client, which may not be reached, and then works until its own
-    /// deadline. That is waited for up to the longest lock delay that it was promised.
+    /// deadline. That is waited for up to `delay_max_ms`, or for the delay that it has been granted.
     #[must_use]
-    pub(crate) fn fitted(&self, timing: Option<ClientTiming>) -> Self {
+    pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
         let mut fitted = self.clone();
         let Some(timing) = timing.filter(|_| self.cause != Cause::NamedTime) else { return fitted };
+        let delay_max_ms = delay_max_ms.max(timing.delay_max_ms);
         if self.cause == Cause::Order {
-            fitted.stop_ms = self.stop_ms.max(u64::from(timing.stop_ms).min(timing.delay_max_ms));
+            fitted.stop_ms = self.stop_ms.max(u64::from(timing.stop_ms).min(delay_max_ms));
             fitted.until_ms += fitted.stop_ms - self.stop_ms;
         }
-        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(now_ms() + timing.delay_max_ms);
+        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(now_ms() + delay_max_ms);
         fitted
     }
 
@@ -257,21 +258,21 @@ mod tests {
     /// time, it has acknowledged, or the daemon's limit is shorter.
     #[test]
     fn an_unreachable_holder_has_until_its_own_deadline() {
-        let timing = |delay_max_ms| ClientTiming {
+        let timing = ClientTiming {
             silence_ms: 200_000,
             stop_ms: 45_000,
             is_direct: false,
             is_proxied: false,
             heard_ms: now_ms(),
-            delay_max_ms,
+            delay_max_ms: 0,
         };
-        let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing(max_ms)));
+        let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing), max_ms);
         assert_eq!(seconds(&fitted(Cause::NamedTime, 900_000)), 10);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000)), 250);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000).acknowledged()), 50);
         assert_eq!(seconds(&fitted(Cause::Order, 95_000)), 100);
         assert_eq!(seconds(&fitted(Cause::Order, 0)), 10);
         assert_eq!(seconds(&fitted(Cause::Replacement, 900_000)), 210);
-        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", 5_000).fitted(None)), 10);
+        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", 5_000).fitted(None, 900_000)), 10);
     }
 }
