@@ -136,7 +136,7 @@ impl Revocation {
     }
 
     /// Extends the times for a client, which may not be reached, and then works until its own
-    /// deadline. That is waited for up to `delay_max_ms`, or for the delay that it has been granted.
+    /// deadline. That is waited for up to `delay_max_ms`, or the delay that it has been granted.
     #[must_use]
     pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
         let mut fitted = self.clone();
