@@ -534,11 +534,20 @@ pub(crate) const WATCHERS_SHARE_OF_DESCRIPTORS: u64 = 64;
 /// Enough for two addresses.
 pub(crate) const WATCHERS_RESERVE_MAX: u64 = 2 * HTTP_CONNECTIONS_IN_RESERVE_MAX as u64;
 
+/// The reserve begins no lower than this, if that leaves it [`RESERVE_MIN`] descriptors. An idle
+/// daemon has up to 32 open, so a reserve that began there would leave none for any session.
+const RESERVE_FROM_MIN: u64 = 33;
+
+/// See [`RESERVE_FROM_MIN`].
+const RESERVE_MIN: u64 = 1;
+
 /// Descriptors from this number on are the reserve.
 #[must_use]
 pub(crate) fn reserve_from(descriptors_max: u64) -> u64 {
     let for_watchers = (descriptors_max / WATCHERS_SHARE_OF_DESCRIPTORS).min(WATCHERS_RESERVE_MAX);
-    descriptors_max - descriptors_max / RESERVE_SHARE_OF_DESCRIPTORS - for_watchers
+    let by_share = descriptors_max - descriptors_max / RESERVE_SHARE_OF_DESCRIPTORS - for_watchers;
+    let lowest = RESERVE_FROM_MIN.min(descriptors_max.saturating_sub(RESERVE_MIN));
+    by_share.max(lowest)
 }
 
 /// The period of the budgets below, in milliseconds.

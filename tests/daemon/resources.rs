@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, Dice, Manager, PATIENCE, V1, connect, eventually, files};
+use distrilock_testing::{Daemon, Dice, Manager, PATIENCE, V1, connect, eventually, files, lacks_namespace, not_run};
 use nix::unistd::Uid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -38,6 +38,9 @@ fn acquired(client: &mut V1, lock: &str) -> Value {
 /// looks at the table of mounts then, goes on, and knows that its lock directory is what it was.
 #[test]
 fn a_mount_without_descriptors() {
+    if let Some(why) = lacks_namespace(unshare()) {
+        return not_run(&why);
+    }
     let script = format!("ulimit -n 64\nexec {} \"$0\" \"$@\"", unshare());
     let mut daemon = Daemon::setup().script(&script).start();
     let mut holder = V1::connect(&daemon.tcp());
@@ -143,8 +146,10 @@ fn a_start_with_few_descriptors() {
         let said = Daemon::setup().script(&format!("ulimit -n {count}")).start_refused();
         assert!(said.contains("more files open") && said.contains("LimitNOFILE="), "{count}: {said}");
     }
-    // Descriptors that the test has inherited come on top. Four of those listed are of ls itself.
-    let daemon = Daemon::setup().script("ulimit -n $((35 + $(ls /proc/self/fd | wc -l) - 4))").start();
+    // Descriptors that the test has inherited are closed, so that its caller makes no difference.
+    let close_inherited = r#"for path in /proc/$$/fd/*; do n=${path##*/}; ((n < 3)) || exec {n}>&-; done"#;
+    let limited = format!(r#"{close_inherited}; ulimit -n 35; exec "$0" "$@""#);
+    let daemon = Daemon::setup().script(&format!(r#"exec bash -c {} "$0" "$@""#, quoted(&limited))).start();
     V1::connect(&daemon.tcp()).acquire("x");
 }
 
@@ -190,6 +195,9 @@ fn a_restart_that_fails_for_lack_of_descriptors() {
 /// The file system has no inodes left but for files of released locks: these give way.
 #[test]
 fn released_files_give_way_where_the_file_system_is_full() {
+    if let Some(why) = lacks_namespace(unshare()) {
+        return not_run(&why);
+    }
     let directory = TempDir::new().expect("a lock directory");
     let place = directory.path().display();
     let mount = format!("mount -t tmpfs -o nr_inodes=20,mode=0777 none '{place}' && exec \"$0\" \"$@\"");
