@@ -675,6 +675,15 @@ pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 /// How long a request waits for an enclosing session that may be about to release the lock.
 pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
 
+/// How often one look at the boards searches for deadlocks, to find out what depends on the order
+/// of requests from one millisecond. It takes a few searches for each one whose order is unknown.
+pub(crate) const TIE_SEARCHES_MAX: usize = 256;
+
+/// The place of a replaced waiter also goes to a request that comes up to this long after the one
+/// that has replaced it, in milliseconds. That one may be replaced in turn before it has learned of
+/// its place, which takes two rounds of news between daemons.
+pub(crate) const PLACE_PASSED_ON_MS: u64 = 3000;
+
 /// By how much boards can be wrong about when a request came.
 pub(crate) const ORDER_DOUBT_MS: i64 = 1000;
 

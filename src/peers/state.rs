@@ -46,6 +46,10 @@ impl Peers for PeerState {
         self.queue.await_reading();
     }
 
+    fn queue_page(&self) -> Option<usize> {
+        self.queue.own_page()
+    }
+
     fn head_changed(&self, name: LockName, head: Option<QueueHead>) {
         self.queue.set_head(name, head);
     }

@@ -67,6 +67,10 @@ pub(crate) struct Wait {
     pub(crate) since_ms: u64,
     pub(crate) request: RequestId,
     pub(crate) rank: i64,
+    /// What orders requests with the same rank: its daemon's page in the queue, and then its place
+    /// among those of that daemon. Releases up to 0.5 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tie_break: Option<(usize, u32)>,
 }
 
 /// What the board of a running daemon shows.
@@ -121,20 +125,23 @@ impl Waits {
     /// Reads them from the engine, in pieces.
     pub(crate) fn read(locks: &Locks) -> Self {
         let mut parties: BTreeMap<SessionId, (Vec<Hold>, Vec<Wait>)> = BTreeMap::new();
+        let page = locks.queue_page();
         for queue in locks.shards.queues(|_| {}) {
-            for waiter in queue.waiters {
-                let (mode, take, since_ms) = (waiter.mode, waiter.take, waiter.since_ms);
-                let wait = Wait {
-                    lock: queue.name.clone(),
-                    mode,
-                    take,
-                    room: waiter.room,
-                    labels: waiter.labels().cloned(),
-                    since_ms,
-                    request: waiter.request,
-                    rank: waiter.rank,
-                };
-                parties.entry(waiter.session).or_default().1.push(wait);
+            for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
+                for (turn, waiter) in (0..).zip(tied) {
+                    let wait = Wait {
+                        lock: queue.name.clone(),
+                        mode: waiter.mode,
+                        take: waiter.take,
+                        room: waiter.room,
+                        labels: waiter.labels().cloned(),
+                        since_ms: waiter.since_ms,
+                        request: waiter.request,
+                        rank: waiter.rank,
+                        tie_break: page.map(|page| (page, turn)),
+                    };
+                    parties.entry(waiter.session).or_default().1.push(wait);
+                }
             }
         }
         let wanted: BTreeSet<SessionId> = parties.keys().copied().chain(locks.jobs.enclosing_any()).collect();
@@ -199,6 +206,8 @@ pub(crate) struct ShownWaits {
     pub(crate) waits: Waits,
     /// How often locks and jobs had changed before they were read; `None`: some were too young.
     changes: Option<u64>,
+    /// The daemon's page in the queue at that time.
+    page: Option<usize>,
     written_ms: u64,
 }
 
@@ -209,7 +218,9 @@ impl ShownWaits {
         let begun_ms = now_ms();
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
-        if may_differ || self.changes != Some(changes) {
+        let page = locks.queue_page();
+        if may_differ || self.changes != Some(changes) || self.page != page {
+            self.page = page;
             let all = Waits::read(locks);
             let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);
             self.changes = are_all_old.then_some(changes);

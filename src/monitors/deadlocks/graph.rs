@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cycles::{Enclosed, victims};
+use super::cycles::{Enclosed, nesting, victims};
+use super::ties::{Lane, may_continue};
 use crate::limits::ORDER_DOUBT_MS;
 use crate::locks::jobs::{Enclosing, Fingerprint};
 use crate::views::waits::{Party, RemoteWaits, Waits};
@@ -70,7 +71,21 @@ impl<'a> Graph<'a> {
         let certain = |at| self.enclosing(at).into_iter().filter(|outer| outer.is_certain).collect();
         let enclosed: Enclosed = waiting.map(|(at, _)| (at, certain(at))).collect();
         let limited: BTreeSet<_> = self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
-        victims(self.queues(), pools, &enclosed, &limited)
+        let queues = self.queues();
+        let moving = may_continue(&queues, pools, &nesting(&enclosed, |_| true), &limited, |waiter| self.lane(waiter));
+        victims(queues, pools, &enclosed, &moving)
+    }
+
+    fn tie_break(&self, waiter: &Waiting) -> Option<(usize, u32)> {
+        let waits = &self.node(waiter.session).party.waits;
+        waits.iter().find(|wait| wait.request == waiter.request)?.tie_break
+    }
+
+    fn lane(&self, waiter: &Waiting) -> Lane {
+        match self.tie_break(waiter) {
+            Some(_) => Lane::Ordered,
+            None => Lane::Alone(waiter.session),
+        }
     }
 
     fn queues(&self) -> Vec<Queue> {
@@ -90,7 +105,6 @@ impl<'a> Graph<'a> {
                     wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
                     since_ms,
                     rank,
-                    is_tied: false,
                 };
                 let new = || Queue { name: wait.lock.clone(), holders: Vec::new(), waiters: Vec::new() };
                 queues.entry(&wait.lock).or_insert_with(new).waiters.push(waiter);
@@ -106,19 +120,10 @@ impl<'a> Graph<'a> {
             // say.
             let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
             let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
-            queue.waiters.sort_by_key(|waiter| waiter.rank.saturating_add(doubt(waiter)));
-            mark_ties(&mut queue.waiters);
+            queue.waiters.sort_by_cached_key(|waiter| {
+                (waiter.rank.saturating_add(doubt(waiter)), waiter.rank, self.lane(waiter), self.tie_break(waiter))
+            });
         }
         queues.into_values().collect()
-    }
-}
-
-/// Boards do not say which of two requests with the same rank is first. If they select different
-/// members, neither counts as keeping them from the other.
-fn mark_ties(waiters: &mut [Waiting]) {
-    for tied in waiters.chunk_by_mut(|one, other| one.rank == other.rank) {
-        if tied.iter().all(|it| it.wanted.is_some()) && tied.iter().any(|it| it.labels() != tied[0].labels()) {
-            tied.iter_mut().for_each(|waiter| waiter.is_tied = true);
-        }
     }
 }

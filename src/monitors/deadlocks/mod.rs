@@ -13,6 +13,7 @@
 mod cycles;
 mod graph;
 mod lasting;
+mod ties;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -231,7 +231,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             self.moved_ms = self.read_ms;
         }
         let next_ms = self.reading_ms().unwrap_or_default().max(self.host.now_ms());
-        self.host.learn(Reading { remote_waiters, begun_ms: self.read_ms, next_ms });
+        self.host.learn(Reading { remote_waiters, begun_ms: self.read_ms, next_ms, own_page: self.placed_at });
         Ok(())
     }
 }

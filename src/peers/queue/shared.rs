@@ -56,6 +56,10 @@ impl Queue {
         self.change(State::ask);
     }
 
+    pub(crate) fn own_page(&self) -> Option<usize> {
+        self.state().own_page
+    }
+
     pub(crate) fn set_head(&self, name: LockName, head: Option<QueueHead>) {
         self.change(|state, now_ms| state.set_head(name, head, now_ms));
     }

@@ -61,6 +61,8 @@ pub(super) struct Reading {
     pub(super) begun_ms: u64,
     /// When the next reading is due.
     pub(super) next_ms: u64,
+    /// The page that this daemon had.
+    pub(super) own_page: Option<usize>,
 }
 
 /// The queue of all daemons, as far as this one knows it.
@@ -88,6 +90,8 @@ pub(super) struct State {
     round_ms: Option<u64>,
     /// When the last reading began.
     pub(super) read_ms: u64,
+    /// The page that this daemon had then.
+    pub(super) own_page: Option<usize>,
 }
 
 /// The side of the engine.
@@ -221,6 +225,7 @@ impl State {
     /// Returns what the engine has to learn: the changes, and now and then everything again.
     pub(super) fn learn(&mut self, reading: Reading) -> Vec<(LockName, Option<RemoteWaiter>)> {
         self.read_ms = reading.begun_ms;
+        self.own_page = reading.own_page;
         let mut names = BTreeMap::new();
         if self.until_ms < reading.next_ms + QUEUE_LATE_MS_MAX {
             self.until_ms = reading.next_ms + QUEUE_LATE_MS_MAX + QUEUE_RENEWED_MS;
@@ -236,8 +241,14 @@ impl State {
         }
         let (slack_ms, until_ms) = (self.config.slack_ms, self.until_ms);
         let learned = |(key, name): (u64, LockName)| {
+            // Where nobody is first here, the engine gets no further news. It must therefore forget
+            // what it knows, and ask again before its next grant. A request for members can defer
+            // in such a queue, and would go on doing so after the remote waiter has left.
+            if !self.heads.contains_key(&key) {
+                return (name, None);
+            }
             let ranks = self.remote_waiters.get(&key).copied();
-            if ranks.is_some() && self.heads.contains_key(&key) {
+            if ranks.is_some() {
                 self.announced.insert(key, name.clone());
             }
             (name, ranks.map(|ranks| RemoteWaiter { ranks, slack_ms, until_ms }))
@@ -247,12 +258,33 @@ impl State {
 
     /// The reading of a daemon that does not use the file.
     pub(super) fn nothing_read(&self, begun_ms: u64) -> Reading {
-        Reading { remote_waiters: self.remote_waiters.keys().map(|key| (*key, None)).collect(), begun_ms, next_ms: 0 }
+        let remote_waiters = self.remote_waiters.keys().map(|key| (*key, None)).collect();
+        Reading { remote_waiters, begun_ms, next_ms: 0, own_page: None }
     }
 
     /// The round is over, and the next one is due at this time, if at all.
     pub(super) fn end_round(&mut self, next_ms: Option<u64>) {
         self.round_ms = None;
         next_ms.into_iter().for_each(|next_ms| self.begin_round_by(next_ms));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A request for members defers in a queue in which it does not stand. The engine must not go on
+    /// believing in the remote waiter once it gets no more news of it.
+    #[test]
+    fn news_that_is_not_followed_up_is_withdrawn() {
+        let name = LockName::parse(b"block").unwrap();
+        let key = key_of(&name);
+        let ranks = Ranks { first: 5, unshared: Some(5) };
+        let reading = |remote_waiters, next_ms| Reading { remote_waiters, begun_ms: 0, next_ms, own_page: None };
+        let mut state = State::default();
+        state.learn(reading([(key, Some(ranks))].into(), 1000));
+        assert!(state.remote_waiter(&name, key, 0).is_some());
+
+        assert_eq!(state.learn(reading(BTreeMap::new(), 100_000)), [(name, None)]);
     }
 }

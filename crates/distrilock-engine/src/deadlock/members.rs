@@ -2,7 +2,7 @@
 //!
 //! A member is out of a waiter's reach if a stuck session holds it, or an earlier stuck waiter
 //! could use it. A paused member is kept by no waiter, since it may be reserved for a later one.
-//! Nobody passes a stuck waiter that wants the whole name. Tied waiters do not block each other.
+//! Nobody passes a stuck waiter that wants the whole name.
 //!
 //! Equal requests form a group, and only the head of a group is examined: the others have all its
 //! obstacles. A blocked head is examined again only when one of its members comes within reach.
@@ -179,9 +179,7 @@ impl<'a> MemberSearch<'a> {
     }
 
     fn blocker(&self, place: u32, waiter: usize) -> Option<Blocker> {
-        let own = &self.queue.waiters[waiter];
-        let is_ahead =
-            |other: &usize| *other < waiter && !own.is_parked() && !own.ties_with(&self.queue.waiters[*other]);
+        let is_ahead = |other: &usize| *other < waiter && !self.queue.waiters[waiter].is_parked();
         let ahead = || at(&self.awaited, place).next().filter(is_ahead).map(Blocker::Waiter);
         at(&self.held, place).next().map(Blocker::Holder).or_else(ahead)
     }
@@ -197,7 +195,7 @@ impl<'a> MemberSearch<'a> {
             for place in group.blocked.take().iter().flat_map(places) {
                 self.watched.remove(&(place, waiter));
                 if self.awaited.remove(&(place, waiter)) && at(&self.held, place).next().is_none() {
-                    self.due.extend(first_at(self.queue, &self.awaited, place).filter(|next| *next > waiter));
+                    self.due.extend(at(&self.awaited, place).next().filter(|next| *next > waiter));
                 }
             }
         }
@@ -207,7 +205,7 @@ impl<'a> MemberSearch<'a> {
     pub(super) fn release(&mut self, holder: usize) {
         for place in self.queue.holders[holder].places() {
             self.held.remove(&(place, holder));
-            self.due.extend(first_at(self.queue, &self.awaited, place).chain(at(&self.watched, place)));
+            self.due.extend(at(&self.awaited, place).take(1).chain(at(&self.watched, place)));
         }
     }
 
@@ -240,15 +238,6 @@ impl<'a> MemberSearch<'a> {
 
 fn at(set: &ByPlace, place: u32) -> impl Iterator<Item = usize> {
     set.range((place, 0)..=(place, usize::MAX)).map(|(_, index)| *index)
-}
-
-/// The first waiter for a place, and those that tie with it.
-fn first_at(queue: &Queue, set: &ByPlace, place: u32) -> impl Iterator<Item = usize> {
-    let mut first = None;
-    at(set, place).take_while(move |waiter| {
-        let first = *first.get_or_insert(*waiter);
-        first == *waiter || queue.waiters[first].ties_with(&queue.waiters[*waiter])
-    })
 }
 
 fn places(kinds: &Kinds) -> impl Iterator<Item = u32> {

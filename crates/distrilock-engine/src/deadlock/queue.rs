@@ -69,9 +69,6 @@ pub struct Waiting {
     pub since_ms: u64,
     /// Its place in the order of all requests.
     pub rank: i64,
-    /// Whether its order among the requests for members with this rank is unknown. All of them
-    /// must agree on that.
-    pub is_tied: bool,
 }
 
 impl Holder {
@@ -97,27 +94,13 @@ impl Waiting {
         let Claim { session, extent, since_ms, .. } = *claim;
         let wanted = share_of(claim);
         let room = pool.zip(wanted.as_ref()).and_then(|(pool, wanted)| pool.room_beside(wanted));
-        Self {
-            session,
-            request,
-            mode: extent.mode(),
-            take: extent.slots(),
-            room,
-            wanted,
-            since_ms,
-            rank,
-            is_tied: false,
-        }
+        Self { session, request, mode: extent.mode(), take: extent.slots(), room, wanted, since_ms, rank }
     }
 
     /// Its `where`, if it wants a pool and that is known.
     #[must_use]
     pub fn labels(&self) -> Option<&Labels> {
         self.wanted.as_ref().map(|wanted| &wanted.labels)
-    }
-
-    pub(super) fn ties_with(&self, other: &Self) -> bool {
-        self.is_tied && self.rank == other.rank
     }
 
     pub(super) fn is_parked(&self) -> bool {

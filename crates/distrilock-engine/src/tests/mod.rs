@@ -318,7 +318,7 @@ fn queues_are_read_in_pieces() {
     let holder = Holder { session: SessionId(1), mode: Exclusive, slots: 0, members: None, since_ms: 0 };
     let waiting = |session, mode, take| {
         let (session, request) = (SessionId(session), RequestId(session));
-        Waiting { session, request, mode, take, room: None, wanted: None, since_ms: 0, rank: 0, is_tied: false }
+        Waiting { session, request, mode, take, room: None, wanted: None, since_ms: 0, rank: 0 }
     };
     let wanted = Queue {
         name: name("wanted"),

@@ -28,7 +28,6 @@ fn holder(session: u64, numbers: &[u64]) -> Holder {
 }
 
 /// Wants one member from each list; any, for an empty one. Without lists, it wants the whole name.
-/// The ranks -1 and 1 are ties.
 fn waiter(session: u64, lists: &[Vec<u64>], rank: i64) -> Waiting {
     let kind = |list: &Vec<u64>| {
         let mut kind = Selector::new(1);
@@ -38,18 +37,7 @@ fn waiter(session: u64, lists: &[Vec<u64>], rank: i64) -> Waiting {
     let (take, labels) = Selector::encode(&Vec::from_iter(lists.iter().map(kind)));
     let wanted = (take > 0).then(|| Share::wanted(take, labels).into());
     let (mode, rank) = if take > 0 { (Mode::POOL, rank) } else { (Mode::Exclusive, 0) };
-    let is_tied = rank.abs() == 1;
-    Waiting {
-        session: SessionId(session),
-        request: RequestId(0),
-        mode,
-        take,
-        room: None,
-        wanted,
-        since_ms: 0,
-        rank,
-        is_tied,
-    }
+    Waiting { session: SessionId(session), request: RequestId(0), mode, take, room: None, wanted, since_ms: 0, rank }
 }
 
 /// Session `n + 10` is within session `n`.
@@ -65,9 +53,7 @@ fn by_definition(queues: &[Queue], pool: &Pool) -> BTreeSet<SessionId> {
     loop {
         let keeps = &stuck | &jobs().into_iter().filter(|job| stuck.contains(&job.0)).flat_map(|job| job.1).collect();
         let continues = |queue: &Queue, at: usize| {
-            let rank = queue.waiters[at].rank;
-            let is_ahead =
-                |other: &&Waiting| stuck.contains(&other.session) && (rank == 0 || rank == 1 && other.rank < 1);
+            let is_ahead = |other: &&Waiting| stuck.contains(&other.session) && queue.waiters[at].rank == 0;
             let ahead: Option<Vec<_>> = queue.waiters[..at].iter().filter(is_ahead).map(kinds).collect();
             let Some(ahead) = ahead else { return false };
             let held =
@@ -85,21 +71,21 @@ fn by_definition(queues: &[Queue], pool: &Pool) -> BTreeSet<SessionId> {
 }
 
 fn any_queue(text: &'static str) -> impl Strategy<Value = Queue> {
-    let waiters = vec((10..17_u64, vec(vec(0..4_u64, 0..3), 0..3), 0..6_usize), 0..6);
-    (vec(0..5_u64, 4), waiters, proptest::bool::ANY).prop_map(move |(owners, drawn, has_ties)| {
-        let ranks = if has_ties { [1 << 60, -1, -1, 0, 1, 1] } else { [1 << 60, 0, 0, 0, 0, 0] };
+    let waiters = vec((10..17_u64, vec(vec(0..4_u64, 0..3), 0..3), 0..6), 0..6);
+    (vec(0..5_u64, 4), waiters).prop_map(move |(owners, drawn)| {
         let of = |session| Vec::from_iter((0..).zip(&owners).filter(|it| *it.1 == session).map(|it| it.0));
         let holders = (0..4).map(|session| holder(session, &of(session))).filter(|it| it.slots > 0).collect();
         let mut seen = BTreeSet::new();
         let drawn = drawn.into_iter().filter(|it| seen.insert(it.0));
-        let mut waiters = Vec::from_iter(drawn.map(|(session, lists, n)| waiter(session, &lists, ranks[n])));
+        let mut waiters =
+            Vec::from_iter(drawn.map(|(session, lists, n)| waiter(session, &lists, i64::from(n == 0) << 60)));
         waiters.sort_by_key(|waiter| waiter.rank);
         Queue { name: name(text), holders, waiters }
     })
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16_000))]
+    #![proptest_config(ProptestConfig::with_cases(4000))]
 
     /// The search agrees with the definition, and the sessions that it blames suffice.
     #[test]

@@ -50,7 +50,6 @@ fn queues(texts: &[&str]) -> Vec<Queue> {
             wanted: None,
             since_ms,
             rank: 0,
-            is_tied: false,
         };
         Queue {
             name: name(named),
@@ -216,7 +215,6 @@ fn any_queues() -> impl Strategy<Value = Vec<Queue>> {
                         wanted: None,
                         since_ms: clock,
                         rank: 0,
-                        is_tied: false,
                     }
                 })
                 .collect();
