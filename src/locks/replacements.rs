@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use super::mailbox::{Notice, Replacement};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
-use crate::limits::{NEWER_BY_BYTES_MAX, NEWER_KEPT_MAX, NEWER_KEPT_MS};
+use crate::limits::{NEWER_BY_BYTES_MAX, NEWER_KEPT_MAX, NEWER_KEPT_MS, PLACE_PASSED_ON_MS};
 use distrilock_engine::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
@@ -274,8 +274,9 @@ impl Replacements {
     /// The notice for the request here that inherits a place, if there is one.
     pub(super) fn inherit(&self, Vacated { key, heir_ms, place_ms }: Vacated) -> Notices {
         let mut known = locked(&self.0);
+        let heirs_came_ms = heir_ms..=heir_ms.saturating_add(PLACE_PASSED_ON_MS);
         match known.untold.range_mut(Order::all_of(key)).next_back() {
-            Some((order, (heir, _))) if order.since_ms >= heir_ms && heir.place_ms > Some(place_ms) => {
+            Some((order, (heir, _))) if heirs_came_ms.contains(&order.since_ms) && heir.place_ms > Some(place_ms) => {
                 heir.place_ms = Some(place_ms);
                 vec![(order.session, Notice::Inherited(heir.request, place_ms))]
             }
@@ -297,6 +298,19 @@ mod tests {
     #[test]
     fn the_key_is_stable() {
         assert_eq!(Supersede::new(&lock(), "anyone", None, 0, false, "").key, 0xb8e8_171b_ffb9_f780);
+    }
+
+    /// A place is for the request that has replaced its waiter, and not for one that comes much
+    /// later.
+    #[test]
+    fn a_vacated_place_is_passed_on_only_briefly() {
+        for (since_ms, inherits) in [(999, false), (1000, true), (1500, true), (1001 + PLACE_PASSED_ON_MS, false)] {
+            let daemon = Replacements::default();
+            let own = Supersede::new(&lock(), "anyone", None, since_ms, false, "");
+            daemon.replace_by(SessionId(1), RequestId(0), true, [(&lock(), &own)].into_iter());
+            let notices = daemon.inherit(Vacated { key: own.key, heir_ms: 1000, place_ms: 10 });
+            assert_eq!(!notices.is_empty(), inherits, "{since_ms}");
+        }
     }
 
     /// Another daemon's request concerns only older ones with its key, once for each kind, and its

@@ -8,14 +8,23 @@ use crate::locks::Locks;
 use crate::locks::mailbox::Verdict;
 use crate::locks::replacements::one_line;
 use crate::peers::clock::ServerClock;
+use crate::storage::network::Network;
+use crate::storage::network::backend::Backend;
 use crate::storage::{Arrival, Files, RecordError, Sequence};
 use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, RecordedSequence};
 
-/// Hosts know the common clock only roughly. A request that is younger than this, in milliseconds,
-/// has not stalled, and may well have come after one whose recorded arrival seems later.
-const ROUGH_MS: u64 = 1000;
+/// A request that is younger than this, in milliseconds, may have come after a run that had ended
+/// already. It must not be refused merely because two hosts disagree about the time.
+const YOUNG_MS: u64 = 1000;
+
+/// By how much two hosts can disagree about the time of an NFS server, in milliseconds: each is
+/// wrong by half a round trip at most.
+const NFS_CLOCK_ERROR_MS: i64 = 100;
+
+/// The same where each host stamps files by its own clock, as on CephFS.
+const HOST_CLOCK_ERROR_MS: i64 = 1000;
 
 /// A request that must not be granted after a newer one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -156,10 +165,14 @@ impl Checker<'_> {
             let is_later = time_ms < other.time_ms && other.time_ms <= ahead_ms.saturating_add_unsigned(now_ms());
             is_later && !ignored.contains(&(other.key, other.time_ms))
         };
-        let may_have_stalled = self.files().network().is_none() || now_ms() >= since_ms + ROUGH_MS;
-        for (lock, key) in candidate.own.iter().zip(keys).filter(|_| may_have_stalled) {
+        let is_young = now_ms() < since_ms + YOUNG_MS;
+        let doubt_ms = if is_young { self.clock_error_ms() } else { 0 };
+        for (lock, key) in candidate.own.iter().zip(keys) {
             let recorded = self.files().arrival(*key).inspect_err(|error| self.log(lock, error));
-            if let Some(newer) = recorded.unwrap_or_default().filter(is_newer) {
+            if let Some(newer) = recorded.unwrap_or_default()
+                && is_newer(&newer)
+                && newer.time_ms > time_ms.saturating_add(doubt_ms)
+            {
                 let message = format!("replaced by a newer request of {}", one_line(&newer.by));
                 return Err(Verdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message));
             }
@@ -169,6 +182,15 @@ impl Checker<'_> {
             self.files().record_arrival(own, is_newer).unwrap_or_else(|error| self.log(lock, &error));
         }
         Ok(())
+    }
+
+    /// By how much two daemons can disagree about the common clock, in milliseconds.
+    fn clock_error_ms(&self) -> i64 {
+        match self.files().network().map(Network::backend) {
+            None => 0,
+            Some(Backend::Nfs4(_)) => NFS_CLOCK_ERROR_MS,
+            Some(Backend::Ceph | Backend::Unknown) => HOST_CLOCK_ERROR_MS,
+        }
     }
 
     fn of_the_future(&self, keys: &[u64]) -> Vec<(u64, i64)> {
