@@ -432,7 +432,9 @@ impl Acquire {
 
         self.granted += 1;
         let position = stale.unwrap_or(0);
-        let refusal = if self.waits { rules.closing() } else { Some(Answer::BusyHere(None)) };
+        // A try asks again too if only its share is stale: another member may be free.
+        let must_not_wait = paused.is_some() && !self.waits;
+        let refusal = if must_not_wait { Some(Answer::BusyHere(None)) } else { rules.closing() };
         if let Some(answer) = refusal {
             let lock = paused.unwrap_or_else(|| self.parts[position].lock.clone());
             return self.refuse_and_release(lock, Reason::Engine(answer), effects);

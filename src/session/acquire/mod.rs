@@ -27,7 +27,8 @@
 //! Done: grant; the session holds all parts                 Done: refuse; release what is reserved
 //!
 //! * only with `sequence` or `replace`, which the lock directory checks (`peers::newest`). If a
-//!   part is paused or stale after that check, a request that waits goes back to Asking
+//!   part is stale after that check, the request goes back to Asking; if one is paused, a request
+//!   that waits does
 //! ** its pool has shrunk, or one of its members was paused, removed or given other labels
 //! ```
 //!

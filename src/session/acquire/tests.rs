@@ -279,3 +279,17 @@ fn a_lower_number_is_refused_as_such_even_if_the_lock_is_busy() {
         assert_eq!(step(acquire, verdict, open), refusal);
     }
 }
+
+/// A try has been granted a member, which is paused while its number is checked.
+#[test]
+fn a_try_asks_again_for_a_stale_share_but_not_for_a_paused_lock() {
+    for (rules, effects) in [
+        (Condition::Stale, "Release a, Ask a, CheckArrival"),
+        (Condition::Paused(name("a")), "Release a, Refuse a BusyHere(None)"),
+    ] {
+        let acquire = &mut checked(batch("a", false), Age::Number(1));
+        assert_eq!(step(acquire, Input::Start, &Condition::Open), "Ask a");
+        assert_eq!(step(acquire, granted(false), &Condition::Open), "CheckGrant");
+        assert_eq!(step(acquire, Input::Verdict(Verdict::MayHold), &rules), effects);
+    }
+}

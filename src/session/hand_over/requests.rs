@@ -198,19 +198,31 @@ fn unpack_batch(batch: HandedBatch, held: &Held) -> (ReplyTo, Box<PendingAcquire
     (ReplyTo::V1(batch.id), PendingAcquire::new(batch.number, machine, batch.deadline.and_then(from_clock_ms), held))
 }
 
-/// A deadline on the clock that all processes of the host share.
+/// A deadline on the clock that all processes of the host share. It must not come sooner, however
+/// often it is handed over, so each of the two readings that are rounded down gets a millisecond.
 fn to_clock_ms(deadline: Instant) -> u64 {
-    now_ms().saturating_add(millis(deadline.saturating_duration_since(Instant::now())))
+    let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
+    now_ms().saturating_add(left_ms).saturating_add(2)
 }
 
 /// A time beyond the clock's range is as good as no limit.
 fn from_clock_ms(at_ms: u64) -> Option<Instant> {
-    Instant::now().checked_add(Duration::from_millis(at_ms.saturating_sub(now_ms())))
+    let left_ms = at_ms.saturating_sub(now_ms());
+    Instant::now().checked_add(Duration::from_millis(left_ms))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each hand-over converts a deadline twice.
+    #[test]
+    fn a_deadline_never_comes_sooner() {
+        for micros in (0..2000).step_by(50) {
+            let deadline = Instant::now() + Duration::from_secs(60) + Duration::from_micros(micros);
+            assert!(from_clock_ms(to_clock_ms(deadline)).unwrap() >= deadline, "{micros}");
+        }
+    }
 
     /// Every form that other releases write comes back byte for byte. That also pins the types
     /// that the format borrows from other modules.
