@@ -80,6 +80,14 @@ pub(super) struct Writer<'a> {
     releases_ms: Option<u64>,
 }
 
+/// Whether a status belongs to a hold, and not to an earlier one of the same session that was too
+/// short to be recorded. A failure is recorded however short its hold is.
+fn is_of_hold(status: u8, reported_ms: u64, since_ms: u64, held_ms: u64) -> bool {
+    // A job reports at its end, which is not the first millisecond of a long hold.
+    let ends_earlier_hold = reported_ms == since_ms && status == 0 && held_ms >= HISTORY_FROM_MS;
+    reported_ms >= since_ms && !ends_earlier_hold
+}
+
 impl<'a> Writer<'a> {
     /// With a bound of 0 bytes, it writes only that it keeps no history.
     pub(super) fn new(sources: Sources<'a>, bytes: u64) -> Self {
@@ -236,8 +244,12 @@ impl<'a> Writer<'a> {
                         self.add(Record::Late(id, stored));
                         continue;
                     }
-                    let status = held_ms.and_then(|_| self.statuses.remove(&(name.clone(), claim.session)));
-                    stored.status = status.filter(|(_, at_ms)| *at_ms >= claim.since_ms).map(|(status, _)| status);
+                    if let Some(held_ms) = *held_ms
+                        && let Some((status, at_ms)) = self.statuses.remove(&(name.clone(), claim.session))
+                        && is_of_hold(status, at_ms, claim.since_ms, held_ms)
+                    {
+                        stored.status = Some(status);
+                    }
                     ended.insert(id);
                     self.open.remove(&id);
                     self.add(Record::End(id, stored));
@@ -320,5 +332,20 @@ impl<'a> Writer<'a> {
         }
         lines.extend(gaps.into_iter().flat_map(|gap| Record::Gap(gap).line()));
         lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A session reports a success, releases, and is granted the lock again within a millisecond.
+    #[test]
+    fn a_success_is_not_passed_on_to_the_next_hold() {
+        assert!(!is_of_hold(0, 500, 500, 60_000));
+        assert!(!is_of_hold(0, 499, 500, 60_000));
+        assert!(is_of_hold(0, 501, 500, 60_000));
+        assert!(is_of_hold(0, 500, 500, 0));
+        assert!(is_of_hold(1, 500, 500, 60_000));
     }
 }

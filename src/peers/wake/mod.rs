@@ -29,8 +29,8 @@ use crate::storage::peer_sockets::PeerSockets;
 use distrilock_engine::fault::{Fault, Operation};
 use rate_limit::RateLimit;
 
-/// How long to wait before the next attempt, while the system has no resources.
-const ENTER_AGAIN: Duration = Duration::from_secs(5);
+/// How long to wait before the next attempt, while the system has no resources or the disk fails.
+const ENTER_AGAIN: Duration = Duration::from_secs(3);
 
 /// The tasks that receive wake-ups in a local lock directory, and keep the connections.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl WakeUpService {
         tokio::spawn(Arc::clone(&service).watch_closes());
         match service.enter() {
             Ok(listener) => service.begin(listener),
-            Err(fault) if is_shortage(&fault) => drop(tokio::spawn(Arc::clone(&service).enter_later(fault))),
+            Err(fault) if may_pass(&fault) => drop(tokio::spawn(Arc::clone(&service).enter_later(fault))),
             Err(fault) => report(&fault),
         }
         service
@@ -90,22 +90,25 @@ impl WakeUpService {
         tokio::spawn(Arc::clone(self).connect());
     }
 
-    /// Tries again until the system has resources.
+    /// Tries again until the trouble has passed.
     async fn enter_later(self: Arc<Self>, fault: Fault) {
         report(&fault);
         loop {
             tokio::time::sleep(ENTER_AGAIN).await;
             match self.enter() {
                 Ok(listener) => break self.begin(listener),
-                Err(fault) if is_shortage(&fault) => {}
+                Err(fault) if may_pass(&fault) => {}
                 Err(fault) => break report(&fault),
             }
         }
     }
 }
 
-fn is_shortage(fault: &Fault) -> bool {
-    fault.errno().is_some_and(|errno| shortage::is_shortage(&std::io::Error::from_raw_os_error(errno)))
+/// Whether a later attempt may succeed without a change of the set-up.
+fn may_pass(fault: &Fault) -> bool {
+    let Some(errno) = fault.errno() else { return false };
+    let is_of_the_disk = [nix::libc::ENOSPC, nix::libc::EDQUOT, nix::libc::EIO].contains(&errno);
+    is_of_the_disk || shortage::is_shortage(&std::io::Error::from_raw_os_error(errno))
 }
 
 fn report(fault: &Fault) {
