@@ -9,28 +9,29 @@ fn simulate(arguments: &str, omitted: &str) -> (bool, String) {
 }
 
 /// The seeds pass, and not because nothing happens in them.
-fn hundred_seeds_pass(first: u64) {
-    let (passed, printed) = simulate(&format!("{first} --count 100"), "");
+#[test]
+fn the_first_seeds_pass() {
+    let (passed, printed) = simulate("0 --count 200 --jobs 2", "");
     assert!(passed, "{printed}");
     let refusals = ["busy", "cancelled", "closing", "deadlock", "mismatch", "replaced", "storage", "timeout"];
-    let checks = ["checks of the holders", "checks of the obstacle", "checks of the order"];
-    let others = ["grants", "fault HandOver", "fault KillWithKeeper", "lost by a revoke", "operator Pause"];
+    let accounts = ["checks of the holders", "checks of the obstacle", "checks of the history"];
+    let waits = [
+        "checks of the order",
+        "order within a pool",
+        "a time limit",
+        "a long wait",
+        "checks of a cycle",
+        "a brief hang",
+    ];
+    let faults = ["fault HandOver", "fault KillWithKeeper", "beside a lasting fault", "beside a troubled daemon"];
+    let others =
+        ["grants", "lost by a revoke", "operator Pause", "slow links", "stalled clients", "operator SkewClock"];
     let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
-    let delays = ["slow jobs", "promised times that are used"];
+    let delays = ["ten seconds to stop", "a minute to stop", "promised times that are used"];
     let moves = ["a moved member", "checks of an idle move", "operator StepClock"];
-    for counted in [&refusals[..], &checks, &others, &pools, &delays, &moves].concat() {
+    for counted in [&refusals[..], &accounts, &waits, &faults, &others, &pools, &delays, &moves].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }
-}
-
-#[test]
-fn the_first_hundred_seeds_pass() {
-    hundred_seeds_pass(0);
-}
-
-#[test]
-fn the_second_hundred_seeds_pass() {
-    hundred_seeds_pass(100);
 }
 
 /// Every message and log line comes at the same microsecond, and printing them changes nothing.
@@ -51,6 +52,6 @@ fn a_failure_prints_the_command_that_repeats_it() {
     let failure = before.split_once("): at ").expect(&printed).1;
     // If the jobs that overlap have slots, the check of the size reports it.
     assert!(!passed && [" overlap: ", " size: "].iter().any(|check| failure.contains(check)), "{printed}");
-    let (passed, repeated) = simulate(command.trim_end().split_once(" -- ").unwrap().1, "stop");
+    let (passed, repeated) = simulate(command.trim_end().strip_prefix("cargo simulate ").unwrap(), "stop");
     assert!(!passed && repeated.contains(failure), "{failure}");
 }

@@ -126,7 +126,10 @@ pub(crate) mod notify {
             Ok(())
         }
 
-        pub(crate) fn ready(&self) {}
+        pub(crate) fn ready(&self) {
+            kernel::host::current().ready.borrow_mut().push((kernel::thread::pid(), kernel::thread::now_us()));
+        }
+
         pub(crate) fn reloading(&self) {}
         pub(crate) fn status(&self, _: &str) {}
         pub(crate) fn still_stopping(&self) {}

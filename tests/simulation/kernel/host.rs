@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use crate::descriptor::Object;
+use crate::process::Pid;
 use crate::thread::{self, SECOND, now_us, sleep};
 use crate::{Errno, Result, random};
 
@@ -26,8 +27,8 @@ pub struct Host {
     pub is_remote: bool,
     /// How long it has run when the simulation begins. Containers of one machine have the same.
     pub uptime_us: u64,
-    /// How far its wall clock is ahead.
-    pub clock_ahead_us: Cell<u64>,
+    /// How far its wall clock is ahead of the one that stamps files.
+    pub clock_error_us: Cell<i64>,
     /// One file call in this many is slow, or none if it is 0.
     pub slow_one_in: Cell<u64>,
     /// One file call in this many fails, or none if it is 0.
@@ -44,10 +45,13 @@ pub struct Host {
     pub descriptor_store: RefCell<Vec<(String, Object)>>,
     /// How many descriptors fit there. The manager closes others without a word.
     pub descriptor_store_max: usize,
+    /// The processes that have told the manager that they are ready, and when.
+    pub ready: RefCell<Vec<(Pid, u64)>>,
 }
 
 thread_local! {
     static HOSTS: RefCell<Vec<&'static Host>> = RefCell::default();
+    static COMMON_CLOCK_ERROR_US: Cell<i64> = const { Cell::new(0) };
 }
 
 /// Adds a host.
@@ -68,14 +72,19 @@ pub fn uptime_us() -> u64 {
     current().uptime_us + thread::tick()
 }
 
-/// The true time, with which files are stamped.
+/// Steps the wall clocks of all hosts, and the one that stamps files, to this far from the truth.
+pub fn set_common_clock_error(error_us: i64) {
+    COMMON_CLOCK_ERROR_US.set(error_us);
+}
+
+/// The time with which files are stamped.
 pub fn unix_us() -> u64 {
-    START_UNIX_US + thread::tick()
+    (START_UNIX_US + thread::tick()).saturating_add_signed(COMMON_CLOCK_ERROR_US.get())
 }
 
 /// CLOCK_REALTIME of the running thread's host.
 pub fn wall_clock_us() -> u64 {
-    unix_us() + current().clock_ahead_us.get()
+    unix_us().saturating_add_signed(current().clock_error_us.get())
 }
 
 impl HostId {

@@ -1,11 +1,11 @@
 //! Checks that what daemons say of a name is true: who holds it, and whether it would be granted.
 
 use kernel::random::{one_in, pick, within};
-use kernel::thread::{NEVER, SECOND, now_us, sleep};
+use kernel::thread::{MS, NEVER, SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::cluster::{self, Node, is_calm_since};
+use crate::cluster::{self, Node};
 use crate::members::MEMBERS;
 use crate::plan::plan;
 use crate::request::{Mode, Part, Request};
@@ -15,6 +15,9 @@ use crate::{operator, trace, witness};
 /// How old a daemon's knowledge of the others may be: a hold is shown after a second, and boards
 /// are written and read once a second.
 const BOARD_LAG_US: u64 = 4 * SECOND;
+
+/// How many sessions hold the name whose obstacles are checked.
+const HOLDERS_MAX: u64 = 3;
 
 fn peek(client: &mut Client, name: &str) -> Option<Value> {
     client.call(json!({"op": "peek", "lock": name, "all": true})).filter(|reply| reply["ok"] == true)
@@ -26,7 +29,7 @@ pub(crate) fn observe() {
     let (node, name, asked_us) = (Node::any(), pick(&plan().names), now_us());
     let Some(shown) = peek(&mut Client::connect("observer", node), name) else { return };
     let board_us = asked_us.saturating_sub(BOARD_LAG_US);
-    if !is_calm_since(board_us) {
+    if node.is_troubled_since(board_us) {
         return;
     }
     trace::count("checks of the holders");
@@ -34,7 +37,10 @@ pub(crate) fn observe() {
     witness::records(|all| {
         let all = all.iter().filter(|record| record.part.name == name);
         let known_us = |record: &witness::Record| if record.node == node { asked_us } else { board_us };
-        for record in all.clone().filter(|record| record.work_began_us < asked_us && record.work_ended_us == NEVER) {
+        for record in all.clone().filter(|record| record.work_began_us < asked_us && record.is_working()) {
+            if record.node.is_troubled_since(board_us) || record.node.may_end_sessions_since(record.work_began_us) {
+                continue;
+            }
             let is_named = record.work_began_us > known_us(record) || holders.iter().any(|name| **name == record.job);
             assert!(shown["locked"] == true && is_named, "account: {record} works, but {} says {shown}", node.name());
         }
@@ -42,12 +48,16 @@ pub(crate) fn observe() {
             // A session that has ended during the peek is shown without its name.
             let has_ended = |record: &witness::Record| record.node == node && record.gone_us != NEVER;
             let is_meant = |record: &witness::Record| *holder == record.job || holder.is_null() && has_ended(record);
-            let may_hold = all.clone().any(|record| is_meant(record) && record.gone_us >= known_us(record));
+            let may_hold = all
+                .clone()
+                .any(|record| is_meant(record) && record.may_be_shown_since(asked_us, asked_us - known_us(record)));
             assert!(may_hold, "account: {holder} has left, but {} says {shown}", node.name());
         }
     });
+    // A timed pause ends by each daemon's own clock.
+    let may_seem_over = Key::Paused(name).is_timed() && may_be(Key::ClockAhead(node), 1, asked_us);
     let is_true = match shown["pause"].is_null() {
-        true => !is_paused(name, asked_us),
+        true => may_seem_over || !is_paused(name, asked_us),
         false => [name, "*"].map(Key::Paused).into_iter().chain(reservations(name)).any(|key| may_be(key, 1, asked_us)),
     };
     assert!(is_true, "account: {} is wrong about the pause: {shown}", node.name());
@@ -64,7 +74,8 @@ pub(crate) fn trace_locks() {
 pub(crate) fn check_nothing_is_left() {
     for name in &plan().names {
         let mut client = Client::connect("auditor", Node::any());
-        let request = Request::of(Part { mode: Mode::Exclusive, ..Part::plain(name) }, 30_000);
+        let wait_us = witness::delays_end_us().saturating_sub(now_us()) + 10 * SECOND;
+        let request = Request::of(Part { mode: Mode::Exclusive, ..Part::plain(name) }, wait_us / MS);
         let reply = client.call(request.to_json()).unwrap_or_default();
         assert!(reply["ok"] == true, "liveness: nobody has {name}, but {} got {reply}", client.name);
         client.call(request.release());
@@ -80,7 +91,7 @@ pub(crate) fn check_obstacles() {
         holder.call(Request::of(Part::plain(name), 0).to_json());
         holder
     };
-    let _holders: Vec<Client> = (0..within(0..4)).map(hold).collect();
+    let _holders: Vec<Client> = (0..within(0..HOLDERS_MAX + 1)).map(hold).collect();
     let settings = [Key::Size, Key::Paused(name), Key::Restricted(name), Key::MemberPaused(pick(&MEMBERS).0)];
     let reserved = [name, pick(&MEMBERS).0].map(|name| pick(&reservations(name)));
     for key in settings.into_iter().chain(reserved).filter(|_| one_in(4)) {
@@ -92,7 +103,10 @@ pub(crate) fn check_obstacles() {
         let request = Request::of(Part::plain(name), 0);
         let mut shown = peek(&mut client, name).unwrap_or_default();
         // The time of a revoked holder must not run out between the peek and the try.
-        if shown["delay"]["left_ms"].as_u64().is_some_and(|left_ms| left_ms < 1000) {
+        for _ in 0..HOLDERS_MAX {
+            if shown["delay"]["left_ms"].as_u64().is_none_or(|left_ms| left_ms >= 1000) {
+                break;
+            }
             sleep(SECOND + BOARD_LAG_US);
             shown = peek(&mut client, name).unwrap_or_default();
         }

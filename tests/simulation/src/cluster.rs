@@ -1,8 +1,7 @@
-//! The hosts, the service manager that restarts each one's daemon, and when each was disturbed.
+//! The hosts, and the service manager that restarts each one's daemon.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
-use std::ops::Range;
 use std::path::PathBuf;
 
 use kernel::host::{self, Host, HostId, MOUNT_POINT};
@@ -11,11 +10,15 @@ use kernel::random::{one_in, pick, within};
 use kernel::thread::{self, MS, SECOND, now_us, sleep};
 use kernel::{descriptor, socket};
 
-use crate::plan::{DEAD_AFTER_US, LONG_DEAD_AFTER_US, plan};
-use crate::trace;
+use crate::excuses::{self, End};
+use crate::plan::{Fault, plan};
+use crate::{clocks, trace};
 
 /// How long an undisturbed daemon may take from a decision to its reply.
 pub(crate) const REPLY_US_MAX: u64 = 200 * MS;
+
+/// How many descriptors a hand-over leaves with the service manager.
+const STORED_DESCRIPTORS: usize = 2;
 
 /// A host with its daemon, across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub(crate) struct Node(pub(crate) HostId);
 struct Cluster {
     nodes: Vec<Node>,
     processes: Vec<(Node, Pid)>,
-    disturbances: Vec<(Node, Range<u64>)>,
+    down_until_us: Vec<(Node, u64)>,
 }
 
 thread_local!(static CLUSTER: RefCell<Cluster> = RefCell::default());
@@ -36,12 +39,13 @@ pub(crate) fn start() {
         let uptime_us = 1000 * SECOND + if is_remote { within(0..1_000_000 * SECOND) } else { 0 };
         // The first three hosts can hand over. Others have no store, or one that is too small.
         let descriptor_store_max = match number {
-            0..3 => 2,
+            0..3 => STORED_DESCRIPTORS,
             3 => 0,
             _ => 1,
         };
         let name = format!("host{number}");
         let node = Node(host::add(Host { name, is_remote, uptime_us, descriptor_store_max, ..Host::default() }));
+        clocks::set_at_start(node);
         CLUSTER.with_borrow_mut(|cluster| cluster.nodes.push(node));
         let listener = socket::create();
         socket::listen(listener, &node.socket()).expect("the path is new");
@@ -51,11 +55,6 @@ pub(crate) fn start() {
 
 pub(crate) fn nodes() -> Vec<Node> {
     CLUSTER.with_borrow(|cluster| cluster.nodes.clone())
-}
-
-/// Whether no fault has had an effect on any daemon from then until now.
-pub(crate) fn is_calm_since(since_us: u64) -> bool {
-    CLUSTER.with_borrow(|cluster| cluster.disturbances.iter().all(|(_, time)| time.end < since_us))
 }
 
 impl Node {
@@ -71,45 +70,75 @@ impl Node {
         format!("/{}.sock", self.name()).into()
     }
 
+    pub(crate) fn can_hand_over(self) -> bool {
+        self.0.get().descriptor_store_max >= STORED_DESCRIPTORS
+    }
+
     /// The daemon's latest process.
     pub(crate) fn daemon(self) -> Pid {
         let latest = CLUSTER.with_borrow(|cluster| cluster.processes.iter().rfind(|(node, _)| *node == self).copied());
         latest.expect("the daemons start first").1
     }
 
-    /// Records that the daemon may be slow, refuse requests or lose locks for this long.
-    pub(crate) fn disturb(self, us: u64) {
-        CLUSTER.with_borrow_mut(|cluster| cluster.disturbances.push((self, now_us()..now_us() + us)));
+    /// When the first process after this one was ready.
+    pub(crate) fn ready_after(self, process: Pid) -> Option<u64> {
+        let ready = self.0.get().ready.borrow();
+        ready.iter().find(|(pid, _)| pid.0 > process.0).map(|(_, ready_us)| *ready_us)
     }
 
-    /// The earliest time at which the daemon can have decided a reply that arrives now.
-    pub(crate) fn decided_after_us(self) -> u64 {
-        CLUSTER.with_borrow(|cluster| {
-            let own = cluster.disturbances.iter().rev().filter(|(node, _)| *node == self);
-            own.fold(now_us().saturating_sub(REPLY_US_MAX), |earliest_us, (_, time)| match time.end >= earliest_us {
-                true => earliest_us.min(time.start - REPLY_US_MAX),
-                false => earliest_us,
-            })
-        })
+    pub(crate) fn start_no_daemon_before(self, until_us: u64) {
+        CLUSTER.with_borrow_mut(|cluster| cluster.down_until_us.push((self, until_us)));
+    }
+
+    fn down_until_us(self) -> u64 {
+        let all = CLUSTER.with_borrow(|cluster| cluster.down_until_us.clone());
+        all.into_iter().filter(|(node, _)| *node == self).map(|(_, until_us)| until_us).max().unwrap_or(0)
     }
 
     fn supervise(self, listener: descriptor::Fd) {
-        let (threads, linger) = (within(1..3), pick(&["", "", "--linger=0"]));
+        let threads = within(1..3);
+        let linger = pick(&["", "", "--linger=0"]);
         loop {
-            // The option may change with a restart, too.
-            let dead_after_us = if plan().has_slow_jobs && one_in(2) { LONG_DEAD_AFTER_US } else { DEAD_AFTER_US };
-            let dead_after = dead_after_us / SECOND;
-            let command =
-                format!("distrilockd -d {MOUNT_POINT} --dead-after={dead_after} --threads={threads} {linger}");
+            // The times may change with a restart, too.
+            let command = format!("distrilockd -d {MOUNT_POINT} --threads={threads} {} {linger}", time_options());
             let pid =
                 process::spawn(self.0, sim_daemon::main, command.split_whitespace().map(OsString::from).collect());
             pid.descriptors().insert(0, descriptor::object(listener).expect("it stays open"));
             CLUSTER.with_borrow_mut(|cluster| cluster.processes.push((self, pid)));
             trace::event(self.name(), "starts", &command);
+            let started_us = now_us();
             let exit = pid.wait();
             trace::event(self.name(), "ends", &format!("{exit:?}"));
-            assert!(!is_calm_since(now_us()), "the daemon of {} ended for no reason: {exit:?}", self.name());
+            self.check_exit(pid, exit, started_us);
             sleep(within(MS..if exit == Exit::Status(0) { 200 * MS } else { 2 * SECOND }));
+            sleep(self.down_until_us().saturating_sub(now_us()));
         }
     }
+
+    /// A daemon ends only by a signal, or if it cannot start for lack of storage.
+    fn check_exit(self, pid: Pid, exit: Exit, started_us: u64) {
+        if excuses::episodes().iter().any(|episode| episode.ends_process(pid)) {
+            return;
+        }
+        let was_ready = self.0.get().ready.borrow().iter().any(|(ready, _)| *ready == pid);
+        let could_not_start = !was_ready && self.may_lack_storage_since(started_us);
+        assert!(could_not_start, "the daemon of {} ended for no reason: {exit:?}", self.name());
+        excuses::record(self, Fault::Stop, End::AfterRestartOf(pid));
+    }
+}
+
+/// No daemon has a longer `--dead-after` or `--lock-delay`.
+pub(crate) fn delay_option_us_max() -> u64 {
+    (2 * (plan().delay_us_max() + SECOND)).max(45 * SECOND)
+}
+
+/// `--dead-after` and `--lock-delay`. A lock delay is never shorter than a job needs, since that is
+/// the administrator's own risk (docs/concepts/safety.md, "What is not covered").
+fn time_options() -> String {
+    let needed_s = plan().delay_us_max().div_ceil(SECOND);
+    let dead_after_s = pick(&[12, 45, needed_s + 1, needed_s + 1]);
+    if one_in(4) {
+        return format!("--dead-after={dead_after_s} --lock-delay={}", needed_s * pick(&[1, 2]));
+    }
+    format!("--dead-after={dead_after_s}")
 }

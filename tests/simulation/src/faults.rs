@@ -1,7 +1,5 @@
 //! Makes daemons stall, die, restart and hand over, and their file calls slow or fail.
 
-use std::cell::RefCell;
-
 use kernel::host::LEASE_US;
 use kernel::libc::{SIGTERM, SIGUSR2};
 use kernel::process::{self, Pid};
@@ -9,47 +7,48 @@ use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND, now_us, sleep};
 
 use crate::cluster::Node;
+use crate::excuses::{self, End};
 use crate::plan::{Fault, plan};
 use crate::trace;
-
-thread_local!(static CALLS_FAIL_UNTIL_US: RefCell<Vec<(Node, u64)>> = RefCell::default());
-
-/// Whether file calls of one of these daemons may have failed since this time.
-pub(crate) fn calls_may_have_failed_since(nodes: &[Node], since_us: u64) -> bool {
-    CALLS_FAIL_UNTIL_US
-        .with_borrow(|all| all.iter().any(|(node, until_us)| nodes.contains(node) && *until_us > since_us))
-}
 
 /// Injects a fault after a while, and returns when it is over. A hand-over is so short that a
 /// second fault has to be aimed at it: at the old process, or at the start of the next.
 pub(crate) fn inject() {
     sleep(within(0..8 * SECOND));
-    let (node, fault) = (Node::any(), pick(&plan().faults));
+    let node = Node::any();
+    let fault = pick(&plan().faults);
     let old = node.daemon();
-    inject_at(node, fault);
+    inject_briefly(node, fault);
     if fault == Fault::HandOver && one_in(2) {
         let until_us = now_us() + pick(&[0, SECOND, SECOND]);
         while node.daemon() == old && now_us() < until_us {
             sleep(MS);
         }
         sleep(within(0..pick(&[2 * MS, 15 * MS, 60 * MS])));
-        inject_at(node, pick(&plan().faults));
+        inject_briefly(node, pick(&plan().faults));
     }
 }
 
-fn inject_at(node: Node, fault: Fault) {
+fn inject_briefly(node: Node, fault: Fault) {
     let lasts_us = match fault {
         Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver => 0,
         Fault::Outage if plan().is_nfs => within(0..pick(&[3 * SECOND, 2 * LEASE_US])),
         _ => within(0..pick(&[100 * MS, 3 * SECOND, 12 * SECOND])),
     };
+    inject_for(node, fault, lasts_us);
+}
+
+/// Returns when the time is over. A daemon that ends is not started again before.
+pub(crate) fn inject_for(node: Node, fault: Fault, lasts_us: u64) {
     trace::event(node.name(), "FAULT", &format!("{fault:?} for {} s", trace::seconds(lasts_us)));
     trace::count(&format!("fault {fault:?}"));
-    // Its effects may outlast it by a stop or a restart, and a lock delay.
-    node.disturb(lasts_us + 2 * plan().delay_us_max());
-    let (host, until_us) = (node.0.get(), now_us() + lasts_us);
-    if matches!(fault, Fault::FailingCalls | Fault::FullDisk) {
-        CALLS_FAIL_UNTIL_US.with_borrow_mut(|all| all.push((node, until_us)));
+    let host = node.0.get();
+    let until_us = now_us() + lasts_us;
+    if matches!(fault, Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver) {
+        excuses::record(node, fault, End::AfterRestartOf(node.daemon()));
+        node.start_no_daemon_before(until_us);
+    } else {
+        excuses::record(node, fault, End::At(until_us));
     }
     match fault {
         Fault::Stall => node.daemon().stop_until(until_us),

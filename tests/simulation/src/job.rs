@@ -1,23 +1,35 @@
 //! A job: it connects, acquires, works, and needs time to stop when it loses its locks.
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{self, MS, NEVER, SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
-use crate::client::Client;
-use crate::cluster::{Node, REPLY_US_MAX, is_calm_since};
+use crate::client::{Client, Timing};
+use crate::cluster::{Node, REPLY_US_MAX};
+use crate::link::Quality;
 use crate::moves::BENCH;
 use crate::plan::{Action, Feature, plan, uses};
 use crate::request::{Request, set};
 use crate::settings::{self, Key};
 use crate::trace;
-use crate::witness::{self, Context};
+use crate::witness::{self, RecordId};
+
+/// A job has stopped this long before its time is over, since threads wake up late.
+const MARGIN_US: u64 = 20 * MS;
+
+/// The job around a nested one.
+struct Outer {
+    name: String,
+    key: Value,
+}
 
 pub(crate) struct Job {
     client: Client,
-    is_nested: bool,
+    /// The name of the job around it.
+    outer: Option<String>,
     /// Whether the next `acquire` follows the greeting without a wait.
     pipelines: bool,
     /// When it dies, unless it has ended.
@@ -31,31 +43,70 @@ pub(crate) fn run_one() {
     Job::run(plan().any_user(), Node::any(), None);
 }
 
+thread_local!(static STOPPING: Cell<u64> = const { Cell::new(0) });
+
+/// Whether some job has lost its locks, and is still at work.
+pub(crate) fn is_any_stopping() -> bool {
+    STOPPING.get() > 0
+}
+
+/// When something happens to a job, if it does.
+fn soon(feature: Feature) -> u64 {
+    if uses(feature, 8) { now_us() + within(0..2 * plan().work_us_max) } else { NEVER }
+}
+
+/// A stall that a job may or may not survive.
+fn any_stall(feature: Feature) -> Range<u64> {
+    let start_us = soon(feature);
+    start_us..start_us.saturating_add(within(0..pick(&[3 * SECOND, 12 * SECOND])))
+}
+
+fn any_link(is_direct: bool) -> Quality {
+    let mut quality = Quality::PERFECT;
+    if uses(Feature::SlowLink, 2) {
+        trace::count("slow links");
+        quality.delay_us_max = pick(&[2 * MS, 100 * MS, 700 * MS]);
+    }
+    quality.stall_us = any_stall(Feature::StalledLink);
+    quality.cut_us = soon(Feature::BrokenLink);
+    quality.is_cut_by_proxy = !is_direct && one_in(2);
+    quality
+}
+
+fn any_timing() -> Timing {
+    let longest = plan().longest_timing;
+    let stop_us = pick(&[SECOND, within(1000..longest.stop_us / MS + 1) * MS, longest.stop_us]);
+    Timing { silence_us: pick(&[4 * SECOND, 8 * SECOND, longest.silence_us]), stop_us }
+}
+
 impl Job {
-    fn run(user: &'static str, node: Node, outer_key: Option<Value>) {
+    fn run(user: &'static str, node: Node, outer: Option<Outer>) {
         thread_local!(static NUMBER: Cell<u64> = const { Cell::new(1) });
         let mut client = Client::connect_as(user, &format!("job{}", NUMBER.replace(NUMBER.get() + 1)), node);
         trace::event(&client.name, "runs as", user);
-        let soon = |feature| if uses(feature, 8) { now_us() + within(0..2 * plan().work_us_max) } else { NEVER };
         let is_direct = !uses(Feature::Proxy, 3);
-        (client.cut_at_us, client.is_cut_by_proxy) = (soon(Feature::BrokenLink), !is_direct && one_in(2));
-        let (greeting, pipelines, is_nested) =
-            (client.greet(is_direct), uses(Feature::Pipeline, 2), outer_key.is_some());
-        if let Some(key) = outer_key {
-            client.send(json!({"op": "job", "within": [key]}));
+        client.go_through(any_link(is_direct));
+        client.stall_us = any_stall(Feature::StalledClient);
+
+        let greeting = client.greet(is_direct);
+        if let Some(outer) = &outer {
+            client.send(json!({"op": "job", "within": [outer.key]}));
         }
+        let pipelines = uses(Feature::Pipeline, 2);
         if !pipelines {
             client.reply(greeting, NEVER);
-            if plan().has_slow_jobs && one_in(2) {
-                client.slow_down(is_direct);
+            if !one_in(3) {
+                client.propose(any_timing(), is_direct);
             }
         }
-        let stop_takes_us = within(0..client.stop_us - 20 * MS);
-        let mut job = Self { client, is_nested, pipelines, dies_us: soon(Feature::Die), stop_takes_us };
+        // Only a job that needs all of its time shows that it gets all of it.
+        let stop_us_max = client.timing.stop_us - MARGIN_US;
+        let stop_takes_us = pick(&[stop_us_max, within(0..stop_us_max)]);
+        let outer = outer.map(|outer| outer.name);
+        let mut job = Self { client, outer, pipelines, dies_us: soon(Feature::Die), stop_takes_us };
         for _ in 0..pick(&[1, 1, 3]) {
             job.lock_and_work(&[]);
         }
-        witness::check_kick(&job.client);
         if now_us() < job.dies_us {
             job.client.send(json!({"op": "bye"}));
         }
@@ -66,57 +117,48 @@ impl Job {
     }
 
     fn lock_and_work(&mut self, held: &[&str]) {
-        let Some(mut request) = Request::random(held).filter(|_| !self.is_over()) else { return };
-        if self.is_nested {
+        if uses(Feature::OnTheSecond, 1) && !self.pipelines {
+            // As under cron: requests then often come in the same millisecond.
+            self.client.idle(SECOND - now_us() % SECOND);
+        }
+        if self.is_over() {
+            return;
+        }
+        let Some(mut request) = Request::random(held) else { return };
+        if self.outer.is_some() {
             // The libraries leave it out as well.
             request.replace = None;
         }
-        let context = Context { is_nested: self.is_nested, holds_others: !held.is_empty() };
-        let record = witness::asked(&self.client, &request, context);
-        let mut is_settled = false;
-        match self.acquire(&request, record) {
-            Some(grant) if grant["ok"] == true => {
-                // `valid_ms` counts from a request that may be old.
-                let decided_after_us = self.client.node.decided_after_us();
-                if grant["valid_ms"].is_null() || self.client.call(json!({"op": "ping"})).is_some() {
-                    record.work_begins(&grant, decided_after_us);
-                    self.work(&request, held.is_empty());
-                    self.stop_if_lost();
-                    record.work_ends(self.client.lost_us);
-                    self.report(&request, record);
-                    is_settled = self.release(&request);
+        let record = witness::will_ask(&self.client, &request, self.outer.clone());
+        if let Some(grant) = self.acquire(&request)
+            && grant["ok"] == true
+        {
+            // `valid_ms` counts from a request that may be old.
+            if grant["valid_ms"].is_null() || self.client.call(json!({"op": "ping"})).is_some() {
+                record.work_begins();
+                self.work(&request, held.is_empty());
+                self.stop_if_lost();
+                record.work_ends(self.client.lost_us);
+                self.report(&request, record);
+                if now_us() < self.dies_us {
+                    self.expect_ok(request.release());
                 }
             }
-            Some(refusal) => {
-                record.refused(&refusal);
-                is_settled = true;
-            }
-            None => {}
         }
-        record.ended(is_settled);
     }
 
-    fn acquire(&mut self, request: &Request, record: witness::RecordId) -> Option<Value> {
+    fn acquire(&mut self, request: &Request) -> Option<Value> {
         let mut message = request.to_json();
-        set(&mut message, "if_agreed", std::mem::take(&mut self.pipelines).then_some(true));
-        if request.replace.is_some() {
-            message["stop_ms"] = (self.client.stop_us / MS).into();
+        if std::mem::take(&mut self.pipelines) {
+            message["if_agreed"] = true.into();
         }
+        set(&mut message, "stop_ms", request.replace.map(|_| self.client.timing.stop_us / MS));
         let id = self.client.send(message);
         let cancel_us = if uses(Feature::Cancel, 5) { now_us() + (1 << within(4..23)) } else { NEVER };
-        let until_us = cancel_us.min(self.dies_us);
-        if let Some(reply) = self.client.reply(id, until_us.min(now_us() + 50 * MS)) {
-            return Some(reply);
-        }
-        // The daemon reads in order, so the request has arrived when this is answered.
-        if now_us() < until_us && self.client.call(json!({"op": "ping"})).is_some() {
-            record.arrived();
-        }
-        let reply = self.client.reply(id, until_us);
+        let reply = self.client.reply(id, cancel_us.min(self.dies_us));
         if reply.is_some() || self.is_over() {
             return reply;
         }
-        record.cancels();
         self.client.send(json!({"op": "cancel", "request": id}));
         self.client.reply(id, NEVER)
     }
@@ -133,21 +175,19 @@ impl Job {
         }
         if is_outermost && uses(Feature::SecondLock, 4) {
             self.lock_and_work(&request.names());
-        } else if !self.is_nested && request.names() != [BENCH] && uses(Feature::Nest, 4) {
+        } else if self.outer.is_none() && request.names() != [BENCH] && uses(Feature::Nest, 4) {
             self.run_inner_job();
         }
     }
 
     fn run_inner_job(&mut self) {
-        let Some(key) = self.client.call(json!({"op": "job", "encloses": "all"})).map(|reply| reply["key"].clone())
-        else {
-            return;
-        };
+        let Some(reply) = self.client.call(json!({"op": "job", "encloses": "all"})) else { return };
+        let outer = Outer { name: self.client.name.clone(), key: reply["key"].clone() };
         let node = if one_in(3) { Node::any() } else { self.client.node };
         let user = self.client.user;
         let (running, ended) = std::sync::mpsc::channel();
         thread::spawn(thread::pid(), "inner job", move || {
-            Self::run(user, node, Some(key));
+            Self::run(user, node, Some(outer));
             let _ = running.send(());
         });
         while !self.is_over() && ended.try_recv().is_err() {
@@ -157,23 +197,25 @@ impl Job {
 
     fn stop_if_lost(&self) {
         let Some(lost_us) = self.client.lost_us else { return };
+        STOPPING.set(STOPPING.get() + 1);
         if plan().has_timed_kicks {
             self.use_promised_time();
         }
         sleep((lost_us + self.stop_takes_us).saturating_sub(now_us()));
+        STOPPING.set(STOPPING.get() - 1);
     }
 
     /// Works on for the time that a `revoke` has named.
     fn use_promised_time(&self) {
-        let left_us = || self.client.promised_until_us.saturating_sub(now_us() + 20 * MS);
-        if left_us() <= self.client.stop_us {
+        let left_us = || self.client.promised_until_us.saturating_sub(now_us() + MARGIN_US);
+        if left_us() <= self.client.timing.stop_us {
             return;
         }
         if plan().is_nfs {
             // docs/concepts/safety.md: it takes a moment until the file server has that time.
-            let daemon = self.client.node.daemon();
+            let learned_us = self.client.promised_until_us.saturating_sub(plan().kick_after_us());
             sleep(REPLY_US_MAX);
-            if daemon.exit().is_some() {
+            if self.client.node.may_restart_since(learned_us) {
                 return;
             }
         }
@@ -181,7 +223,7 @@ impl Job {
         sleep(left_us());
     }
 
-    fn report(&mut self, request: &Request, record: witness::RecordId) {
+    fn report(&mut self, request: &Request, record: RecordId) {
         for part in &request.parts {
             if self.is_over() || !uses(Feature::Report, 2) {
                 continue;
@@ -190,22 +232,20 @@ impl Job {
             let rigs = record.rigs();
             let fails = one_in(2) && (part.kinds.is_empty() || rigs.len() as u64 == part.take);
             let may_pause = fails && part.name == "rigs" && plan().actions.contains(&Action::Policy);
-            let failed: Vec<Key> = rigs.into_iter().filter(|_| may_pause).map(Key::Failed).collect();
+            let failed: Vec<Key> = if may_pause { rigs.into_iter().map(Key::Failed).collect() } else { Vec::new() };
             trace::count("reports");
             let report = json!({"op": "report", "lock": part.name, "status": u8::from(fails)});
-            settings::change(&failed, 1, || self.expect_ok(report).then(now_us));
+            settings::change(&failed, 1, || {
+                let is_confirmed = self.expect_ok(report);
+                if is_confirmed { Some(now_us().into()) } else { None }
+            });
         }
     }
 
-    /// Returns whether the daemon has confirmed it.
-    fn release(&mut self, request: &Request) -> bool {
-        now_us() < self.dies_us && self.expect_ok(request.release())
-    }
-
+    /// Makes a request about a lock that it holds, and returns whether that has succeeded. The
+    /// witness checks the reason if not.
     fn expect_ok(&mut self, request: Value) -> bool {
-        let sent_us = now_us();
         let Some(reply) = self.client.call(request) else { return false };
-        assert!(reply["ok"] == true || !is_calm_since(sent_us), "{} holds the lock, but got {reply}", self.client.name);
         if reply["ok"] != true {
             self.client.lost_us = Some(now_us());
         }

@@ -102,3 +102,15 @@ pub(crate) fn are_as_selected(kinds: &[Kind], members: &[Value]) -> bool {
     wanted.len() == members.len()
         && members.iter().enumerate().all(|(at, member)| wanted[at].matches(member) && !members[..at].contains(member))
 }
+
+/// Whether the free members are enough for all of these kinds together.
+pub(crate) fn can_serve(kinds: &[Kind], is_free: impl Fn(&str) -> bool) -> bool {
+    let all = MEMBERS.into_iter().map(|(name, _)| name.to_owned()).chain(spares());
+    let free: Vec<String> = all.filter(|name| is_free(name)).collect();
+    // Hall's theorem: every choice of kinds must be able to use as many members as it wants.
+    (1..1_u32 << kinds.len()).all(|choice| {
+        let chosen: Vec<&Kind> = (0..).zip(kinds).filter(|(at, _)| choice & (1 << at) != 0).map(|it| it.1).collect();
+        let usable = free.iter().filter(|name| chosen.iter().any(|kind| kind.can_use(name))).count();
+        usable as u64 >= chosen.iter().map(|kind| kind.take).sum()
+    })
+}

@@ -115,12 +115,12 @@ fn put(member: &'static str, pool: Option<&str>) -> bool {
     let remove = |pool: &str| json!({"do": "remove", "name": pool, "members": [member]});
     let mut changes = vec![add("rigs"), remove("rigs"), add(BENCH), remove(BENCH)];
     changes.extend(pool.map(add));
-    let mut confirmed_us = None;
+    let mut confirmation = None;
     settings::change(&[Key::HasMember(member)], u64::from(pool == Some("rigs")), || {
         settings::change(&[Key::OnBench(member)], u64::from(pool == Some(BENCH)), || {
-            confirmed_us = operator::configure_all(&changes);
-            confirmed_us
+            confirmation = operator::configure_all(&changes);
+            confirmation.clone()
         });
-        confirmed_us
+        confirmation
     })
 }

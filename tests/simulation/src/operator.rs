@@ -4,20 +4,19 @@ use std::cell::Cell;
 
 use kernel::host::{START_UNIX_US, USERS};
 use kernel::random::{one_in, pick, within};
-use kernel::thread::{MS, SECOND, now_us, sleep};
+use kernel::thread::{MS, NEVER, SECOND, now_us, sleep};
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::cluster::{self, Node, is_calm_since};
+use crate::clocks::{self, PAUSES_END_US};
+use crate::cluster::{self, Node};
+use crate::excuses::is_calm_since;
 use crate::members::{self, MEMBERS};
 use crate::moves::{self, BENCH};
-use crate::plan::{Action, KICK_AFTER_US, plan};
+use crate::plan::{Action, plan};
 use crate::request::set;
-use crate::settings::{self, Key, reservations};
+use crate::settings::{self, Confirmation, Key, reservations};
 use crate::trace;
-
-/// No seed lasts so long.
-const HOUR_US: u64 = 3600 * SECOND;
 
 /// Does one thing after a while.
 pub(crate) fn act() {
@@ -29,7 +28,8 @@ pub(crate) fn act() {
         // A member that `rigs` got back while `bench` has it could rightly have two jobs.
         Action::MoveMember | Action::SwapMember if moves::are_planned() => moves::there_and_back(),
         Action::MoveMember => {}
-        Action::StepClock => step_clock(name),
+        Action::StepClock => clocks::pass_the_end_of_pauses(name),
+        Action::SkewClock => clocks::skew(),
         // A pool keeps at least one member.
         Action::SwapMember => for_a_while(Key::HasMember(pick(&MEMBERS[2..]).0), 0),
         Action::PauseMember => for_a_while(Key::MemberPaused(pick(&MEMBERS[..2]).0), 1),
@@ -47,7 +47,7 @@ pub(crate) fn act() {
         }
         Action::Hosts => for_a_while(Key::Restricted(name), 1),
         Action::Drain => for_a_while(Key::Drained(Node::any()), 1),
-        Action::Kick => kick(json!({"op": "kick", "lock": name, "reason": "a test"})),
+        Action::Kick => kick(json!({"op": "kick", "lock": name, "reason": format!("a test of {name}")})),
         Action::Read => {
             let questions = [
                 json!({"op": "list", "all": true, "runs": true}),
@@ -64,7 +64,7 @@ pub(crate) fn act() {
 /// If kicks name a time, all name the same, so that none takes back what another has given.
 fn kick(mut request: Value) {
     if plan().has_timed_kicks {
-        request["after_ms"] = (KICK_AFTER_US / MS).into();
+        request["after_ms"] = (plan().kick_after_us() / MS).into();
     }
     call(Node::any(), request);
 }
@@ -73,37 +73,6 @@ fn for_a_while(key: Key, value: u64) {
     apply(key, value);
     sleep(within(0..6 * SECOND));
     apply(key, 1 - value);
-}
-
-/// While a name is paused, one host's clock is past the end of every pause for a while. Its daemon
-/// may write the settings meanwhile.
-fn step_clock(name: &'static str) {
-    /// Within this time a daemon looks at its clock again.
-    const POLL_US: u64 = 3 * SECOND;
-    let node = Node::any();
-    if node.0.get().clock_ahead_us.get() > 0 || settings::may_be(Key::ClockAhead(node), 1, now_us()) {
-        return;
-    }
-    let lasts_us = within(0..4 * SECOND);
-    let pause = pick(&[Key::Paused(name), Key::Reserved(name, "alice"), Key::MemberPaused(MEMBERS[0].0)]);
-    settings::record(Key::ClockAhead(node), 1);
-    apply(pause, 1);
-    trace::event(node.name(), "FAULT", "its clock is ahead");
-    node.disturb(lasts_us + POLL_US);
-    node.0.get().clock_ahead_us.set(3 * HOUR_US);
-    let mut client = Client::connect("operator", node);
-    if one_in(2) {
-        // The clock is corrected in time, however long the reply takes.
-        let change = json!({"do": "set", "name": "unused", "size": within(1..1000)});
-        client.send(json!({"op": "configure", "changes": [change]}));
-    }
-    sleep(lasts_us);
-    node.0.get().clock_ahead_us.set(0);
-    trace::event(node.name(), "FAULT", "its clock is right again");
-    sleep(POLL_US);
-    settings::record(Key::ClockAhead(node), 0);
-    sleep(within(0..6 * SECOND));
-    apply(pause, 0);
 }
 
 /// Makes `rigs` a large pool, if the seed wants that.
@@ -171,9 +140,8 @@ pub(crate) fn apply(key: Key, value: u64) -> bool {
         }
         _ => vec![key],
     };
-    if change["do"] == "pause" || change["do"] == "reserve" {
-        let ends = plan().actions.contains(&Action::StepClock);
-        set(&mut change, "until_unix_ms", if ends { Some((START_UNIX_US + HOUR_US) / 1000) } else { None });
+    if is_on && key.is_timed() {
+        change["until_unix_ms"] = ((START_UNIX_US + PAUSES_END_US) / MS).into();
     }
     let mut changes = vec![change.clone()];
     // The member may have taken its pause along.
@@ -194,11 +162,11 @@ fn reservation(name: &str, user: &str, is_on: bool) -> Value {
     change
 }
 
-fn configure(change: &Value) -> Option<u64> {
+fn configure(change: &Value) -> Option<Confirmation> {
     configure_all(std::slice::from_ref(change))
 }
 
-pub(crate) fn configure_all(changes: &[Value]) -> Option<u64> {
+pub(crate) fn configure_all(changes: &[Value]) -> Option<Confirmation> {
     submit(Node::any(), json!({"op": "configure", "changes": changes}))
 }
 
@@ -206,24 +174,44 @@ pub(crate) fn call(node: Node, request: Value) -> Option<Value> {
     Client::connect("operator", node).call(request)
 }
 
-/// If the request succeeds, returns from when all daemons follow it.
-fn submit(node: Node, request: Value) -> Option<u64> {
+/// If the request succeeds, returns from when the daemons follow it.
+fn submit(node: Node, request: Value) -> Option<Confirmation> {
     thread_local!(static UNDER_WAY: Cell<u32> = const { Cell::new(0) });
+    let sent_us = now_us();
     UNDER_WAY.set(UNDER_WAY.get() + 1);
-    let (sent_us, reply) = (now_us(), call(node, request).unwrap_or_default());
+    let reply = call(node, request);
     UNDER_WAY.set(UNDER_WAY.get() - 1);
-    if reply["error"] == "mismatch" && UNDER_WAY.get() > 0 {
-        // The other operator may have made this change, and a refusal waits for no daemon.
-        sleep(3 * SECOND);
+    // The client has checked why it got no reply.
+    let reply = reply?;
+    let is_in_the_past = reply["message"].as_str().is_some_and(|message| message.contains("in the past"));
+    if is_in_the_past && settings::may_be(Key::ClockAhead(node), 1, sent_us) {
+        return None;
     }
-    let is_calm = is_calm_since(sent_us);
-    // `mismatch` means that there was nothing to remove or to resume.
-    let is_done = reply["ok"] == true || reply["error"] == "mismatch" && is_calm;
-    assert!(is_done || !is_calm, "the operator got {reply}, for no reason");
-    if reply["unconfirmed"][0].is_null() {
-        return is_done.then(now_us);
+    if reply["error"] == "mismatch" && !is_in_the_past {
+        // There was nothing to remove or to resume. The other operator may just have done that,
+        // and a refusal waits for no daemon.
+        if UNDER_WAY.get() > 0 {
+            sleep(3 * SECOND);
+        }
+        return if is_calm_since(sent_us) { Some(now_us().into()) } else { None };
     }
-    assert!(!is_calm, "the operator got {reply}, although all daemons work");
+    if reply["ok"] != true {
+        let has_reason = node.is_troubled_since(sent_us) || node.another_may_hang_since(sent_us);
+        assert!(has_reason, "refusal: the operator got {reply}, for no reason");
+        return None;
+    }
+    let Some(unconfirmed) = reply["unconfirmed"].as_array().filter(|all| !all.is_empty()) else {
+        return Some(now_us().into());
+    };
+    // An empty name means that some daemons could not be asked.
+    let is_listed = |other: &Node| unconfirmed.iter().any(|it| it["node"] == other.name() || it["node"] == "");
+    let (listed, by_now): (Vec<Node>, Vec<Node>) = cluster::nodes().into_iter().partition(is_listed);
+    let is_troubled = |other: &Node| other.is_troubled_since(sent_us);
+    let is_unnamed = listed.len() == cluster::nodes().len();
+    let has_reason =
+        is_troubled(&node) || if is_unnamed { listed.iter().any(is_troubled) } else { listed.iter().all(is_troubled) };
+    assert!(has_reason, "refusal: the operator got {reply}, although these daemons work");
     // Only on NFS does a daemon stop granting when its settings are 5 s old (decision 40).
-    plan().is_nfs.then(|| now_us() + 5 * SECOND)
+    let by_all_us = if plan().is_nfs { now_us() + 5 * SECOND } else { NEVER };
+    Some(Confirmation { by_all_us, by_now })
 }

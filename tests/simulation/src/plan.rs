@@ -7,15 +7,10 @@ use kernel::host::USERS;
 use kernel::random::{one_in, pick, within};
 use kernel::thread::{MS, SECOND};
 
+use crate::client::Timing;
+
 /// Two plain locks, one with slots, a pool with a size, and a pool with members.
 pub(crate) const NAMES: [&str; 5] = ["a", "t", "slots", "seats", "rigs"];
-
-/// The daemons' `--dead-after`.
-pub(crate) const DEAD_AFTER_US: u64 = 12 * SECOND;
-/// The `--dead-after` of a daemon that admits jobs with a long stop time.
-pub(crate) const LONG_DEAD_AFTER_US: u64 = 30 * SECOND;
-/// The time that a kick names, if it names one. Every job can stop within it.
-pub(crate) const KICK_AFTER_US: u64 = 35 * SECOND;
 
 /// Defines an enum, and the list of its values.
 macro_rules! choices {
@@ -33,13 +28,14 @@ macro_rules! choices {
 choices! {
     /// What jobs may do beyond taking one lock.
     Feature: Shared, WrongMode, Several, Try, TimeLimit, Fence, Priority, Replace, Sequence, Pipeline, Cancel, Die,
-    Proxy, BrokenLink, SecondLock, Nest, Stamp, ByName, Kinds, Report
+    Proxy, BrokenLink, SecondLock, Nest, Stamp, ByName, Kinds, Report, SlowLink, StalledLink, StalledClient,
+    OnTheSecond
 }
 
 choices! {
     /// What the operator may do.
     Action: Resize, SwapMember, PauseMember, Pause, Hosts, Kick, Drain, Read, Policy, Reserve, ReserveMember, KickMember,
-    MoveMember, StepClock
+    MoveMember, StepClock, SkewClock
 }
 
 choices! {
@@ -57,13 +53,17 @@ pub(crate) struct Plan {
     pub(crate) names: Vec<&'static str>,
     /// Further members of `rigs`. Beyond 64 members, a pool queues by blocks of them.
     pub(crate) spares: u64,
-    /// Some daemons have a longer `--dead-after`, and their jobs a stop time beyond the others'.
-    pub(crate) has_slow_jobs: bool,
+    /// No job declares longer times.
+    pub(crate) longest_timing: Timing,
     /// Kicks name a time, and jobs use it.
     pub(crate) has_timed_kicks: bool,
     features: Vec<Feature>,
     pub(crate) actions: Vec<Action>,
     pub(crate) faults: Vec<Fault>,
+    /// A fault that stays at one daemon. The seed then has no others.
+    pub(crate) lasting_fault: Option<Fault>,
+    /// Pauses of names have an end, and those of members do not, or the other way round.
+    pub(crate) times_pauses_of_names: bool,
 }
 
 pub(crate) fn plan() -> &'static Plan {
@@ -87,35 +87,43 @@ impl Plan {
         if reserves { pick(&USERS) } else { "root" }
     }
 
+    /// The time that a kick names, if it names one. Every job can stop within it.
+    pub(crate) fn kick_after_us(&self) -> u64 {
+        self.longest_timing.delay_us().max(28 * SECOND) + 7 * SECOND
+    }
+
     /// The longest time for which a lock stays closed while its holder may be stopping.
     pub(crate) fn delay_us_max(&self) -> u64 {
-        if self.has_timed_kicks {
-            KICK_AFTER_US
-        } else if self.has_slow_jobs {
-            LONG_DEAD_AFTER_US
-        } else {
-            DEAD_AFTER_US
-        }
+        if self.has_timed_kicks { self.kick_after_us() } else { self.longest_timing.delay_us().max(11 * SECOND) }
     }
 
     fn choose() -> Self {
-        let (first, mut faults) = (pick(&NAMES), some(Fault::ALL, pick(&[0, 2, 4, 4])));
+        let first = pick(&NAMES);
+        let names: Vec<_> = NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect();
+        let is_nfs = one_in(3);
+        let actions = some(Action::ALL, 3);
+        let mut has_timed_kicks = actions.contains(&Action::Kick) && one_in(3);
+        let mut faults = some(Fault::ALL, pick(&[0, 2, 4, 4]));
         // docs/concepts/safety.md makes no promise if both are killed while the roster fails.
         if faults.contains(&Fault::KillWithKeeper) {
             faults.retain(|fault| !matches!(fault, Fault::FailingCalls | Fault::FullDisk));
         }
-        let names: Vec<_> = NAMES.into_iter().filter(|name| *name == first || one_in(3)).collect();
-        let is_nfs = one_in(3);
-        let actions = some(Action::ALL, 3);
-        let has_timed_kicks = actions.contains(&Action::Kick) && one_in(3);
         // docs/concepts/safety.md: the time of a kick is void if the daemon loses its file server.
         if has_timed_kicks && is_nfs {
             faults.retain(|fault| matches!(fault, Fault::Kill | Fault::KillWithKeeper | Fault::Stop | Fault::HandOver));
         }
+        // The lease has no room for a long stop time.
+        let stop_s = if is_nfs { pick(&[1, 10]) } else { pick(&[1, 1, 5, 5, 20, 20, 20, 130]) };
+        let mut lasting_fault = None;
+        if stop_s <= 20 && one_in(8) {
+            let kinds = [Fault::Stall, Fault::KillWithKeeper, Fault::Outage, Fault::FailingCalls, Fault::FullDisk];
+            lasting_fault = Some(pick(&kinds));
+            faults.clear();
+            has_timed_kicks = false;
+        }
         Self {
             is_nfs,
-            // The lease has no room for a long stop time.
-            has_slow_jobs: !is_nfs && one_in(5),
+            longest_timing: Timing { silence_us: pick(&[8, 8, 20]) * SECOND, stop_us: stop_s * SECOND },
             has_timed_kicks,
             daemons: pick(&[3, 3, 3, 4, 5]),
             clients: within(3..10),
@@ -127,6 +135,8 @@ impl Plan {
             features: some(Feature::ALL, pick(&[1, 2, 2, 4])),
             actions,
             faults,
+            lasting_fault,
+            times_pauses_of_names: one_in(2),
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Request {
     pub(crate) replace: Option<&'static str>,
     pub(crate) sequence: Option<u64>,
     /// Whether the first of several names must be free at once.
-    tries_first: bool,
+    pub(crate) tries_first: bool,
 }
 
 impl Part {
@@ -45,6 +45,11 @@ impl Part {
     pub(crate) fn plain(name: &'static str) -> Self {
         let mode = if matches!(name, "seats" | "rigs" | BENCH) { Mode::Pool } else { Mode::Exclusive };
         Self { name, mode, take: 1, kinds: Vec::new(), is_resource: false }
+    }
+
+    /// The members that it wants; none if it is not for a pool of members.
+    pub(crate) fn kinds_of_members(&self) -> Vec<Kind> {
+        if self.name == BENCH { vec![Kind { take: 1, ..Kind::default() }] } else { self.kinds.clone() }
     }
 
     fn random(name: &'static str) -> Self {
@@ -99,6 +104,8 @@ impl Request {
             if uses(Feature::Try, 4) { Some(0) } else { uses(Feature::TimeLimit, 3).then(|| within(1..5000)) };
         let part = |name| Part { is_resource: name != main && one_in(3), ..Part::random(name) };
         let parts: Vec<Part> = names.map(part).collect();
+        // The protocol allows this only for the name that sorts first.
+        let tries_first = parts.len() > 1 && parts[0].name == "a" && uses(Feature::Try, 4);
         Some(Self {
             parts,
             wait_ms,
@@ -106,7 +113,7 @@ impl Request {
             priority: if uses(Feature::Priority, 3) { pick(&[-1, 1, 5]) } else { 0 },
             replace: (wait_ms != Some(0) && uses(Feature::Replace, 2)).then(|| pick(&["waiting", "waiting", "all"])),
             sequence: uses(Feature::Sequence, 2).then(|| now_us() / SECOND + within(0..5)),
-            tries_first: uses(Feature::Try, 4),
+            tries_first,
         })
     }
 
@@ -114,16 +121,11 @@ impl Request {
         self.parts.iter().map(|part| part.name).collect()
     }
 
-    /// Whether any name must be free at once.
-    pub(crate) fn tries(&self) -> bool {
-        self.wait_ms == Some(0) || self.tries_first
-    }
-
     pub(crate) fn to_json(&self) -> Value {
         let mut parts: Vec<Value> = self.parts.iter().map(Part::to_json).collect();
-        // The protocol allows this only for the name that sorts first.
-        let tries_first = self.tries_first && parts.len() > 1 && self.parts[0].name == "a";
-        set(&mut parts[0], "wait", tries_first.then_some(false));
+        if self.tries_first {
+            parts[0]["wait"] = false.into();
+        }
         let mut object = if parts.len() == 1 { parts.remove(0) } else { json!({"locks": parts}) };
         (object["op"], object["wait_ms"]) = ("acquire".into(), self.wait_ms.into());
         set(&mut object, "fence", self.fence.then_some(true));

@@ -1,17 +1,20 @@
 //! The course of one seed: set up, jobs beside faults, recovery, and the final checks.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use kernel::host::{self, Host};
-use kernel::thread::{self, NEVER, SECOND, now_us, sleep};
+use kernel::thread::{self, SECOND, now_us, sleep};
 use kernel::{process, random};
 
-use crate::plan::{Action, plan};
-use crate::{account, cluster, faults, job, moves, operator, policy, trace, witness};
+use crate::plan::{Action, Feature, plan, uses};
+use crate::{account, cluster, excuses, faults, job, lasting, link, moves, operator, policy, replace, trace, witness};
 
-/// Within this time, some request must end while others are left: a deadlock across daemons lasts
-/// 20 s at most, and a lock delay or a job's work less.
-const PROGRESS_US_MAX: u64 = 60 * SECOND;
+/// A deadlock across daemons is refused within this time (docs/reference/protocol.md, "Cycles").
+const DEADLOCK_US_MAX: u64 = 20 * SECOND;
+
+/// Within this time after the last fault has begun, the operator has all of its answers.
+const RECOVERY_US_MAX: u64 = 1800 * SECOND;
 
 thread_local! {
     static DURATION_US: Cell<u64> = const { Cell::new(0) };
@@ -31,22 +34,37 @@ fn play() -> u8 {
     sleep(SECOND);
     operator::reset();
     operator::add_spares();
+    thread::spawn(thread::pid(), "witness", witness::waits::watch);
 
-    let clients = Actors::start(plan().clients, job::run_one);
-    let others = [
-        Actors::start(1, account::observe),
-        Actors::start(if plan().actions.is_empty() { 0 } else { 2 }, operator::act),
-        Actors::start(if plan().faults.is_empty() { 0 } else { 2 }, faults::inject),
-    ];
-    let deadline_us = now_us() + DURATION_US.get() + 5 * PROGRESS_US_MAX;
-    while !(others.iter().all(Actors::have_ended) && cluster::is_calm_since(now_us())) {
-        assert!(now_us() < deadline_us, "liveness: the operator or the observer gets no answer");
+    let duration_us = DURATION_US.get();
+    let mut clients = vec![Actors::start(plan().clients, duration_us, job::run_one)];
+    let mut others = vec![Actors::start(1, duration_us, account::observe)];
+    if !plan().actions.is_empty() {
+        others.push(Actors::start(2, duration_us, operator::act));
+    }
+    if !plan().faults.is_empty() {
+        others.push(Actors::start(2, duration_us, faults::inject));
+    }
+    if let Some(fault) = plan().lasting_fault {
+        clients.push(Actors::start(3, lasting::duration_us(), job::run_one));
+        lasting::play(fault);
+    }
+    let deadline_us = now_us() + duration_us + RECOVERY_US_MAX;
+    while !(others.iter().all(Actors::have_ended) && excuses::is_calm_since(now_us())) {
+        assert!(now_us() < deadline_us, "liveness: a daemon does not start, or the operator gets no answer");
         sleep(SECOND);
     }
 
     operator::reset();
     await_jobs(&clients);
+    check_at_rest();
+    0
+}
+
+/// The checks that need a cluster without jobs and faults.
+fn check_at_rest() {
     account::check_nothing_is_left();
+    witness::history::check();
     moves::await_settled();
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();
@@ -55,34 +73,41 @@ fn play() -> u8 {
         policy::check_shrinking();
     }
     moves::check_idle();
+    if plan().is_nfs && uses(Feature::Replace, 3) {
+        replace::check_on_nfs();
+    }
     account::check_obstacles();
-    0
 }
 
-fn await_jobs(clients: &Actors) {
-    let open =
-        || witness::records(|all| all.iter().filter(|it| it.gone_us == NEVER).map(ToString::to_string).collect());
-    let (mut left, mut changed_us): (Vec<String>, _) = (open(), now_us());
-    while !(left.is_empty() && clients.have_ended()) {
-        if now_us() >= changed_us + PROGRESS_US_MAX {
+/// No fault and no pause is left. Unless a lock delay runs, some request must end within the time
+/// that it takes to do a job's work, or to find a deadlock.
+fn await_jobs(clients: &[Actors]) {
+    let open = || witness::records(|all| all.iter().filter(|it| it.is_open()).map(ToString::to_string).collect());
+    let mut left: Vec<String> = open();
+    let mut changed_us = now_us();
+    while link::is_any_open() || !clients.iter().all(Actors::have_ended) {
+        let free_us = changed_us.max(witness::delays_end_us());
+        if now_us() >= free_us + DEADLOCK_US_MAX + 2 * plan().work_us_max + 15 * SECOND {
             account::trace_locks();
             panic!("liveness: these never end: {}", left.join(", "));
         }
         sleep(SECOND);
-        if left != open() {
-            (left, changed_us) = (open(), now_us());
+        if left != open() || job::is_any_stopping() {
+            left = open();
+            changed_us = now_us();
         }
     }
 }
 
-/// Threads that each repeat a step for the duration of the run.
-struct Actors(std::sync::Arc<()>);
+/// Threads that each repeat a step for some time.
+struct Actors(Arc<()>);
 
 impl Actors {
-    fn start(count: u64, step: fn()) -> Self {
-        let (actors, until_us) = (Self(std::sync::Arc::default()), now_us() + DURATION_US.get());
+    fn start(count: u64, duration_us: u64, step: fn()) -> Self {
+        let actors = Self(Arc::default());
+        let until_us = now_us() + duration_us;
         for _ in 0..count {
-            let running = actors.0.clone();
+            let running = Arc::clone(&actors.0);
             thread::spawn(thread::pid(), "actor", move || {
                 while now_us() < until_us {
                     step();
@@ -94,6 +119,6 @@ impl Actors {
     }
 
     fn have_ended(&self) -> bool {
-        std::sync::Arc::strong_count(&self.0) == 1
+        Arc::strong_count(&self.0) == 1
     }
 }

@@ -6,6 +6,8 @@ use kernel::host::USERS;
 use kernel::thread::{NEVER, now_us};
 
 use crate::cluster::Node;
+use crate::members::MEMBERS;
+use crate::plan::{Action, plan};
 
 /// A setting. Its value is 0 until it is changed; all but the counts are 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +33,46 @@ pub(crate) enum Key {
     /// Whether a name's hosts lack the first one.
     Restricted(&'static str),
     Drained(Node),
-    /// Whether a host's clock is past the end of every pause.
+    /// Whether a host's clock is past the end of every timed pause.
     ClockAhead(Node),
+}
+
+impl Key {
+    /// Whether it is a pause that the operator gives an end.
+    pub(crate) fn is_timed(self) -> bool {
+        let is_of_name = match self {
+            Self::Paused(_) => true,
+            Self::Reserved(name, _) => MEMBERS.iter().all(|(member, _)| *member != name),
+            Self::MemberPaused(_) => false,
+            _ => return false,
+        };
+        plan().actions.contains(&Action::StepClock) && is_of_name == plan().times_pauses_of_names
+    }
+}
+
+/// From when the daemons follow a change.
+#[derive(Clone, Debug)]
+pub(crate) struct Confirmation {
+    /// `NEVER` if some daemon may never do so.
+    pub(crate) by_all_us: u64,
+    /// The daemons that follow it already.
+    pub(crate) by_now: Vec<Node>,
+}
+
+impl From<u64> for Confirmation {
+    fn from(by_all_us: u64) -> Self {
+        Self { by_all_us, by_now: Vec::new() }
+    }
+}
+
+impl Node {
+    pub(crate) fn may_be_drained(self) -> bool {
+        may_be(Key::Drained(self), 1, now_us())
+    }
+
+    pub(crate) fn may_have_all_paused(self) -> bool {
+        possible_at(self, Key::Paused("*"), now_us()).contains(&1)
+    }
 }
 
 struct Change {
@@ -41,24 +81,41 @@ struct Change {
     sent_us: u64,
     /// A change that was never confirmed may take effect at any time.
     confirmed_us: u64,
+    /// The daemons that have confirmed it sooner, and when.
+    confirmed_sooner: Vec<(Node, u64)>,
+}
+
+impl Change {
+    /// From when this daemon follows it, or else all daemons.
+    fn confirmed_us(&self, node: Option<Node>) -> u64 {
+        let sooner = self.confirmed_sooner.iter().find(|(other, _)| Some(*other) == node);
+        sooner.map_or(self.confirmed_us, |(_, confirmed_us)| *confirmed_us)
+    }
 }
 
 thread_local!(static CHANGES: RefCell<Vec<Change>> = RefCell::default());
 
-/// Records a change while `send` makes it, which returns from when all daemons follow it.
-pub(crate) fn change(keys: &[Key], value: u64, send: impl FnOnce() -> Option<u64>) -> bool {
+/// Records a change while `send` makes it. Returns whether all daemons have confirmed it.
+pub(crate) fn change(keys: &[Key], value: u64, send: impl FnOnce() -> Option<Confirmation>) -> bool {
     let added = CHANGES.with_borrow_mut(|changes| {
-        changes.extend(keys.iter().map(|&key| Change { key, value, sent_us: now_us(), confirmed_us: NEVER }));
+        for &key in keys {
+            changes.push(Change { key, value, sent_us: now_us(), confirmed_us: NEVER, confirmed_sooner: Vec::new() });
+        }
         changes.len() - keys.len()..changes.len()
     });
-    let Some(confirmed_us) = send() else { return false };
-    CHANGES.with_borrow_mut(|changes| changes[added].iter_mut().for_each(|change| change.confirmed_us = confirmed_us));
-    true
+    let Some(confirmation) = send() else { return false };
+    CHANGES.with_borrow_mut(|changes| {
+        for change in &mut changes[added] {
+            change.confirmed_us = confirmation.by_all_us;
+            change.confirmed_sooner = confirmation.by_now.iter().map(|node| (*node, now_us())).collect();
+        }
+    });
+    confirmation.by_all_us != NEVER
 }
 
 /// Records a change that takes no time.
 pub(crate) fn record(key: Key, value: u64) {
-    change(&[key], value, || Some(now_us() + 1));
+    change(&[key], value, || Some((now_us() + 1).into()));
 }
 
 /// All reservations that a name or a member can have.
@@ -66,13 +123,24 @@ pub(crate) fn reservations(name: &'static str) -> [Key; 3] {
     USERS.map(|user| Key::Reserved(name, user))
 }
 
-/// The values that a daemon may have followed at some time from then until now.
+/// The values that some daemon may have followed at some time from then until now.
 pub(crate) fn possible(key: Key, since_us: u64) -> Vec<u64> {
+    possible_for(None, key, since_us)
+}
+
+/// The same for one daemon.
+pub(crate) fn possible_at(node: Node, key: Key, since_us: u64) -> Vec<u64> {
+    possible_for(Some(node), key, since_us)
+}
+
+fn possible_for(node: Option<Node>, key: Key, since_us: u64) -> Vec<u64> {
     CHANGES.with_borrow(|changes| {
-        let own = || changes.iter().filter(|change| change.key == key);
-        let binding_sent_us = own().filter(|change| change.confirmed_us <= since_us).map(|change| change.sent_us).max();
-        let possible = own().filter(|change| binding_sent_us.is_none_or(|sent_us| change.confirmed_us > sent_us));
-        possible.map(|change| change.value).chain(binding_sent_us.is_none().then_some(0)).collect()
+        let own: Vec<&Change> = changes.iter().filter(|change| change.key == key).collect();
+        let in_force = own.iter().filter(|change| change.confirmed_us(node) <= since_us);
+        let Some(binding_sent_us) = in_force.map(|change| change.sent_us).max() else {
+            return own.iter().map(|change| change.value).chain([0]).collect();
+        };
+        own.iter().filter(|change| change.confirmed_us(node) > binding_sent_us).map(|change| change.value).collect()
     })
 }
 

@@ -1,0 +1,1 @@
+//! The simulation is the program in `src`. Cargo.toml says why this library exists.

@@ -1,0 +1,43 @@
+//! An older request is not granted after a newer one, even if its daemon hangs for only a moment.
+//! Jobs seldom meet in this way by chance.
+
+use kernel::random::within;
+use kernel::thread::{self, MS, SECOND, now_us, sleep};
+
+use crate::client::Client;
+use crate::cluster::{self, REPLY_US_MAX};
+use crate::plan::Fault;
+use crate::request::{Part, Request};
+use crate::{excuses, faults, trace};
+
+/// Only on NFS does a daemon read a request while its file calls hang.
+pub(crate) fn check_on_nfs() {
+    trace::count("checks of a brief hang");
+    let mut request = Request::of(Part::plain("deploy"), 30_000);
+    request.replace = Some("waiting");
+    let nodes = cluster::nodes();
+    let mut older = Client::connect("older", nodes[0]);
+    let mut newer = Client::connect("newer", nodes[1]);
+    // Both daemons read the file server's clock before anything hangs.
+    for client in [&mut older, &mut newer] {
+        client.call(request.to_json());
+        client.call(request.release());
+        sleep(SECOND);
+    }
+
+    let sick = older.node;
+    let hangs_us = within(500 * MS..1500 * MS);
+    thread::spawn(thread::pid(), "fault", move || faults::inject_for(sick, Fault::Outage, hangs_us));
+    sleep(MS);
+    let id = older.send(request.to_json());
+    sleep(REPLY_US_MAX);
+    let reply = newer.call(request.to_json()).unwrap_or_default();
+    assert!(reply["ok"] == true, "replace: the newer request got {reply}");
+    newer.call(request.release());
+    let reply = older.reply(id, now_us() + 30 * SECOND).unwrap_or_default();
+    assert!(reply["error"] == "replaced", "replace: the older request got {reply}, after the newer one");
+
+    while !excuses::is_calm_since(now_us()) {
+        sleep(SECOND);
+    }
+}

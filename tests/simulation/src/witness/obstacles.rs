@@ -1,0 +1,186 @@
+//! What may keep a request from being granted: a setting, other requests that leave no room, or a
+//! daemon in trouble that has the name.
+
+use kernel::host::LEASE_US;
+use kernel::thread::{NEVER, SECOND, now_us};
+
+use super::refusals::NEWS_US_MAX;
+use super::{Record, records};
+use crate::cluster::REPLY_US_MAX;
+use crate::excuses::{self, Episode};
+use crate::members::{self, MEMBERS};
+use crate::moves::BENCH;
+use crate::plan::{Fault, plan};
+use crate::request::Mode;
+use crate::settings::{self, Key, may_be};
+
+/// Within this time the other daemons notice that one has died.
+const NOTICE_US_MAX: u64 = 5 * SECOND;
+
+/// For how long a daemon keeps the file of a released lock, and then needs to delete it.
+fn linger_us() -> u64 {
+    if plan().is_nfs { 62 * SECOND } else { 4 * SECOND }
+}
+
+/// Until when the names of a daemon stay closed whose sessions have ended with its process.
+fn delay_ends_us(restart: &Episode) -> u64 {
+    let delay_us = plan().delay_us_max();
+    let mut ended_us = restart.began_us;
+    if !matches!(restart.fault, Fault::Kill | Fault::KillWithKeeper) {
+        // The process ends only when its holders have stopped, or when it has given them up.
+        ended_us = restart.ended_us();
+    }
+    let mut until_us = ended_us.saturating_add(NOTICE_US_MAX + delay_us);
+    // Daemons count the delay down only while they work.
+    for other in excuses::episodes() {
+        let is_meanwhile = other.began_us <= until_us && other.recovered_us() >= restart.began_us;
+        if is_meanwhile && plan().lasting_fault.is_none() {
+            until_us = until_us.max(other.recovered_us().saturating_add(NOTICE_US_MAX + delay_us));
+        }
+    }
+    until_us
+}
+
+/// When the last lock delay ends that has begun so far.
+pub(crate) fn delays_end_us() -> u64 {
+    records(|all| {
+        let mut restarts = excuses::episodes();
+        restarts.retain(Episode::ends_sessions);
+        let after_restarts_us = restarts.iter().map(delay_ends_us);
+        let after_sessions_us = all.iter().map(|record| record.gone_us).filter(|gone_us| *gone_us != NEVER);
+        after_restarts_us.chain(after_sessions_us).max().unwrap_or(0)
+    })
+}
+
+impl Record {
+    /// Whether something may have stood in its way at some time from then until now.
+    pub(super) fn may_be_blocked(&self, all: &[Self], since_us: u64) -> bool {
+        let rivals: Vec<&Self> = self.others(all).filter(|other| self.may_yield_to(other, all, since_us)).collect();
+        !self.has_room_beside(&rivals, since_us)
+            || self.may_be_paused(since_us)
+            || self.may_be_reserved(self.part.name, since_us)
+            // A reservation stops its owner too while a daemon puts it in force (protocol.md).
+            || self.may_see_reservation_change(self.user, since_us)
+            || self.node.is_troubled_since(since_us)
+            || self.needs_common_file() && self.node.another_may_hang_since(since_us)
+            || self.others(all).any(|other| other.may_be_kept_since(all, since_us))
+    }
+
+    /// Whether it needs a file that all daemons lock in turn.
+    pub(super) fn needs_common_file(&self) -> bool {
+        self.request.fence || self.request.sequence.is_some() || self.request.replace.is_some()
+    }
+
+    /// Whether another request may have held the name since then, or have been ahead in its queue.
+    fn may_yield_to(&self, other: &Self, all: &[Self], since_us: u64) -> bool {
+        // Other daemons learn late that a waiter has left. A try asks only its own, except in a pool.
+        let sees_old_queue = other.node != self.node && (!self.is_try() || self.part.mode == Mode::Pool);
+        let lag_us = if sees_old_queue { NEWS_US_MAX } else { REPLY_US_MAX };
+        if !other.may_be_shown_since(since_us, lag_us) || other.is_passed_over_since(all, since_us) {
+            return false;
+        }
+        let only_waits = other.is_waiting() && other.request.parts.len() == 1;
+        !only_waits || self.is_try() || other.may_be_ahead_of(self, all)
+    }
+
+    /// Whether it could be granted even if all of these had what they want.
+    fn has_room_beside(&self, rivals: &[&Self], since_us: u64) -> bool {
+        if rivals.iter().any(|other| self.excludes(other) || other.part.mode != self.part.mode) {
+            return false;
+        }
+        let wanted = self.part.take + rivals.iter().map(|other| other.part.take).sum::<u64>();
+        match self.part.mode {
+            Mode::Exclusive | Mode::Shared => true,
+            Mode::Slots(size) => wanted <= size,
+            Mode::Pool if self.part.name == "seats" => {
+                settings::possible(Key::Size, since_us).into_iter().all(|size| wanted <= size)
+            }
+            Mode::Pool => {
+                let is_free = |member: &str| {
+                    self.is_in_service(member, since_us) && !rivals.iter().any(|other| other.may_have(member))
+                };
+                members::can_serve(&self.part.kinds_of_members(), is_free)
+            }
+        }
+    }
+
+    /// Whether it has this member, or could use it.
+    pub(super) fn may_have(&self, member: &str) -> bool {
+        // Until its grant, a request for several names can change what it has reserved.
+        let has_it = self.units.iter().any(|unit| unit == member);
+        let was_waiting = self.granted_us.saturating_add(NEWS_US_MAX + super::waits::idle_us_max()) >= now_us();
+        has_it || (was_waiting && self.part.kinds_of_members().iter().any(|kind| kind.can_use(member)))
+    }
+
+    /// Whether a member has certainly been in its pool, and open to it, from then until now.
+    pub(super) fn is_in_service(&self, member: &str, since_us: u64) -> bool {
+        let Some((member, _)) = MEMBERS.into_iter().find(|(name, _)| *name == member) else {
+            // The operator leaves the spares alone.
+            return self.part.name == "rigs";
+        };
+        let listed = if self.part.name == BENCH { Key::OnBench(member) } else { Key::HasMember(member) };
+        let pauses = [Key::MemberPaused(member), Key::Failed(member), Key::Moving(member)];
+        let own_reservation = Key::Reserved(member, self.user);
+        settings::is_on(listed, since_us)
+            && !pauses.into_iter().any(|key| may_be(key, 1, since_us))
+            && !self.may_be_reserved(member, since_us)
+            && settings::possible(own_reservation, since_us).windows(2).all(|pair| pair[0] == pair[1])
+    }
+
+    /// Whether its pool may have been too small for it, even without pauses.
+    pub(super) fn may_not_fit(&self, since_us: u64) -> bool {
+        if self.part.name == "seats" {
+            return settings::possible(Key::Size, since_us).into_iter().any(|size| size < self.part.take);
+        }
+        let is_listed = |member: &str| match MEMBERS.into_iter().find(|(name, _)| *name == member) {
+            Some((member, _)) if self.part.name == BENCH => settings::is_on(Key::OnBench(member), since_us),
+            Some((member, _)) => settings::is_on(Key::HasMember(member), since_us),
+            None => self.part.name == "rigs",
+        };
+        !members::can_serve(&self.part.kinds_of_members(), is_listed)
+    }
+
+    /// Whether a setting may have kept it waiting, so that it did not keep later requests out.
+    pub(super) fn may_be_held_back(&self, since_us: u64) -> bool {
+        self.may_be_reserved(self.part.name, since_us) || !self.has_room_beside(&[], since_us)
+    }
+
+    /// Whether its daemon, through a fault, may have kept its name closed at some time since then.
+    pub(super) fn may_be_kept_since(&self, all: &[Self], since_us: u64) -> bool {
+        let keeps = |episode: &Episode| {
+            let is_delayed = episode.ends_sessions()
+                && self.may_be_there_since(episode.began_us.saturating_sub(NEWS_US_MAX))
+                && self.asked_us <= episode.ended_us()
+                && delay_ends_us(episode) >= since_us;
+            let is_stuck = episode.recovered_us() >= since_us
+                && self.may_be_there_since(episode.began_us.saturating_sub(linger_us()))
+                && !self.is_known_to_be_free(episode, all, since_us);
+            is_delayed || is_stuck
+        };
+        self.asked_us != NEVER && self.node.troubles_since(0).iter().any(keeps)
+    }
+
+    /// Whether it only waits at a daemon that the others must pass over.
+    fn is_passed_over_since(&self, all: &[Self], since_us: u64) -> bool {
+        self.node.troubles_since(since_us).iter().any(|episode| self.is_known_to_be_free(episode, all, since_us))
+    }
+
+    /// Whether its daemon has been unable to act from then until now, and certainly has not had the
+    /// name locked in that time.
+    fn is_known_to_be_free(&self, episode: &Episode, all: &[Self], since_us: u64) -> bool {
+        if episode.began_us > since_us || episode.ended_us() <= now_us() || plan().lasting_fault.is_none() {
+            return false;
+        }
+        let delay_us = plan().delay_us_max() + NOTICE_US_MAX;
+        match episode.fault {
+            Fault::KillWithKeeper => episode.began_us + delay_us < since_us,
+            Fault::Outage if plan().is_nfs && episode.began_us + LEASE_US + delay_us < since_us => true,
+            // Somebody else has had the whole name meanwhile.
+            Fault::Stall | Fault::Outage => self.others(all).any(|other| {
+                let has_worked = other.work_began_us <= since_us && other.work_ended_us >= episode.began_us;
+                other.node != self.node && other.part.mode == Mode::Exclusive && has_worked
+            }),
+            _ => false,
+        }
+    }
+}

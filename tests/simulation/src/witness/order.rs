@@ -1,0 +1,126 @@
+//! No waiter is overtaken, except as docs/concepts/queue.md allows. The times are those of
+//! docs/internals/mechanisms.md, "The order of the queue".
+
+use kernel::thread::{MS, SECOND, now_us};
+
+use super::{Record, waits};
+use crate::cluster::{self, REPLY_US_MAX};
+use crate::plan::plan;
+use crate::request::Mode;
+use crate::settings::{Key, may_be, reservations};
+use crate::trace::count;
+
+/// By how much a step of priority moves a request.
+const PRIORITY_US: i64 = 600 * SECOND.cast_signed();
+
+/// For how long the place of a replaced waiter is passed on (docs/concepts/queue.md, "Limits").
+const INHERITED_US_MAX: u64 = 3 * SECOND;
+
+impl Record {
+    /// Requests that come within this time of each other may swap places.
+    fn swap_us_max(&self, other: &Self) -> u64 {
+        if plan().is_nfs && self.node != other.node {
+            return 1400 * MS;
+        }
+        // A busy machine delays each daemon's threads on top of that.
+        let busy_us = if plan().preempt_one_in > 0 { 20 * MS } else { 0 };
+        10 * MS + busy_us
+    }
+
+    /// The place of a request with its priority that comes at this time.
+    fn rank_us(&self, arrival_us: u64) -> i64 {
+        arrival_us.min(now_us()).cast_signed() - self.request.priority * PRIORITY_US
+    }
+
+    /// The earliest arrival that it may count with. It takes the place of those that it replaces
+    /// for any of its names, and they may have taken that of others.
+    fn earliest_place_us(&self, all: &[Self]) -> u64 {
+        let mut heirs: Vec<&Self> = self.id.parts(all).collect();
+        let mut done = 0;
+        while let Some(heir) = heirs.get(done).copied() {
+            done += 1;
+            let since_us = heir.asked_us.saturating_sub(INHERITED_US_MAX);
+            for other in heir.others(all).filter(|other| heir.may_replace(other)) {
+                if other.may_be_there_since(since_us) && heirs.iter().all(|known| known.id != other.id) {
+                    heirs.extend(other.id.parts(all));
+                }
+            }
+        }
+        heirs.iter().map(|heir| heir.asked_us).min().unwrap_or(self.asked_us)
+    }
+
+    /// A request for several names queues for each one only once it has those before it.
+    fn is_first_name(&self) -> bool {
+        self.request.parts.iter().all(|part| part.name >= self.part.name)
+    }
+
+    /// Whether it may stand before this waiter in the queue.
+    pub(super) fn may_be_ahead_of(&self, waiter: &Self, all: &[Self]) -> bool {
+        let arrived_us = if waiter.is_first_name() { waiter.node.caught_up_us(waiter.asked_us) } else { now_us() };
+        let latest_rank_us = waiter.rank_us(arrived_us) + self.swap_us_max(waiter).cast_signed();
+        self.rank_us(self.earliest_place_us(all)) <= latest_rank_us
+            || self.enclosing_hold(all, self.asked_us).is_some()
+            || waiter.may_stand_back(all)
+    }
+
+    /// Whether a setting may have taken it out of the queue for a while.
+    fn may_stand_back(&self, all: &[Self]) -> bool {
+        let since_us = self.asked_us;
+        let is_verified = self.request.sequence.is_some() || self.request.replace.is_some();
+        if self.request.parts.len() > 1 || is_verified {
+            // It gives back what it has reserved if a name is paused, or a pool has changed.
+            let is_open = |part: &Self| !part.may_be_paused(since_us) && !part.may_be_held_back(since_us);
+            if !self.id.parts(all).all(is_open) {
+                return true;
+            }
+        }
+        // A timed pause may be over at another daemon, and not at its own.
+        let clocks_differ = cluster::nodes().into_iter().any(|node| may_be(Key::ClockAhead(node), 1, since_us));
+        let may_be_reserved = reservations(self.part.name).into_iter().any(|key| may_be(key, 1, since_us));
+        self.may_be_held_back(since_us) || (clocks_differ && (may_be_reserved || self.may_be_paused(since_us)))
+    }
+
+    /// Its wait ends now. Checks who was granted the name meanwhile.
+    pub(super) fn check_order(&self, all: &[Self]) {
+        // The others continue without a daemon that does not keep its page of the queue up to date.
+        if self.is_try() || !self.is_first_name() || self.node.is_troubled_since(self.asked_us) {
+            return;
+        }
+        for other in self.others(all).filter(|other| other.is_granted() && self.has_waited_beyond(other)) {
+            // docs/concepts/queue.md: `run -n` can overtake waiters at other daemons, except in a pool.
+            let is_foreign_try = other.is_try() && other.node != self.node && other.part.mode != Mode::Pool;
+            // A daemon that cannot read the queue lets its waiters compete.
+            let is_blind = other.node != self.node && other.node.is_troubled_since(self.asked_us);
+            // Daemons learn of a reservation at different times, and then let its owner go first.
+            let is_new_owner = other.node != self.node && self.may_see_reservation_change(other.user, self.asked_us);
+            if is_foreign_try || is_blind || is_new_owner {
+                continue;
+            }
+            count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
+            assert!(other.may_be_ahead_of(self, all), "order: {other} overtook {self}");
+        }
+    }
+
+    /// Whether another request was granted what this one wants, while it was known to wait.
+    fn has_waited_beyond(&self, other: &Self) -> bool {
+        let decided_after_us = if other.request.parts.len() > 1 { other.asked_us } else { other.decided_after_us };
+        if decided_after_us < self.asked_us + self.swap_us_max(other) {
+            return false;
+        }
+        if self.excludes(other) {
+            // A refusal may have been on its way.
+            return self.is_granted() || other.granted_us + REPLY_US_MAX < now_us();
+        }
+        // If there was room for both, this one may just have been slower.
+        let has_gone_on_waiting = self.request.parts.len() == 1 && other.granted_us + waits::idle_us_max() < now_us();
+        let kinds = self.part.kinds_of_members();
+        let known_us = decided_after_us.saturating_sub(self.swap_us_max(other));
+        let is_of_use = |unit: &serde_json::Value| match unit.as_str() {
+            // docs/concepts/queue.md, "Limits": a member that has just come into service goes to
+            // a waiter whose daemon knows of that.
+            Some(member) => kinds.iter().any(|kind| kind.can_use(member)) && self.is_in_service(member, known_us),
+            None => true,
+        };
+        has_gone_on_waiting && self.part.mode == other.part.mode && other.units.iter().any(is_of_use)
+    }
+}
