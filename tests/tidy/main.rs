@@ -3,6 +3,7 @@
 //! documentation and the changelog.
 
 mod addresses;
+mod checks;
 mod command;
 mod counterparts;
 mod direction;

@@ -1,0 +1,106 @@
+"""Plays mutations against the tests. README.md says how."""
+
+import argparse
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import checks
+import mutations
+import weave
+from checks import Check
+
+ROOT = Path(__file__).resolve().parents[2]
+
+# Some of the sample do not compile, so more are woven in than are played.
+SPARE_SHARE = 0.3
+
+# Most tests wait more than they compute.
+TOGETHER = 2 * len(os.sched_getaffinity(0))
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="labs/mutations/run", description=__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="chooses the sample (default: 1)")
+    parser.add_argument("--count", type=int, default=100, help="the size of the sample (default: 100)")
+    parser.add_argument("--only", default="", metavar="TEXT", help="play only mutations with this in their name")
+    parser.add_argument("--simulation", action="store_true", help="try only the seeds of the simulation")
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=float("inf"),
+        help="for each mutation, try only the cheapest tests that take this long together (default: all)",
+    )
+    return parser.parse_args()
+
+
+def measured(all_checks: list[Check]) -> list[Check]:
+    """Those that pass without a mutation, the cheapest first."""
+    with ThreadPoolExecutor(TOGETHER) as pool:
+        results = list(pool.map(Check.measure, all_checks))
+    passing = []
+    for check, has_passed in zip(all_checks, results, strict=True):
+        if has_passed:
+            passing.append(check)
+        else:
+            print(f"left out, since it fails in the lab's tree: {check.name}")
+    return sorted(passing, key=lambda check: check.seconds)
+
+
+def play(number: int, cheapest_first: list[Check], seconds_max: float) -> tuple[Check | None, str]:
+    """Returns the test that kills a mutation, or else how many were tried."""
+    reaching = [check for check in cheapest_first if number in check.reaches]
+    tried = 0
+    seconds = 0.0
+    for check in reaching:
+        if seconds >= seconds_max:
+            break
+        if check.kills(number):
+            return check, ""
+        tried += 1
+        seconds += check.seconds
+    return None, f"{tried} of the {len(reaching)} tests that reach it"
+
+
+def main() -> int:
+    options = parse_options()
+    target = Path(os.environ["CARGO_TARGET_DIR"])
+    tree = target / "tree"
+    by_hand = mutations.by_hand(ROOT)
+    sample = mutations.sample(ROOT, options.seed, round(options.count * (1 + SPARE_SHARE)))
+    compiled, programs = weave.build(ROOT, tree, dict(enumerate(by_hand + sample)))
+    for number, mutation in enumerate(by_hand):
+        if number not in compiled:
+            sys.exit(f"this mutation of by-hand.toml does not compile: {mutation.name}")
+    numbers = sorted(compiled)[: len(by_hand) + options.count]
+    numbers = [number for number in numbers if options.only in compiled[number].name]
+
+    all_checks = checks.simulation(tree, target)
+    if not options.simulation:
+        all_checks += checks.tests(tree, programs)
+    print(f"measuring {len(all_checks)} tests", flush=True)
+    cheapest_first = measured(all_checks)
+
+    reasons = mutations.harmless()
+    counts = {"killed": 0, "harmless": 0, "SURVIVED": 0}
+    with ThreadPoolExecutor(TOGETHER) as pool:
+        to_play = [number for number in numbers if compiled[number].name not in reasons]
+        results = dict(zip(to_play, [pool.submit(play, it, cheapest_first, options.seconds) for it in to_play]))
+        for number in numbers:
+            name = compiled[number].name
+            if name in reasons:
+                verdict = "harmless"
+                detail = reasons[name]
+            else:
+                killer, tried = results[number].result()
+                verdict = "killed" if killer else "SURVIVED"
+                detail = f"by {killer.name}" if killer else f"{tried}; it is MUTATION={number}"
+            counts[verdict] += 1
+            print(f"{verdict:<9}{name}\n{'':9}{detail}", flush=True)
+    print(f"{len(numbers)} mutations: " + ", ".join(f"{count} {verdict}" for verdict, count in counts.items()))
+    return 1 if counts["SURVIVED"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
