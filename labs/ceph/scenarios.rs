@@ -168,8 +168,7 @@ fn deletion(server: &Server, report: &Report) {
             session.release(&name);
         }
     }
-    eventually("the lock files go", || server.lock_files("deletion").is_empty());
-    report.check("the lock files go", true, "");
+    report.eventually("the lock files go", || server.lock_files("deletion").is_empty());
 }
 
 /// A daemon of an earlier release locks other ranges. As long as one has the gate open, no daemon
@@ -226,8 +225,7 @@ fn begins_anew(server: &Server, report: &Report, host: &Host, folder: &str, mut 
     if !matches!(server.way, Way::Fuse(_)) {
         return works_again(&node, report, Instant::now());
     }
-    eventually("the daemon stops", || !node.runs());
-    report.check("the daemon stops", true, "");
+    report.eventually("the daemon stops", || !node.runs());
     let said = host.daemon_refuses(report, "/mnt");
     let right = said.as_ref().is_ok_and(|said| said.contains("mount it again"));
     report.check("a new daemon says what to do", right, format!("{said:?}"));

@@ -300,7 +300,7 @@ fn hands_over(server: &Server, report: &Report, folder: &str, (watch, rival): (W
     holder.release("kept");
     let released = Instant::now();
     let (_rival, granted) = rival.granted();
-    report.check("the rival is granted after the release", true, format!("{:.2} s later", since(released, granted)));
+    report.figure("the rival is granted after the release", format!("{:.2} s later", since(released, granted)));
     report.check("and excludes the old holder", !gets(&mut holder, "kept"), "");
 }
 

@@ -58,6 +58,13 @@ impl Report {
         self.line(if holds { "ok" } else { "FAILED" }, what, &detail);
     }
 
+    /// Waits for a condition, and records whether it has come true. If not, the scenario ends.
+    pub(crate) fn eventually(&self, what: &str, condition: impl FnMut() -> bool) {
+        let has_come_true = distrilock_testing::comes_true(condition);
+        self.check(what, has_come_true, "");
+        assert!(has_come_true, "never came true: {what}");
+    }
+
     /// Records a measurement, which can be neither right nor wrong.
     pub(crate) fn figure(&self, what: &str, detail: impl Display) {
         self.line("figure", what, &detail);

@@ -112,8 +112,7 @@ pub(crate) fn owners(server: &Server, report: &Report) {
         report.figure("its permissions", format!("{file:?}"));
     }
     if server.version != Version::V40 {
-        crate::hosts::eventually_clean("owners");
-        report.check("all of it can be retired", true, "");
+        report.eventually("all of it can be retired", || crate::hosts::lock_files("owners").is_empty());
         crate::idle::names_disappear(&nodes, "owners", report);
     }
 }

@@ -70,10 +70,8 @@ fn plain_unlink(hosts: &[Host; 3], report: &Report, folder: &str, opened: bool, 
         a.slow(DELAY_MS);
         Unlinker::Own(a.command("rm").args(["-f", &format!("/mnt/{lock}.lck")]).spawn().expect("rm is there"))
     });
-    let Some(mut caught) = caught else {
-        report.check(&format!("the unlink was under way ({folder})"), false, "never caught");
-        return Vec::new();
-    };
+    report.check(&format!("the unlink was under way ({folder})"), caught.is_some(), "");
+    let Some(mut caught) = caught else { return Vec::new() };
     let (rm, name, live) = (&mut caught.process, &caught.lock, caught.inode);
     let path = format!("/mnt/{name}.lck");
     let cut = Instant::now();
@@ -97,7 +95,7 @@ fn plain_unlink(hosts: &[Host; 3], report: &Report, folder: &str, opened: bool, 
     }
     let now = inode(folder, name);
     let detail = format!("killed after {dead:.1?}, lease over after {expired:.1?}, inode {live} became {now:?}");
-    report.check(&format!("the unlink was under way ({folder})"), true, detail);
+    report.figure(&format!("the unlink that was under way ({folder})"), detail);
     drop(known);
     witness.overlaps()
 }
@@ -229,9 +227,10 @@ fn cut_during(server: &Server, report: &Report, folder: &str, hosts: &[Host; 3],
     let caught = Caught::cut(a, folder, true, unlink);
     let cut = Instant::now();
     let what = format!("the unlink is under way ({folder})");
-    let Some(caught) = caught else { return report.check(&what, false, "never caught") };
+    report.check(&what, caught.is_some(), "");
+    let Some(caught) = caught else { return };
     let name = &*caught.lock;
-    report.check(&what, true, format!("{name}, whose size is {:?}", size(folder, name)));
+    report.figure("its file", format!("{name}, whose size is {:?}", size(folder, name)));
     let (mut keeper, granted) = Rival::start(&right.address, name, true).granted();
     witness.enter(name, &b.name, "rival");
     let detail = format!("{:.2} s after the cut", (granted - cut).as_secs_f64());

@@ -150,12 +150,17 @@ pub(crate) fn network(report: &Report) {
     let mut session = V1::connect(&outside);
     session.acquire("open");
     report.check("open with the drop-in", !is_free("open"), &outside);
+    let mut failures = Vec::new();
     for _ in 0..20 {
         V1::connect(TCP).ping();
         // Only a test does this so often that systemd refuses.
-        sh("systemctl reset-failed 'distrilock*' && systemctl restart distrilock.socket");
+        let (has_restarted, said) =
+            attempt("systemctl reset-failed 'distrilock*' && systemctl restart distrilock.socket");
+        if !has_restarted {
+            failures.push(said);
+        }
     }
-    report.check("a restart of the sockets always finds their addresses free", true, "20 restarts");
+    report.check("a restart of the sockets always finds their addresses free", failures.is_empty(), failures.concat());
     report.check("WebSocket stays closed", TcpStream::connect((ADDRESS, 40801)).is_err(), "");
     report.check("the service still has its hardening", guest::property(SERVICE, "PrivateNetwork") == "yes", "");
 }
@@ -164,8 +169,8 @@ pub(crate) fn network(report: &Report) {
 pub(crate) fn trouble(report: &Report) {
     installed();
     let _silent: Vec<TcpStream> = (0..50).map(|_| TcpStream::connect(TCP).expect("systemd listens")).collect();
-    V1::connect(TCP).ping();
-    report.check("served beside silent connections", true, "50");
+    let reply = V1::connect(TCP).request(serde_json::json!({"op": "ping"}));
+    report.check("served beside 50 silent connections", reply["ok"] == true, &reply);
     // The lock directory is unusable for a while: connections arrive, the daemon fails, and the
     // socket must survive.
     sh(&format!("systemctl stop {SERVICE} && mv {d} {d}.away && touch {d}", d = guest::DIRECTORY));

@@ -80,11 +80,10 @@ fn history(report: &Report) {
 /// Waits for an event in the journal, checks its fields, and checks the catalog's text.
 fn found(report: &Report, what: &str, id: &str, fields: &[(&str, &str)]) {
     let mut event = Value::Null;
-    eventually(&format!("{what}: an event in the journal"), || {
+    report.eventually(&format!("{what}: found by MESSAGE_ID="), || {
         event = events(&format!("MESSAGE_ID={id}")).pop().unwrap_or_default();
         !event.is_null()
     });
-    report.check(&format!("{what}: found by MESSAGE_ID="), true, field(&event, "MESSAGE"));
     for (name, beginning) in fields {
         let value = field(&event, name);
         report.check(&format!("{what}: {name}="), !value.is_empty() && value.starts_with(beginning), value);
@@ -116,10 +115,10 @@ pub(crate) fn stopped(report: &Report) {
     kill(journald, Signal::SIGSTOP).expect("it runs");
     let one = || V1::connect(guest::TCP).ping();
     (0..SESSIONS).for_each(|_| one());
-    session.acquire("meanwhile");
+    let reply = session.request(serde_json::json!({"op": "acquire", "lock": "meanwhile"}));
     session.release("meanwhile");
     kill(journald, Signal::SIGCONT).expect("it is there");
-    report.check("sessions continue while journald is stopped", true, format!("{SESSIONS} sessions"));
+    report.check("sessions continue while journald is stopped", reply["ok"] == true, &reply);
     // Each session is logged when it begins and when it ends.
     let count = || events(&format!("_SYSTEMD_UNIT={} PRIORITY=7", SERVICE)).len();
     let dropped = || -> usize {
@@ -131,6 +130,5 @@ pub(crate) fn stopped(report: &Report) {
     report.figure("events that there was room for", before);
     report.check("it really was full", before < 2 * SESSIONS, before);
     one();
-    eventually("new events come", || count() > before);
-    report.check("a journald that reads again has new events", true, "");
+    report.eventually("a journald that reads again has new events", || count() > before);
 }

@@ -38,15 +38,19 @@ pub(crate) fn on_one_directory(report: &Report) {
     report.check("a lock of one is real", !is_free_in(SHARED, "shared"), "F_OFD_GETLK");
     let reply = other.request(json!({"op": "acquire", "lock": "shared"}));
     report.check("the other one refuses it", reply["error"] == "busy", &reply);
+    let mut passed_on = 0;
     for round in 0..20 {
         other.send(&json!({"id": round, "op": "acquire", "lock": "shared", "wait_ms": 20_000}));
         other.ping();
         one.release("shared");
         let reply = other.receive();
-        assert_eq!(reply["ok"], true, "passed on: {reply}");
+        if reply["ok"] != true {
+            break;
+        }
+        passed_on += 1;
         std::mem::swap(&mut one, &mut other);
     }
-    report.check("it goes from one to the other", true, "20 times");
+    report.check("it goes from one to the other, 20 times", passed_on == 20, passed_on);
     // The nodes send each other hints: both have a socket there.
     let hints = sh(&format!("ls {SHARED}/.distrilock"));
     report.check("both can be told at once", hints.matches(".sock").count() == 2, &hints);
@@ -136,8 +140,8 @@ fn features(report: &Report) {
     sh(&format!("rm {}/real.lck", guest::DIRECTORY));
     let reply = session.request(json!({"op": "verify", "lock": "real"}));
     report.check("verify finds a file that was removed", reply["error"] == "lost", &reply);
-    eventually("released files are deleted", || !Path::new(guest::DIRECTORY).join("dialect0.lck").exists());
-    report.check("the linger ends", true, property(SERVICE, "StatusText"));
+    report.eventually("the linger ends", || !Path::new(guest::DIRECTORY).join("dialect0.lck").exists());
+    report.figure("the status", property(SERVICE, "StatusText"));
 }
 
 /// What SECURITY.md says of other users of the host, and of members of the group.

@@ -185,10 +185,9 @@ pub(crate) fn checker(report: &Report) {
     progresses(&load);
     report.check("a load alone has no faults", load.faults().is_empty(), load.faults());
     sh("systemctl kill --kill-whom=main -s KILL distrilock.service");
-    eventually("ended sessions are noticed", || {
+    report.eventually("the end of every session is noticed, and every free lock", || {
         let faults = load.faults();
         faults.starts_with(&format!("{} sessions", FEW.sessions())) && faults.contains("seen free")
     });
-    report.check("the end of every session is noticed, and every free lock", true, load.faults());
     load.stop();
 }
