@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, Dice, PATIENCE, V1, eventually, files};
+use distrilock_testing::{self as testing, Daemon, Dice, PATIENCE, Selection, V1, eventually, files};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -40,6 +40,9 @@ const FIGHTER: &str = "DISTRILOCK_FIGHTER";
 
 /// The environment variable that names another daemon.
 const BESIDE: &str = "DISTRILOCK_FIGHT_BESIDE";
+
+/// The beginning of the names of the configurations that are not ignored.
+const USUAL: &str = "disk connections=4 names=2 linger=default";
 
 /// How many configurations fight at the same time: a single fight leaves part of two cores idle.
 const TOGETHER: usize = 2;
@@ -58,32 +61,39 @@ fn main() {
     if let Ok(order) = env::var(FIGHTER) {
         return fight_as_process(&order);
     }
-    let wanted: Vec<String> = env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let matches = |name: &str| wanted.is_empty() || wanted.iter().any(|word| name.contains(word));
-    if env::args().any(|word| word == "--list") {
-        configurations().iter().for_each(|configuration| println!("{}: test", configuration.name()));
+    let selection = Selection::of_this_process();
+    let all = configurations();
+    let chosen: Vec<&Configuration> = all.iter().filter(|it| selection.runs(&it.name(), it.test_kind())).collect();
+    if selection.only_lists {
+        chosen.iter().for_each(|configuration| println!("{}: test", configuration.name()));
         return;
     }
+    if !chosen.is_empty() {
+        fight_all(&chosen);
+    }
+    // As the standard harness says it, for the count of tests/run.
+    let named = all.iter().filter(|configuration| selection.names(&configuration.name())).count();
+    let passed = chosen.len();
+    let ignored = named - passed;
+    let left_out = all.len() - named;
+    println!("test result: ok. {passed} passed; 0 failed; {ignored} ignored; 0 measured; {left_out} filtered out");
+}
+
+fn fight_all(chosen: &[&Configuration]) {
     the_witness_catches_overlaps();
     let grants = match env::var("DISTRILOCK_FIGHT_GRANTS") {
         Ok(number) => number.parse().expect("DISTRILOCK_FIGHT_GRANTS is a number"),
         Err(_) => 1000,
     };
     println!("{:<52} {:>8} {:>8} {:>6} {:>8}", "configuration", "grants", "overlaps", "kills", "seconds");
-    let all = configurations();
-    let chosen: Vec<&Configuration> = all.iter().filter(|configuration| matches(&configuration.name())).collect();
     // The arenas stay alive, so that all of their lock files linger at the same time.
-    let arenas = fights(&chosen, grants);
-    assert!(!arenas.is_empty(), "no configuration is called {wanted:?}");
+    let arenas = fights(chosen, grants);
     for arena in &arenas {
         eventually(&format!("{}: no lock file is left\n{}", arena.name, arena.said()), || {
             files(arena.directory.path()).is_empty()
         });
     }
     println!("{} configurations, no overlap, every directory is empty", arenas.len());
-    // As the standard harness says it, for the count of tests/run.
-    let (passed, left_out) = (arenas.len(), all.len() - arenas.len());
-    println!("test result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; {left_out} filtered out");
 }
 
 /// All configurations, several at a time.
@@ -178,6 +188,11 @@ fn configurations() -> Vec<Configuration> {
 }
 
 impl Configuration {
+    /// A plain `cargo test` plays each kind of fight once, and `--include-ignored` all of them.
+    fn test_kind(&self) -> testing::Kind {
+        if self.name().starts_with(USUAL) { testing::Kind::Usual } else { testing::Kind::Ignored }
+    }
+
     fn name(&self) -> String {
         let place = match self.place {
             Place::Tmpfs => "tmpfs",

@@ -9,7 +9,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, Running, V1, command, ended, eventually};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, Keyboard, Running, V1, command, ended, eventually, lacks_program, not_run,
+};
 use nix::fcntl::OFlag;
 use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::signal::{Signal, kill};
@@ -364,6 +366,9 @@ fn a_slow_sweep_of_all_processes_is_one_signal() {
 /// A sweep of all processes at once is one signal too, also for a program that uses sigwait(3).
 #[test]
 fn a_program_that_awaits_its_signals_gets_one() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
     let program = "import signal as s\ns.pthread_sigmask(s.SIG_BLOCK, {s.SIGTERM, s.SIGUSR1})\n\
                    print('ready')\nwhile s.sigwait({s.SIGTERM, s.SIGUSR1}) == s.SIGTERM: print('got TERM')\n\
                    print('saved')";

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
+use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually, lacks_program, not_run};
 use nix::sys::signal::{Signal, kill, killpg};
 
 /// A script with the command in `$D`.
@@ -291,6 +291,9 @@ os.execv(sys.argv[1], sys.argv[1:])
 /// The kernel has no descriptors for processes: `--pid` still holds until the process ends.
 #[test]
 fn a_process_is_watched_without_pidfd() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
     let daemon = Daemon::start();
     let work = Running::start(script("", "exec sleep 1000"));
     let mut lock = Command::new("python3");

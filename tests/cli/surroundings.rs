@@ -6,7 +6,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Ended, Keyboard, Running, V1, command, ended, eventually};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, Ended, Keyboard, Running, V1, command, ended, eventually, lacks_program, not_run,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -218,6 +220,9 @@ print('in all', count)
 /// CMD gets the signal once. Somebody who signals us twice means two.
 #[test]
 fn a_signal_for_every_process() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let folder = tempfile::tempdir().unwrap();

@@ -5,8 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use distrilock_testing::{lacks_program, not_run};
+
 #[test]
 fn the_client() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
     let files = fs::read_dir(client.join("tests")).unwrap().map(|entry| entry.unwrap().file_name());
     let modules = files.filter_map(|name| Some(name.to_str()?.strip_suffix(".py")?.to_owned()));

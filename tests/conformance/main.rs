@@ -10,14 +10,16 @@ const NAME: &str = "conformance";
 
 fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    let is_filtered_out = arguments.first().is_some_and(|first| !first.starts_with('-') && !NAME.contains(first));
-    if has("--adapter") {
+    let selection = distrilock_testing::Selection::of_this_process();
+    if arguments.iter().any(|argument| argument == "--adapter") {
         adapter::run();
-    } else if has("--ignored") || is_filtered_out {
+    } else if !selection.runs(NAME, distrilock_testing::Kind::Usual) {
         println!("{NAME}: filtered out");
-    } else if has("--list") {
+    } else if selection.only_lists {
         println!("{NAME}: test");
+    } else if let Some(why) = distrilock_testing::lacks_program("python3") {
+        println!("NOT RUN: the conformance suite: {why}");
+        println!("test result: ok. 0 passed; 0 failed; 1 ignored");
     } else {
         conform();
     }

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use distrilock::internals::{ids, start_log};
+use distrilock_testing::{lacks_namespace, not_run};
 
 /// Set in the process that runs inside.
 const INSIDE: &str = "DISTRILOCK_TEST_INSIDE";
@@ -62,6 +63,9 @@ fn fields(mut datagram: &[u8]) -> BTreeMap<String, String> {
 fn a_stopped_journald_stops_nobody() {
     // journald reads nothing while many events are logged, and then reads again.
     if std::env::var_os(INSIDE).is_none() {
+        if let Some(why) = lacks_namespace("unshare -rm") {
+            return not_run(&why);
+        }
         let (passed, stderr) = run_inside("a_stopped_journald_stops_nobody", "");
         assert!(passed);
         assert!(!stderr.contains("hello"), "{stderr}");
@@ -130,6 +134,9 @@ fn a_stopped_journald_stops_nobody() {
 fn a_journald_that_is_full_at_start_stops_nobody() {
     // journald was stopped long ago, and others filled its queue before the log starts.
     if std::env::var_os(INSIDE).is_none() {
+        if let Some(why) = lacks_namespace("unshare -rm") {
+            return not_run(&why);
+        }
         let (passed, stderr) = run_inside("a_journald_that_is_full_at_start_stops_nobody", "");
         assert!(passed);
         assert!(stderr.contains("<4> WARN journald cannot be used directly"), "{stderr}");
@@ -148,6 +155,9 @@ fn a_journald_that_is_full_at_start_stops_nobody() {
 fn a_journal_that_is_not_there_leaves_stderr() {
     // JOURNAL_STREAM names stderr, but journald's socket is missing.
     if std::env::var_os(INSIDE).is_none() {
+        if let Some(why) = lacks_namespace("unshare -rm") {
+            return not_run(&why);
+        }
         let (passed, stderr) = run_inside("a_journal_that_is_not_there_leaves_stderr", "");
         assert!(passed);
         assert!(stderr.contains("/run/systemd/journal/socket: No such file"), "{stderr}");
@@ -162,6 +172,9 @@ fn a_journal_that_is_not_there_leaves_stderr() {
 fn a_stream_that_is_not_ours_leaves_stderr() {
     // The environment was inherited from a service, but stderr has been redirected.
     if std::env::var_os(INSIDE).is_none() {
+        if let Some(why) = lacks_namespace("unshare -rm") {
+            return not_run(&why);
+        }
         let (passed, stderr) = run_inside("a_stream_that_is_not_ours_leaves_stderr", "0");
         assert!(passed);
         assert!(stderr.contains(" INFO said to stderr\n"), "{stderr}");

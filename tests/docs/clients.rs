@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock_client::Server;
-use distrilock_testing::{Daemon, PATIENCE, V1, client_of_the_manual, eventually, play};
+use distrilock_testing::{Daemon, PATIENCE, V1, client_of_the_manual, eventually, lacks_program, not_run, play};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -107,19 +107,28 @@ fn javascript(folder: &Path, places: &Places) -> Running {
     "#;
     let program = folder.join("page.mjs");
     fs::write(&program, client_of_the_manual("js") + MAIN).expect("a program");
-    let needs = "node with the WebSocket of browsers: nodejs 20.10 or newer, or an older one and Debian's node-ws";
-    let preload = folder.join("websocket.cjs");
-    fs::write(&preload, r#"globalThis.WebSocket = require("/usr/share/nodejs/ws")"#).expect("a program");
-    let preload = preload.to_str().expect("the path is text");
-    let has = |flags: &[&str]| {
-        let probe =
-            Command::new("node").args(flags).args(["-e", "process.exit(globalThis.WebSocket ? 0 : 1)"]).output();
-        probe.unwrap_or_else(|error| panic!("node: {error}: this test needs {needs}")).status.success()
-    };
-    let ways: [&[&str]; 3] = [&[], &["--experimental-websocket"], &["--require", preload]];
-    let flags = ways.into_iter().find(|flags| has(flags)).unwrap_or_else(|| panic!("this test needs {needs}"));
+    let flags = websocket_flags().expect("the test has checked that node has a WebSocket");
     let url = format!("ws://{}/distrilock", places.ws);
-    Running::start(Command::new("node").args(flags).arg(program).arg(url), needs)
+    Running::start(Command::new("node").args(flags).arg(program).arg(url), "node")
+}
+
+/// The flags with which node has the WebSocket of browsers.
+fn websocket_flags() -> Option<&'static [&'static str]> {
+    const PRELOAD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/websocket.cjs");
+    let has_it = |flags: &&[&str]| {
+        let mut probe = Command::new("node");
+        probe.args(*flags).args(["-e", "process.exit(globalThis.WebSocket ? 0 : 1)"]);
+        probe.output().is_ok_and(|output| output.status.success())
+    };
+    let ways: [&[&str]; 3] = [&[], &["--experimental-websocket"], &["--require", PRELOAD]];
+    ways.into_iter().find(has_it)
+}
+
+fn lacks_node() -> Option<String> {
+    if websocket_flags().is_some() {
+        return None;
+    }
+    Some("it needs nodejs 20.10 or newer, or an older one and Debian's node-ws".to_owned())
 }
 
 fn places(daemon: &Daemon) -> Places {
@@ -129,6 +138,9 @@ fn places(daemon: &Daemon) -> Places {
 /// A client waits while somebody else holds the lock, holds it while it works, and releases it.
 #[test]
 fn each_waits_works_and_releases() {
+    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+        return not_run(&why);
+    }
     let daemon = Daemon::start();
     let places = places(&daemon);
     for client in CLIENTS {
@@ -152,6 +164,9 @@ fn each_waits_works_and_releases() {
 /// replies do not confuse it.
 #[test]
 fn each_lives_through_its_heartbeats() {
+    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+        return not_run(&why);
+    }
     let daemon = Daemon::start();
     let places = places(&daemon);
     let folders: Vec<_> = CLIENTS.iter().map(|_| tempfile::tempdir().expect("a folder")).collect();
@@ -180,6 +195,9 @@ fn each_lives_through_its_heartbeats() {
 /// The daemon is killed: the work stops.
 #[test]
 fn each_stops_when_the_daemon_dies() {
+    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+        return not_run(&why);
+    }
     for client in CLIENTS {
         let mut daemon = Daemon::start();
         let folder = tempfile::tempdir().expect("a folder");
@@ -195,6 +213,9 @@ fn each_stops_when_the_daemon_dies() {
 /// not begin.
 #[test]
 fn each_obeys_the_event() {
+    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+        return not_run(&why);
+    }
     for client in [python, shell] {
         let folder = tempfile::tempdir().expect("a folder");
         let (is_at_work, work_has_begun) = channel();
@@ -232,6 +253,9 @@ fn each_obeys_the_event() {
 /// have passed.
 #[test]
 fn each_stops_by_its_own_clock() {
+    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+        return not_run(&why);
+    }
     let stopping = CLIENTS.map(|client| {
         let (daemon, folder) = (Daemon::start(), tempfile::tempdir().expect("a folder"));
         let mut running = client(folder.path(), &places(&daemon));

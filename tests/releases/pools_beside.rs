@@ -23,7 +23,7 @@ fn a_reservation_is_a_plain_pause() {
     if configure(&mut at_old, json!([{"do": "policy", "name": "rig"}]))["error"] != "bad_request"
         || at_old.request(json!({"op": "settings"}))["ok"] != true
     {
-        return;
+        return not_run("only release 0.4 has settings without policies");
     }
     let member = |number: u32| json!({"name": format!("Pixel {number}"), "labels": {"n": number.to_string()}});
     let set = json!({"do": "set", "name": "rig", "members": (0..1200).map(member).collect::<Value>()});

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 
-use distrilock_testing::Daemon;
+use distrilock_testing::{Daemon, lacks_program, not_run};
 
 use crate::recorded::releases;
 
@@ -44,6 +44,9 @@ fn rust_programs_of_each_release() {
 
 #[test]
 fn python_programs_of_each_release() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
     for release in releases() {
         let daemon = Daemon::start();

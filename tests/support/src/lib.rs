@@ -13,18 +13,19 @@ pub mod fences;
 mod history;
 mod in_process;
 mod keyboard;
+mod machine;
 mod manager;
 mod process;
 mod programs;
 mod proxy;
 pub mod queue;
 mod script;
+mod selection;
 mod signals;
 pub mod singleton;
 mod vacant;
 
 use std::fs::{self, File};
-use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread;
@@ -40,25 +41,19 @@ pub use daemon::{BINARY, Daemon, Setup};
 pub use history::{unix_ms, write_history};
 pub use in_process::InProcess;
 pub use keyboard::{Keyboard, PROMPT};
+pub use machine::{lacks_namespace, lacks_program, not_run};
 pub use manager::Manager;
 pub use process::Process;
 pub use programs::{copy_program, write_program};
 pub use proxy::Proxy;
 pub use script::{Peer, Script, Scripted, play, scripted};
+pub use selection::{Kind, Selection};
 pub use signals::default_for_children;
 pub use vacant::VacantPort;
 
 /// How long a test waits for what must happen. It is generous, since a loaded machine must not fail
 /// a test; no test is right or wrong by how much of it passes.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Reports that this machine cannot run the calling test: `return not_run(..)`. The harness counts
-/// such a test as passed, and `tests/run` corrects the count by these lines.
-pub fn not_run(reason: &str) {
-    let line = format!("\nNOT RUN: test {}: {reason}\n", thread::current().name().unwrap_or_default());
-    // The harness discards what a test that passes has given to `eprintln!`.
-    io::stderr().write_all(line.as_bytes()).expect("stderr is open");
-}
 
 /// Polls `condition` until it holds, and panics with `what` if it does not within [`PATIENCE`].
 #[track_caller]
