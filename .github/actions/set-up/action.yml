@@ -1,0 +1,15 @@
+name: Set up a runner
+description: What the tests and labs cannot install by themselves
+
+runs:
+  using: composite
+  steps:
+    - uses: mamba-org/setup-micromamba@v2
+    - shell: bash
+      run: |
+        rustup default stable
+        # Ubuntu 24.04 allows ordinary users no user namespaces.
+        sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        # The labs make Debian's file trees, and check their signatures.
+        sudo apt-get update -qq
+        sudo apt-get install -y -qq debian-archive-keyring
