@@ -54,10 +54,11 @@ class Check:
             # Some tests run daemons as other users.
             os.chmod(reached.name, 0o666)
             began = time.monotonic()
-            has_passed = self.passes({"MUTATIONS_REACHED": reached.name}, 300)
+            has_passed = self.passes({"MUTATION": "none", "MUTATIONS_REACHED": reached.name}, 300)
             self.seconds = time.monotonic() - began
             self.reaches = {int(line) for line in reached}
-        return has_passed
+        # The list of what it reaches is a file, which a test with a limit of file sizes cannot write.
+        return has_passed or self.passes({"MUTATION": "none"}, 300)
 
     def kills(self, number: int) -> bool:
         """A test that hangs has noticed, too."""

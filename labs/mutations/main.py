@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,11 +11,15 @@ import checks
 import mutations
 import weave
 from checks import Check
+from mutations import Mutation
 
 ROOT = Path(__file__).resolve().parents[2]
 
 # Some of the sample do not compile, so more are woven in than are played.
 SPARE_SHARE = 0.3
+
+# A test of less than this is worth a try in any case.
+INSTANT_SECONDS = 0.03
 
 # Most tests wait more than they compute.
 TOGETHER = 2 * len(os.sched_getaffinity(0))
@@ -30,7 +35,7 @@ def parse_options() -> argparse.Namespace:
         "--seconds",
         type=float,
         default=float("inf"),
-        help="for each mutation, try only the cheapest tests that take this long together (default: all)",
+        help="for each mutation, try only the first tests, which take this long together (default: all)",
     )
     return parser.parse_args()
 
@@ -48,9 +53,24 @@ def measured(all_checks: list[Check]) -> list[Check]:
     return sorted(passing, key=lambda check: check.seconds)
 
 
-def play(number: int, cheapest_first: list[Check], seconds_max: float) -> tuple[Check | None, str]:
+def likeliest_first(mutation: Mutation, reaching: list[Check]) -> list[Check]:
+    """Tests that share a word with the mutation's file or function, then the seeds, then the rest."""
+    place = Path(mutation.file).with_suffix("").parts[-2:]
+    function = re.findall(r"(\w+)(?: ->.*| with .*| \(\d+\))?$", mutation.name)
+    words = {word.rstrip("s") for word in re.findall("[a-z]{4,}", " ".join([*place, *function]))}
+
+    def rank(check: Check) -> int:
+        if check.seconds < INSTANT_SECONDS or any(word in check.name for word in words):
+            return 0
+        return 1 if check.name.startswith("simulation ") else 2
+
+    # The order by time stays within each rank.
+    return sorted(reaching, key=rank)
+
+
+def play(number: int, mutation: Mutation, cheapest_first: list[Check], seconds_max: float) -> tuple[Check | None, str]:
     """Returns the test that kills a mutation, or else how many were tried."""
-    reaching = [check for check in cheapest_first if number in check.reaches]
+    reaching = likeliest_first(mutation, [check for check in cheapest_first if number in check.reaches])
     tried = 0
     seconds = 0.0
     for check in reaching:
@@ -85,8 +105,10 @@ def main() -> int:
     reasons = mutations.harmless()
     counts = {"killed": 0, "harmless": 0, "SURVIVED": 0}
     with ThreadPoolExecutor(TOGETHER) as pool:
-        to_play = [number for number in numbers if compiled[number].name not in reasons]
-        results = dict(zip(to_play, [pool.submit(play, it, cheapest_first, options.seconds) for it in to_play]))
+        results = {}
+        for number in numbers:
+            if compiled[number].name not in reasons:
+                results[number] = pool.submit(play, number, compiled[number], cheapest_first, options.seconds)
         for number in numbers:
             name = compiled[number].name
             if name in reasons:

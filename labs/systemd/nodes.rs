@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use distrilock_testing::{V1, Ws, eventually};
+use distrilock_testing::{V1, Ws};
 use serde_json::{Value, json};
 
 use crate::dialects::{Dialect, Verb};

@@ -138,7 +138,7 @@ fn places(daemon: &Daemon) -> Places {
 /// A client waits while somebody else holds the lock, holds it while it works, and releases it.
 #[test]
 fn each_waits_works_and_releases() {
-    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+    if let Some(why) = lacks_program("python3").or_else(lacks_node) {
         return not_run(&why);
     }
     let daemon = Daemon::start();
@@ -164,7 +164,7 @@ fn each_waits_works_and_releases() {
 /// replies do not confuse it.
 #[test]
 fn each_lives_through_its_heartbeats() {
-    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+    if let Some(why) = lacks_program("python3").or_else(lacks_node) {
         return not_run(&why);
     }
     let daemon = Daemon::start();
@@ -195,7 +195,7 @@ fn each_lives_through_its_heartbeats() {
 /// The daemon is killed: the work stops.
 #[test]
 fn each_stops_when_the_daemon_dies() {
-    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+    if let Some(why) = lacks_program("python3").or_else(lacks_node) {
         return not_run(&why);
     }
     for client in CLIENTS {
@@ -213,7 +213,7 @@ fn each_stops_when_the_daemon_dies() {
 /// not begin.
 #[test]
 fn each_obeys_the_event() {
-    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+    if let Some(why) = lacks_program("python3").or_else(lacks_node) {
         return not_run(&why);
     }
     for client in [python, shell] {
@@ -253,7 +253,7 @@ fn each_obeys_the_event() {
 /// have passed.
 #[test]
 fn each_stops_by_its_own_clock() {
-    if let Some(why) = lacks_program("python3").or_else(|| lacks_node()) {
+    if let Some(why) = lacks_program("python3").or_else(lacks_node) {
         return not_run(&why);
     }
     let stopping = CLIENTS.map(|client| {

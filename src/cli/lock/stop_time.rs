@@ -125,7 +125,12 @@ impl StopTime {
         if is_omitted("thaw") {
             return Duration::MAX;
         }
-        let stop_by = held.stop_by().into_iter().chain(self.revoked_until).min();
+        self.left_before(held.stop_by())
+    }
+
+    /// The same, if the client has this deadline.
+    fn left_before(self, deadline: Option<BootTime>) -> Duration {
+        let stop_by = deadline.into_iter().chain(self.revoked_until).min();
         stop_by.map_or(Duration::ZERO, |time| time.saturating_since(BootTime::now()).saturating_sub(self.margin))
     }
 
@@ -162,6 +167,18 @@ impl Awake {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A revocation may have been sent long before it was read, and a deadline may come before its
+    /// time is over.
+    #[test]
+    fn the_earlier_of_two_ends_counts() {
+        let soon = Some(BootTime::now() + Duration::from_secs(100));
+        let late = Some(BootTime::now() + Duration::from_secs(1000));
+        for (revoked_until, deadline) in [(soon, late), (late, soon)] {
+            let left = StopTime { revoked_until, margin: Duration::ZERO }.left_before(deadline);
+            assert!(left <= Duration::from_secs(100), "{left:?}");
+        }
+    }
 
     /// What is read right after a pause counts from its beginning, whether or not the pause was
     /// noted first; at other times it counts from when it is read.

@@ -192,8 +192,7 @@ impl Network {
     /// How long a deletion may last, in milliseconds, from the last proof that the server knows the
     /// lock under which it deletes. Then the process that makes the deletion is killed.
     pub(super) fn unlink_ms(&self) -> u64 {
-        // Well below what is left of the lease when the tolerated silence ends.
-        self.lease.as_ref().map_or(UNLINK_MS_MAX, |lease| UNLINK_MS_MAX.min(lease.silence_ms() / 3))
+        self.lease.as_ref().map_or(UNLINK_MS_MAX, |lease| timing::unlink_ms(lease.silence_ms()))
     }
 
     /// The mode of a new lock file, whatever the umask: daemons on other hosts have to open it,

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::limits::UNLINK_MS_MAX;
+
 /// How much the rates of two hosts' clocks may differ: a thousandth, ten times as much as those of
 /// quartz clocks.
 const RATE_ERROR: f64 = 0.001;
@@ -140,12 +142,29 @@ impl std::fmt::Display for Timing {
     }
 }
 
+/// How long a deletion may last, in milliseconds: well below what is left of the lease when the
+/// tolerated silence ends.
+pub(super) fn unlink_ms(silence_ms: u64) -> u64 {
+    UNLINK_MS_MAX.min(silence_ms / 3)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const fn s(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
+    }
+
+    /// A deletion begins just before the default silence is over, and must not take effect after
+    /// the lease.
+    #[test]
+    fn a_deletion_ends_within_the_lease() {
+        for lease_ms in [6000, 8000, 10_000, 90_000] {
+            let silence_ms = lease_ms * 2 / 3;
+            assert!(silence_ms + unlink_ms(silence_ms) < lease_ms, "{lease_ms}");
+            assert!(unlink_ms(silence_ms) > 1000, "{lease_ms}");
+        }
     }
 
     /// The defaults are safe for every lease that servers have, down to the shortest one in a lab.

@@ -211,6 +211,11 @@ impl Client {
         self.valid_until_us.min(self.proof_us + self.timing.silence_us)
     }
 
+    /// When its job has stopped, if nothing reaches it any more.
+    pub(crate) fn stopped_us(&self) -> u64 {
+        self.deadline_us() + self.timing.stop_us
+    }
+
     fn check_deadline(&mut self) {
         if self.lost_us.is_some() || now_us() < self.deadline_us() {
             return;

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 
+use kernel::host::LEASE_US;
 use kernel::process::Pid;
 use kernel::thread::{NEVER, SECOND, now_us};
 
@@ -120,7 +121,15 @@ impl Node {
         let mut until_us = 0;
         for restart in troubles.iter().filter(|episode| episode.is_restart()) {
             if troubles.iter().any(|other| other.fault == Fault::FailingCalls && other.meets(restart)) {
-                until_us = restart.recovered_us().saturating_add(cluster::delay_option_us_max());
+                until_us = until_us.max(restart.recovered_us().saturating_add(cluster::delay_option_us_max()));
+            }
+            // It has to assume delegations too, and then waits for a lease if it loses its own.
+            if plan().is_nfs && troubles.iter().any(|other| !other.is_restart() && other.meets(restart)) {
+                for outage in
+                    troubles.iter().filter(|it| it.fault == Fault::Outage && it.ended_us() > it.began_us + LEASE_US)
+                {
+                    until_us = until_us.max(outage.recovered_us() + LEASE_US);
+                }
             }
         }
         until_us

@@ -129,7 +129,7 @@ impl Job {
             // The libraries leave it out as well.
             request.replace = None;
         }
-        let record = witness::will_ask(&self.client, &request, self.outer.clone());
+        let record = witness::will_ask(&self.client, &request, self.outer.as_deref());
         if let Some(grant) = self.acquire(&request)
             && grant["ok"] == true
         {

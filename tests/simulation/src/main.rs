@@ -5,6 +5,7 @@ mod account;
 mod client;
 mod clocks;
 mod cluster;
+mod delays;
 mod excuses;
 mod faults;
 mod job;

@@ -18,6 +18,10 @@ use crate::request::set;
 use crate::settings::{self, Confirmation, Key, reservations};
 use crate::trace;
 
+/// A change waits for 6 s for a daemon that does not answer, and for twice that if it moves a member
+/// (docs/reference/protocol.md). The other operator's change may be before it.
+const CONFIGURE_US_MAX: u64 = 25 * SECOND;
+
 /// Does one thing after a while.
 pub(crate) fn act() {
     sleep(within(0..4 * SECOND));
@@ -181,6 +185,8 @@ fn submit(node: Node, request: Value) -> Option<Confirmation> {
     UNDER_WAY.set(UNDER_WAY.get() + 1);
     let reply = call(node, request);
     UNDER_WAY.set(UNDER_WAY.get() - 1);
+    let is_in_time = now_us() < sent_us + CONFIGURE_US_MAX || node.is_troubled_since(sent_us);
+    assert!(is_in_time, "limit: the operator has waited since {} s for {reply:?}", trace::seconds(sent_us));
     // The client has checked why it got no reply.
     let reply = reply?;
     let is_in_the_past = reply["message"].as_str().is_some_and(|message| message.contains("in the past"));

@@ -8,7 +8,9 @@ use kernel::thread::{self, SECOND, now_us, sleep};
 use kernel::{process, random};
 
 use crate::plan::{Action, Feature, plan, uses};
-use crate::{account, cluster, excuses, faults, job, lasting, link, moves, operator, policy, replace, trace, witness};
+use crate::{
+    account, cluster, delays, excuses, faults, job, lasting, link, moves, operator, policy, replace, trace, witness,
+};
 
 /// A deadlock across daemons is refused within this time (docs/reference/protocol.md, "Cycles").
 const DEADLOCK_US_MAX: u64 = 20 * SECOND;
@@ -75,6 +77,9 @@ fn check_at_rest() {
     moves::check_idle();
     if plan().is_nfs && uses(Feature::Replace, 3) {
         replace::check_on_nfs();
+    }
+    if random::one_in(8) {
+        delays::check();
     }
     account::check_obstacles();
 }

@@ -126,6 +126,21 @@ fn a_pool_grows_and_shrinks() {
     assert_eq!(pool.release(3), "4:0+1");
 }
 
+/// The pool shrinks to the one slot that another daemon has, while a second one is being taken.
+#[test]
+fn a_take_does_not_count_if_the_pool_has_shrunk_meanwhile() {
+    let mut pool = Pooled::new(Pool::Size(2));
+    pool.elsewhere = Spans::from_iter(std::iter::once(0..1));
+    let want = Want { extent: Extent::new(Mode::POOL, 1), ..Want::PLAIN };
+    pool.n.input(Input::acquire(asked(1), want, true, Labels::new()));
+    let plan = pool.n.engine.plan(&name("n")).unwrap();
+    let slots = plan.choose(&pool.elsewhere, &mut |_| true).unwrap();
+
+    pool.set(Pool::Size(1));
+    let effects = pool.n.done(Outcome::Taken { slots, fence: None });
+    assert!(!effects.iter().any(|effect| matches!(effect, Effect::Answer { .. })), "{effects:?}");
+}
+
 /// Small requests do not pass a large one, which is then granted from scattered slots.
 #[test]
 fn a_large_request_gets_its_turn() {

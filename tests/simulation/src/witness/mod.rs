@@ -82,13 +82,13 @@ pub(crate) fn records<T>(read: impl FnOnce(&[Record]) -> T) -> T {
 }
 
 /// The client's next message is this request.
-pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<String>) -> RecordId {
+pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<&str>) -> RecordId {
     let id = RecordId(records(<[_]>::len));
     let record = |part: &Part| Record {
         id,
         message_id: client.next_id(),
         job: client.name.clone(),
-        outer: outer.clone(),
+        outer: outer.map(str::to_owned),
         node: client.node,
         part: part.clone(),
         user: client.user,

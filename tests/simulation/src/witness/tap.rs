@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{RECORDS, Record, RecordId, records, refusals};
 use crate::cluster::Node;
+use crate::plan::plan;
 use crate::trace::count;
 
 /// Who has ended a connection.
@@ -126,6 +127,8 @@ impl Tap {
         let id = self.acquire_with_id(&request["id"]);
         if reply["ok"] == true {
             count("grants");
+            // Without it, a holder would not know when the file server may give its lock away.
+            assert!(reply["valid_ms"].is_u64() == plan().is_nfs, "selection: {} got {reply}", self.job);
             let mut parts = reply["locks"].as_array().map_or(std::slice::from_ref(reply), Vec::as_slice).iter();
             id.update(|record| record.accept(parts.next().expect("a grant has each name")));
             records(|all| id.parts(all).for_each(|record| record.check_grant(all)));
