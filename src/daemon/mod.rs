@@ -316,7 +316,8 @@ impl Daemon {
         let registered = listeners.register(shared.tls.get())?;
         shared.locks.start_storage()?;
         let boards = Arc::clone(&shared.boards);
-        shared.deadlocks.start(move || boards.read_again())?;
+        let peers = Arc::clone(&shared.peers);
+        shared.deadlocks.start(move || boards.read_again(), move || peers.queue_page())?;
         board::threads::start(&shared.boards, &shared.peers)?;
         shared.settings_store.start()?;
         shared.history.start()?;

@@ -207,11 +207,6 @@ impl Locks {
         }
     }
 
-    /// See [`Peers::queue_page`].
-    pub(crate) fn queue_page(&self) -> Option<usize> {
-        self.peers.queue_page()
-    }
-
     fn consulted_peers(&self) -> Option<&dyn Peers> {
         self.consults_peers.load(Ordering::Relaxed).then_some(&*self.peers)
     }

@@ -21,10 +21,6 @@ pub(crate) trait Peers: Debug + Send + Sync {
     /// Waits, for a bounded time, until the knowledge of remote waiters is recent.
     fn await_reading(&self);
 
-    /// This daemon's page in the queue of all daemons, if it has one. Of two requests with the same
-    /// rank, the one whose daemon has the lower page is first.
-    fn queue_page(&self) -> Option<usize>;
-
     /// Another request is first for a name at this daemon, or none is.
     fn head_changed(&self, name: LockName, head: Option<QueueHead>);
 

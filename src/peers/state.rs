@@ -23,6 +23,14 @@ pub(crate) struct PeerState {
     pub(super) server_clock: ServerClock,
 }
 
+impl PeerState {
+    /// This daemon's page in the queue of all daemons, if it has one. Of two requests with the same
+    /// rank, the one whose daemon has the lower page is first.
+    pub(crate) fn queue_page(&self) -> Option<usize> {
+        self.queue.own_page()
+    }
+}
+
 /// A random number of this process.
 #[derive(Debug)]
 pub(super) struct Nonce(pub(super) u64);
@@ -44,10 +52,6 @@ impl Peers for PeerState {
 
     fn await_reading(&self) {
         self.queue.await_reading();
-    }
-
-    fn queue_page(&self) -> Option<usize> {
-        self.queue.own_page()
     }
 
     fn head_changed(&self, name: LockName, head: Option<QueueHead>) {

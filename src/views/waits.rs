@@ -122,10 +122,9 @@ impl Party {
 }
 
 impl Waits {
-    /// Reads them from the engine, in pieces.
-    pub(crate) fn read(locks: &Locks) -> Self {
+    /// Reads them from the engine, in pieces. `page` is this daemon's in the queue of all daemons.
+    pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
         let mut parties: BTreeMap<SessionId, (Vec<Hold>, Vec<Wait>)> = BTreeMap::new();
-        let page = locks.queue_page();
         for queue in locks.shards.queues(|_| {}) {
             for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
                 for (turn, waiter) in (0..).zip(tied) {
@@ -214,14 +213,13 @@ pub(crate) struct ShownWaits {
 impl ShownWaits {
     /// Reads them again if they may have changed. Returns whether the board has to be written:
     /// other daemons believe that a session is stuck only while that is confirmed again and again.
-    pub(crate) fn collect(&mut self, locks: &Locks, may_differ: bool) -> bool {
+    pub(crate) fn collect(&mut self, locks: &Locks, page: Option<usize>, may_differ: bool) -> bool {
         let begun_ms = now_ms();
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
-        let page = locks.queue_page();
         if may_differ || self.changes != Some(changes) || self.page != page {
             self.page = page;
-            let all = Waits::read(locks);
+            let all = Waits::read(locks, page);
             let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);
             self.changes = are_all_old.then_some(changes);
             let shown = all.shown(begun_ms);

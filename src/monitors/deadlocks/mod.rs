@@ -61,13 +61,17 @@ impl Deadlocks {
     }
 
     /// Starts the detector, before there are sessions. `boards` returns what other daemons show,
-    /// and has that read again.
+    /// and has that read again. `page` returns this daemon's page in the queue of all daemons.
     ///
     /// # Errors
     /// If the system refuses a thread.
-    pub(crate) fn start(self: &Arc<Self>, boards: impl Fn() -> Arc<RemoteLocks> + Send + 'static) -> io::Result<()> {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        boards: impl Fn() -> Arc<RemoteLocks> + Send + 'static,
+        page: impl Fn() -> Option<usize> + Send + 'static,
+    ) -> io::Result<()> {
         let own = Arc::clone(self);
-        let detector = thread::Builder::new().name("deadlocks".into()).spawn(move || own.watch(&boards))?;
+        let detector = thread::Builder::new().name("deadlocks".into()).spawn(move || own.watch(&boards, &page))?;
         self.detector.set(detector.thread().clone()).expect("the daemon starts only once");
         Ok(())
     }
@@ -99,7 +103,7 @@ impl Deadlocks {
         }
     }
 
-    fn watch(&self, boards: &dyn Fn() -> Arc<RemoteLocks>) {
+    fn watch(&self, boards: &dyn Fn() -> Arc<RemoteLocks>, page: &dyn Fn() -> Option<usize>) {
         let mut lasting = Lasting::default();
         // When to look at what lasts, and when a session last asked for a search.
         let (mut due, mut asked_ms): (Option<Instant>, u64) = (None, 0);
@@ -124,7 +128,7 @@ impl Deadlocks {
             }
             let begun = Instant::now();
             if due.is_some_and(|due| due <= begun) {
-                let is_entangled = !self.ended.load(Ordering::SeqCst) && self.judge(&mut lasting, boards);
+                let is_entangled = !self.ended.load(Ordering::SeqCst) && self.judge(&mut lasting, boards, page());
                 // A session that holds nothing asks for no search, but may overtake one that does.
                 if is_entangled && self.refuse() {
                     self.look();
@@ -185,8 +189,8 @@ impl Deadlocks {
     }
 
     /// Decides what has lasted. Returns whether a session may still be part of a cycle.
-    fn judge(&self, lasting: &mut Lasting, boards: &dyn Fn() -> Arc<RemoteLocks>) -> bool {
-        let (own, now_ms) = (Waits::read(&self.locks), now_ms());
+    fn judge(&self, lasting: &mut Lasting, boards: &dyn Fn() -> Arc<RemoteLocks>, page: Option<usize>) -> bool {
+        let (own, now_ms) = (Waits::read(&self.locks, page), now_ms());
         let entangled = || own.sessions.iter().filter(|party| party.is_entangled());
         // Short waits cost no reading, unless an enclosing session may be at another daemon.
         let needs_boards = |party: &Party| {

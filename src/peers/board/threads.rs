@@ -131,7 +131,8 @@ impl BoardThread {
                 let differs = self.shards.collect(&boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
                 // What has lasted for long enough to be among the waits is among the locks, too.
                 if differs || self.shards.locks().next().is_some() {
-                    self.is_unwritten |= differs | self.waits.collect(&boards.locks, differs);
+                    let page = self.state.queue_page();
+                    self.is_unwritten |= differs | self.waits.collect(&boards.locks, page, differs);
                 }
                 self.publish();
             }
