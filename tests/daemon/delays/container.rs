@@ -205,8 +205,12 @@ fn every_kept_name_is_known() {
         });
         let last = &names[names.len() - 1];
         let mut rival = V1::connect(&other.socket);
-        let peeked = rival.request(json!({"op": "peek", "lock": last, "all": true}));
-        assert_eq!(peeked["delay"]["cause"], "crash", "{peeked}");
+        // `peek` waits only briefly for the boards, and a busy machine reads these for seconds.
+        eventually("peek shows the delay", || {
+            let peeked = rival.request(json!({"op": "peek", "lock": last, "all": true}));
+            assert_eq!(peeked["locked"], true, "{peeked}");
+            peeked["delay"]["cause"] == "crash"
+        });
         let kicked = other.run(&format!("kick --after 0 --reason test {last}"));
         assert!(kicked.status.success(), "{kicked:?}");
         assert!(rival.gets(last) && !rival.gets(&names[names.len() - 2]));
