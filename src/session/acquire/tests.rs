@@ -285,7 +285,7 @@ fn a_lower_number_is_refused_as_such_even_if_the_lock_is_busy() {
 fn a_try_asks_again_for_a_stale_share_but_not_for_a_paused_lock() {
     for (rules, effects) in [
         (Condition::Stale, "Release a, Ask a, Advance(5), CheckArrival"),
-        (Condition::Paused(name("a")), "Release a, Refuse a BusyHere(None)"),
+        (Condition::Paused(name("a")), "Refuse a BusyHere(None), Release a"),
     ] {
         let acquire = &mut checked(batch("a", false), Age::Number(1));
         assert_eq!(step(acquire, Input::Start, &Condition::Open), "Ask a");
