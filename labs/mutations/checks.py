@@ -57,7 +57,7 @@ class Check:
             has_passed = self.passes({"MUTATION": "none", "MUTATIONS_REACHED": reached.name}, 300)
             self.seconds = time.monotonic() - began
             self.reaches = {int(line) for line in reached}
-        # The list of what it reaches is a file, which a test with a limit of file sizes cannot write.
+        # A test with a limit of file sizes cannot write the list of what it reaches.
         return has_passed or self.passes({"MUTATION": "none"}, 300)
 
     def kills(self, number: int) -> bool:

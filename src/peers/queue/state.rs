@@ -273,8 +273,8 @@ impl State {
 mod tests {
     use super::*;
 
-    /// A request for members defers in a queue in which it does not stand. The engine must not go on
-    /// believing in the remote waiter once it gets no more news of it.
+    /// A request for members defers in a queue in which it does not stand. The engine must not go
+    /// on believing in the remote waiter once it gets no more news of it.
     #[test]
     fn news_that_is_not_followed_up_is_withdrawn() {
         let name = LockName::parse(b"block").unwrap();

@@ -196,8 +196,8 @@ impl Client {
         self.reply(0, now_us() + us);
     }
 
-    /// A stall ends at the deadline, as if a watchdog stopped the job then. A job that resumes later
-    /// is not covered by the promise.
+    /// A stall ends at the deadline, as if a watchdog stopped the job then. A job that resumes
+    /// later is not covered by the promise.
     fn sit_out_stall(&self) {
         if self.lost_us.is_none() && self.stall_us.contains(&now_us()) {
             trace::event(&self.name, "FAULT", "it stalls");

@@ -18,8 +18,8 @@ use crate::request::set;
 use crate::settings::{self, Confirmation, Key, reservations};
 use crate::trace;
 
-/// A change waits for 6 s for a daemon that does not answer, and for twice that if it moves a member
-/// (docs/reference/protocol.md). The other operator's change may be before it.
+/// A change waits for 6 s for a daemon that does not answer, and for twice that if it moves a
+/// member (docs/reference/protocol.md). The other operator's change may be before it.
 const CONFIGURE_US_MAX: u64 = 25 * SECOND;
 
 /// Does one thing after a while.

@@ -73,7 +73,8 @@ impl Record {
 
     /// Whether another request may have held the name since then, or have been ahead in its queue.
     fn may_yield_to(&self, other: &Self, all: &[Self], since_us: u64) -> bool {
-        // Other daemons learn late that a waiter has left. A try asks only its own, except in a pool.
+        // Other daemons learn late that a waiter has left. A try asks only its own, except in
+        // a pool.
         let sees_old_queue = other.node != self.node && (!self.is_try() || self.part.mode == Mode::Pool);
         let lag_us = if sees_old_queue { NEWS_US_MAX } else { REPLY_US_MAX };
         if !other.may_be_shown_since(since_us, lag_us) || other.is_passed_over_since(all, since_us) {

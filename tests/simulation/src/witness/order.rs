@@ -87,7 +87,8 @@ impl Record {
             return;
         }
         for other in self.others(all).filter(|other| other.is_granted() && self.has_waited_beyond(other)) {
-            // docs/concepts/queue.md: `run -n` can overtake waiters at other daemons, except in a pool.
+            // docs/concepts/queue.md: `run -n` can overtake waiters at other daemons, except in
+            // a pool.
             let is_foreign_try = other.is_try() && other.node != self.node && other.part.mode != Mode::Pool;
             // A daemon that cannot read the queue lets its waiters compete.
             let is_blind = other.node != self.node && other.node.is_troubled_since(self.asked_us);

@@ -44,7 +44,8 @@ pub(super) fn check_acquire(session: &Tap, id: RecordId, request: &Value, refusa
     assert!(has_reason, "refusal: {first} got {refusal}, for no reason");
 }
 
-/// Checks the refusal of anything but an `acquire`. Jobs ask only about locks that they were granted.
+/// Checks the refusal of anything but an `acquire`. Jobs ask only about locks that they were
+/// granted.
 pub(super) fn check_other_request(session: &Tap, request: &Value, asked_us: u64, refusal: &Value) {
     let node = session.node;
     let has_reason = match refusal["error"].as_str() {
