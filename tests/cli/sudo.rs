@@ -13,12 +13,15 @@ use tempfile::TempDir;
 /// With `use_pty`, sudo runs its command on a new terminal and in a new session.
 const SETTINGS: [&str; 2] = ["use_pty", "!use_pty"];
 
-/// A job that only SIGKILL could end. It works until the file `cue` exists.
+/// A job that only SIGKILL could end. It works until the file `cue` exists. The work has a session
+/// of its own, since a sudo with `use_pty` that gets SIGKILL sometimes takes its command with it.
 const JOB: &str = "#!/bin/sh
 trap '' TERM HUP
-touch works
-while [ -e job ] && [ ! -e cue ]; do sleep 0.05; done
-rm works
+setsid --wait sh -c '
+    touch works
+    while [ -e job ] && [ ! -e cue ]; do sleep 0.05; done
+    rm works'
+exit
 ";
 
 /// A folder for the user nobody, who may do anything through sudo.
