@@ -44,9 +44,14 @@ pub(crate) fn observe() {
             let is_named = record.work_began_us > known_us(record) || holders.iter().any(|name| **name == record.job);
             assert!(shown["locked"] == true && is_named, "account: {record} works, but {} says {shown}", node.name());
         }
-        for holder in holders {
-            // A session that has ended during the peek is shown without its name.
-            let has_ended = |record: &witness::Record| record.node == node && record.gone_us != NEVER;
+        for session in shown["holders"].as_array().into_iter().flatten() {
+            let holder = &session["name"];
+            let is_at_its_daemon = |record: &witness::Record| match session["node"].as_str() {
+                Some(host) => record.node.name() == host,
+                None => record.node == node,
+            };
+            // docs/reference/protocol.md: a session that ends while it is read has no name.
+            let has_ended = |record: &witness::Record| is_at_its_daemon(record) && record.gone_us != NEVER;
             let is_meant = |record: &witness::Record| *holder == record.job || holder.is_null() && has_ended(record);
             let may_hold = all
                 .clone()
