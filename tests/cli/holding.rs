@@ -121,6 +121,30 @@ fn a_lock_beside_a_script() {
     }
 }
 
+/// A script leads its session, as under cron, and one of its processes is stopped. The end of
+/// `lock` does not make the kernel hang the script up.
+#[test]
+fn the_end_of_a_hold_sends_no_signal_to_the_script() {
+    let daemon = Daemon::start();
+    for signal in ["TERM", "KILL"] {
+        let folder = tempfile::tempdir().unwrap();
+        let text = format!(
+            "trap 'echo hung up' HUP; mkfifo x
+             $D lock --pid $$ x{signal} >x & lock=$!; exec 9<x; read -r held <&9
+             witness=$(cat /proc/$lock/task/*/children | tr -d ' ')
+             sleep 1000 & stopped=$!; kill -STOP $stopped
+             until grep -q 'T (stopped)' /proc/$stopped/status; do :; done
+             kill -{signal} $lock; wait $lock
+             while grep -qs 'State:.[RSD]' /proc/$witness/status; do :; done
+             grep State /proc/$stopped/status; kill -KILL $stopped"
+        );
+        let mut script = Command::new("setsid");
+        script.args(["sh", "-c", &text]).current_dir(&folder).env("D", DISTRILOCK);
+        script.env("DISTRILOCK_SERVER", daemon.tcp());
+        assert_eq!(ended(script).out, "State:\tT (stopped)\n", "{signal}");
+    }
+}
+
 /// An exit trap ends the script's background jobs with `kill 0; wait`. The wait returns, and the
 /// rest of the trap still has its two locks, and learns of a loss.
 #[test]

@@ -4,7 +4,7 @@
 use std::io;
 
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{Pid, getsid, setpgid};
+use nix::unistd::{Pid, getsid, setpgid, setsid};
 use tokio::io::unix::AsyncFd;
 
 use crate::cli::process::given_signals::GivenSignals;
@@ -17,6 +17,8 @@ use distrilock_client::readiness::watched;
 pub(super) struct EndSignals {
     signals: AsyncFd<SignalReader>,
     outlasts_job: bool,
+    /// The session in which this process was started.
+    job_session: Pid,
 }
 
 impl EndSignals {
@@ -25,13 +27,22 @@ impl EndSignals {
         let given = GivenSignals::of_this_process();
         let signals = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
         let signals = signals.into_iter().filter(|signal| !given.is_ignored(*signal)).collect();
-        Ok(Self { signals: watched(SignalReader::block_only(&signals)?)?, outlasts_job: false })
+        let signals = watched(SignalReader::block_only(&signals)?)?;
+        Ok(Self { signals, outlasts_job: false, job_session: getsid(None)? })
     }
 
     /// From now on, only signals that are meant for this process count. It leaves the job's process
     /// group, since nothing else tells a signal to the group from one to the process.
     pub(super) fn outlast_job(&mut self) {
-        // With `stty tostop`, SIGTTOU would stop us when we print from the background (termios(3)).
+        // It leaves the session too, because its witness stays in the job's group. When the last
+        // member with a parent elsewhere in the session ends, the kernel sends HUP to the whole
+        // group if one of its processes is stopped (setpgid(2), "orphaned").
+        if setsid().is_ok() {
+            self.outlasts_job = true;
+            return;
+        }
+        // We lead a group already. With `stty tostop`, SIGTTOU would stop us when we print from
+        // the background (termios(3)).
         let _ = SigSet::from(Signal::SIGTTOU).thread_block();
         // This fails for the leader of a session, which is a service or a job by itself.
         self.outlasts_job = setpgid(Pid::this(), Pid::this()).is_ok();
@@ -43,7 +54,7 @@ impl EndSignals {
     /// No signal that counts is taken unless it is returned.
     pub(super) async fn next(&self) -> u8 {
         while let Ok(received) = receive(&self.signals).await {
-            if !(self.outlasts_job && signals_whole_jobs(received.sender)) {
+            if !(self.outlasts_job && signals_whole_jobs(received.sender, self.job_session)) {
                 return received.signal as u8;
             }
         }
@@ -54,8 +65,8 @@ impl EndSignals {
 
 /// Whether this sender signals every process of a job: the terminal, a container runtime, a service
 /// manager, or an enclosing `distrilock run`.
-fn signals_whole_jobs(sender: Pid) -> bool {
-    let is_in_other_session = getsid(Some(sender)) != getsid(None);
+fn signals_whole_jobs(sender: Pid, job_session: Pid) -> bool {
+    let is_in_other_session = getsid(Some(sender)) != Ok(job_session);
     match sender.as_raw() {
         0 => true,
         // /proc may hide it.
