@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _config, _slips
+from . import _config, _holders, _slips
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -52,7 +52,7 @@ def is_held_by_thread(held: BaseHeld) -> bool:
 def held_locks() -> List[BaseHeld]:
     """The locks that this process holds."""
     # Iterating over the dictionary itself fails if another thread adds to it meanwhile.
-    return [held for each in _registry.valuerefs() if (held := each()) and held.valid_for > 0]
+    return [held for each in _registry.valuerefs() if (held := each()) and held._valid_for() > 0]
 
 
 class BaseClient:
@@ -226,6 +226,8 @@ class BaseHeld:
     _is_told = False
     #: Whether an exception has shown the program that its work did not finish.
     _has_raised = False
+    #: The id of the thread that has entered its `with` block.
+    _block_thread: Optional[int] = None
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:
         # This reference keeps the client and its connection alive.
@@ -308,7 +310,11 @@ class BaseHeld:
     def valid_for(self) -> float:
         """For how many seconds the locks are certain to be held if nothing more is heard; 0 if they
         are lost."""
-        if self._released or self.lost:
+        return 0.0 if self._released or self.lost else self._valid_for()
+
+    def _valid_for(self) -> float:
+        """The same for this package's own use: the program learns of no loss by it."""
+        if self._released or self._loss():
             return 0.0
         deadline = max(self._connection.session.deadline, self._grant.first_deadline)
         return max(min(deadline, self._grant.until) - clock(), 0.0)
@@ -316,6 +322,11 @@ class BaseHeld:
     def pairs(self) -> Iterator[Tuple[Claim, HeldLock]]:
         """What was asked for, and what is held."""
         return zip(self._params.wanted, self.locks)
+
+    def _may_wait_for_caller(self) -> bool:
+        """Whether its holder may be waiting for the calling thread or task. Without a `with` block,
+        the holder is unknown."""
+        return _holders.thread_may_wait(self._block_thread)
 
     def is_at(self, client: BaseClient) -> bool:
         """Whether these locks exclude those of another client."""
@@ -367,6 +378,7 @@ class BaseHeld:
                 self._is_recycled = True
                 future.add_done_callback(self._client._recycle_or_end if is_awaited else self._client._end)
             self._released = True
+            self._grant.is_unaware = not (self._is_told or self._has_raised)
             self._connection.release(self._grant, future, is_awaited)
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True

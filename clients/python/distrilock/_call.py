@@ -35,7 +35,7 @@ READ_WITHIN = 0.05
 #: The pauses before a request is repeated that the daemon took for a part of a cycle.
 PAUSE_MIN, PAUSE_MAX = 0.02, 0.5
 
-#: A cycle that lasts for this many seconds is reported, whichever thread or task holds its locks.
+#: A cycle that lasts for this many seconds is reported, unless its holders are known to go on.
 CYCLE_MAX = 10.0
 
 
@@ -195,8 +195,12 @@ class Call:
     def _is_waited_for(self, client: BaseClient, lasting: List[Grant]) -> Generator[Step, None, bool]:
         """Whether this call can be a part of a cycle. The daemon takes a connection for one thread
         of work, so it sees cycles among unrelated ones. In a real cycle, somebody waits for a lock
-        that the caller holds. It may hold the `lasting` ones in a way that cannot be seen."""
-        for name in _nesting.names_held(client, lambda held: held._grant in lasting or self._holds(held)):
+        that the caller holds. The holders of the `lasting` ones may be waiting for the caller."""
+
+        def stays_held(held: BaseHeld) -> bool:
+            return self._holds(held) or (held._grant in lasting and held._may_wait_for_caller())
+
+        for name in _nesting.names_held(client, stays_held):
             peeked = client._peek(name, _job.has_jobs(client.welcome))  # It finds cycles across daemons.
             yield from until(peeked, self.end + ANSWER_WITHIN)
             if not peeked.done() or peeked.exception():

@@ -88,7 +88,11 @@ class Held(ReleasedByBlock, BaseHeld):
         """Asks the daemon, which asks the storage, whether all the locks are still real. Raises
         LostError if not."""
         self.check()
-        self._connection.result(self._verify())
+        try:
+            self._connection.result(self._verify())
+        except LostError:
+            self._has_raised = True
+            raise
 
     def stamp(self, age: Optional[float] = None) -> Optional[float]:
         """How many seconds ago the names were stamped, by whichever host; None if they never were.
@@ -112,6 +116,7 @@ class Held(ReleasedByBlock, BaseHeld):
     def __enter__(self) -> Held:
         self._check_unreleased()
         self._block = _nesting.with_frame()
+        self._block_thread = threading.get_ident()
         return self
 
 

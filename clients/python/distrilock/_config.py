@@ -155,3 +155,8 @@ def unquoted(text: str) -> str:
     variables may leave there."""
     text = text.strip()
     return text[1:-1].strip() if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def has_fast_paths() -> bool:
+    """Whether connections may be reused, and callers may use their sockets themselves."""
+    return os.environ.get("DISTRILOCK_NO_FAST_PATHS", "") in ("", "0")

@@ -25,7 +25,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Callable, Deque, Dict, Optional, Tuple, TypeVar
 
-from . import _threads
+from . import _descriptors, _threads
 from ._connect import Opened, streams
 from ._futures import Outcome, wait_for
 from ._loan import REPLY_WITHIN, Loan
@@ -57,9 +57,16 @@ _open: "weakref.WeakValueDictionary[int, Connection]" = weakref.WeakValueDiction
 _with_lock_delay: Dict[int, Connection] = {}
 
 
+class _Disowned(Exception):
+    """The program has closed the descriptors of an idle connection."""
+
+
 class Connection:
     """See the module."""
 
+    #: It is kept for a later call. Meanwhile the program knows nothing of its descriptors.
+    is_kept = False
+    _is_disowned = False
     _wakeup_pair: Tuple[socket.socket, ...] = ()
     #: False once the program ends: then the session has to know of every lock.
     may_lend = True
@@ -76,6 +83,7 @@ class Connection:
         self._woken, self._wake = self._wakeup_pair = socket.socketpair()
         for each in self._wakeup_pair:
             each.setblocking(False)
+        self._descriptors = _descriptors.Descriptors(self._stream, *self._wakeup_pair)
         #: One entry for each thread that is about to wake the I/O thread. See `_close_wakeup_pair`.
         self._waking: Deque[None] = deque()
         #: The I/O thread is blocked or stopped, so the session is consistent.
@@ -132,7 +140,7 @@ class Connection:
         self._posted.append(work)
         self._waking.append(None)
         try:
-            if not self._finished:
+            if not self._finished and self.has_its_descriptors():
                 self._wake.send(b"!")
         except OSError:
             pass  # It is awake, or it has finished and does what is left.
@@ -141,6 +149,17 @@ class Connection:
         if self._finished:
             self._close_wakeup_pair()
             self._work()
+
+    def has_its_descriptors(self) -> bool:
+        """False if the program has closed them while the connection was kept. From then on nothing
+        uses or closes them. The thread ends when its timer wakes it."""
+        if self.is_kept and not self._is_disowned and not self._finished and not self._descriptors.are_ours():
+            for loan in self._loan, self._next_loan:
+                if loan:
+                    _descriptors.abandon(loan)
+            self._is_disowned = self._is_broken = True
+            self._descriptors.disown()
+        return not self._is_disowned
 
     def wake(self) -> None:
         """Wakes the thread, which ends a loan."""
@@ -209,7 +228,9 @@ class Connection:
 
     def is_idle(self) -> bool:
         """Whether the thread has nothing to do."""
-        return self._finished or self.has_no_thread or self._is_parked and not self._posted
+        if self._finished or self._is_disowned or self.has_no_thread:
+            return True
+        return self._is_parked and not self._posted
 
     def is_unattended(self) -> bool:
         """Whether callers have to drive the connection themselves."""
@@ -255,6 +276,7 @@ class Connection:
 
     def _finish(self, why: str) -> None:
         """Whatever happened, nothing counts as held any more."""
+        self.is_kept = False
         self.session.end(why)
         self._next_loan = None
         if self.has_no_thread and self._is_parked:
@@ -307,7 +329,12 @@ class Connection:
         why: Optional[str] = "the thread that drives the connection has failed"
         try:
             self._is_parked, self.thread = False, threading.current_thread()
+            _threads.take_no_signals()
             why = self._run()
+        except _Disowned:
+            why = "the program has closed its descriptors"
+            if self.timer:
+                self.timer[1]()
         finally:
             if why is not None:
                 self._finish(why)
@@ -390,8 +417,9 @@ class Connection:
         try:
             self._select(selector, min(within, loan.until - clock()))
         finally:
-            selector.unregister(loan.events)
-            selector.register(self._stream, selectors.EVENT_READ)
+            if not self._is_disowned:
+                selector.unregister(loan.events)
+                selector.register(self._stream, selectors.EVENT_READ)
             self._end_loan(self.session.timing.silence_max)
 
     def _end_loan(self, patience: float) -> None:
@@ -405,6 +433,8 @@ class Connection:
         self._is_parked = True
         selector.select(within)
         self._is_parked = False
+        if not self.has_its_descriptors():
+            raise _Disowned
         try:
             self._woken.recv(4096)
         except BlockingIOError:
@@ -505,6 +535,8 @@ class _Exit:
 
 
 def _forget() -> None:
+    for connection in list(_open.values()):
+        connection.has_its_descriptors()
     for stream in list(streams):
         stream.close()
     for connection in list(_open.values()):

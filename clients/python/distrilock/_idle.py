@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 from typing import Dict, Hashable, Optional, Tuple
 
+from . import _threads
 from ._base import BaseClient
 from ._connection import Connection
 from ._timing import clock
@@ -36,6 +37,7 @@ def put(client: BaseClient, key: Hashable, queue: Hashable) -> None:
         return client._end()
     if reuse.is_scarce:
         _kept_for[id(connection)] = queue
+    connection.is_kept = True
     _idle[id(connection)] = key, client
     if clock() >= reuse.until:  # Its timer may have found nothing.
         close(id(connection))
@@ -46,14 +48,16 @@ def put(client: BaseClient, key: Hashable, queue: Hashable) -> None:
 
 def take(key: Hashable) -> Optional[BaseClient]:
     """Takes the connection with this key that was used last."""
-    if sys.is_finalizing():
+    if sys.is_finalizing() or _threads.are_green():
         return None
     for ident, kept in reversed(_idle.copy().items()):
         if kept[0] == key and (taken := _idle.pop(ident, None)) is not None:
             _kept_for.pop(ident, None)
             client = taken[1]
             is_current = taken[0] == key and client._reuse and client._reuse.is_current()  # Ids are reused.
-            if is_current and client._connection.session.is_usable():
+            connection = client._connection
+            if is_current and connection.session.is_usable() and connection.has_its_descriptors():
+                connection.is_kept = False
                 return client
             client._end()
     return None

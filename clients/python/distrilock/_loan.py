@@ -24,6 +24,7 @@ import weakref
 from types import BuiltinMethodType
 from typing import Any, Dict, List, Optional, cast
 
+from ._config import has_fast_paths
 from ._futures import Outcome
 from ._params import AcquireParams, HeldLock, ProtocolError
 from ._session import Grant, PendingAcquire, Reply, Session, decode, encode, release_request
@@ -46,6 +47,8 @@ _loans: "weakref.WeakSet[Loan]" = weakref.WeakSet()
 
 def is_possible(stream: socket.socket) -> bool:
     """Whether the steps are atomic. The sockets of TLS and gevent are Python code."""
+    if not has_fast_paths():
+        return False
     has_gil = sys.implementation.name == "cpython" and getattr(sys, "_is_gil_enabled", lambda: True)()
     return has_gil and hasattr(select, "epoll") and isinstance(stream.recv, BuiltinMethodType)
 

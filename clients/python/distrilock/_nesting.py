@@ -24,7 +24,7 @@ from ._errors import DeadlockError
 from ._job import OuterRun
 from ._pools import Pool, needs_one_of
 from ._session import PendingAcquire
-from ._threads import LibraryThread
+from ._threads import LibraryThread, are_green
 
 #: A free lock is granted within this time, so deadlock detection starts only afterwards.
 GRANTED_WITHIN = 0.05
@@ -166,7 +166,7 @@ def _is_on_stack(block: Optional[FrameType]) -> bool:
 def _may_be_interrupted() -> bool:
     """Whether other code of the program can run in this thread while it waits: a signal handler, or
     a greenlet if gevent has replaced the waits."""
-    if "gevent.monkey" in sys.modules or "eventlet.patcher" in sys.modules:
+    if are_green():
         return True
     handlers = map(signal.getsignal, signal.valid_signals())
     return any(callable(each) and each is not signal.default_int_handler for each in handlers)

@@ -37,6 +37,9 @@ from ._changes import ChangeBuffer
 
 FRAME_BYTES_MAX = 65_536
 
+#: With this message, a daemon that stops confirms a release, although it calls the lock lost.
+_STOPS = "the daemon stops"
+
 Reply = Mapping[str, Any]
 Notify = Callable[[LostError], object]
 T = TypeVar("T")
@@ -90,6 +93,8 @@ class Grant:
 
     #: The session's deadline by this grant alone, if it was made during a loan.
     first_deadline = -math.inf
+    #: The program releases it without having learnt of any loss, so its work ran to its end.
+    is_unaware = False
 
     def __init__(self, locks: List[HeldLock], on_lost: Optional[Notify]) -> None:
         self.locks = locks
@@ -542,8 +547,10 @@ class Session:
         # A revoked lock that is released in time was held until then. The daemon knows.
         kept = not self.ended and len(grant.names) == len(grant.locks)
         lost = None if isinstance(grant.lost, RevokedError) and kept else grant.lost
-        # Nobody has chosen to end this work if the daemon stops, so that is a loss in any case.
+        # Nobody has chosen to end the work if the daemon stops. That is a loss, unless the work
+        # cannot have been cut short.
         stopped = grant.lost if isinstance(grant.lost, RevokedError) and grant.lost.by == "the daemon" else None
+        is_complete = stopped is not None and grant.is_unaware and now < grant.until
         if lost:
             fail(future, lost)
             future = None
@@ -562,6 +569,8 @@ class Session:
                         self._send(now, {"op": "release", "lock": name}, partial(self._released, name))
                 else:
                     self._free(now, names)
+                if is_complete and (reply["ok"] or reply.get("message") == _STOPS):
+                    return settle(future, None)
                 if reply["ok"]:
                     return fail(future, stopped) if stopped else settle(future, None)
                 error = refused(self.server, reply)

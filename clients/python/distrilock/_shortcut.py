@@ -29,7 +29,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Callable, Dict, Generator, Hashable, Optional, Tuple
 
-from . import _idle, _job, _nesting, _queue
+from . import _config, _idle, _job, _nesting, _queue, _threads
 from ._params import is_exclusive
 from ._base import BaseClient
 from ._call import ANSWER_WITHIN, OVERDUE_AFTER, Call, until
@@ -47,11 +47,12 @@ from ._nesting import Step, Steps
 from ._pools import Pool
 from ._queue import Entry
 
-#: The variables that select the daemon, the identity and, last, the job.
+#: The variables that select the daemon, the identity, the fast paths and, last, the job.
 _VARIABLES = [
     *(f"DISTRILOCK_{name}" for name in ("SERVER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY")),
     "XDG_CONFIG_HOME",
     "HOME",
+    "DISTRILOCK_NO_FAST_PATHS",
     "DISTRILOCK_JOB",
 ]
 
@@ -76,6 +77,12 @@ def _variables() -> Tuple[object, ...]:
     so this reads the dictionary behind it, if there is one."""
     data = getattr(os.environ, "_data", None)
     return tuple(map(data.get, _ENCODED_VARIABLES) if type(data) is dict else map(os.environ.get, _VARIABLES))
+
+
+def _may_reuse() -> bool:
+    """Whether a new connection may serve later calls too. The greenlet that drives one stands still
+    with its thread, so it could not tell a holder in another thread of a loss."""
+    return _config.has_fast_paths() and not _threads.are_green() and not sys.is_finalizing()
 
 
 def _recycle(key: Hashable, queue: Hashable, client: BaseClient) -> None:
@@ -259,7 +266,7 @@ class Shortcut:
         call = self._call
         within = call.silence_allowed() + OVERDUE_AFTER + ANSWER_WITHIN
         self._attempt = attempt = Attempt(time.monotonic() + within)
-        if not call.params.queueing.replace and not sys.is_finalizing():
+        if not call.params.queueing.replace and _may_reuse():
             attempt.on_expiry = _idle.close
         # A server that was given up could still replace others, or record the number.
         if not call.params.queueing.replace and not self._has_sequence:

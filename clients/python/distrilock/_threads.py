@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import atexit
 import importlib
+import signal
 import sys
 import threading
 import time
@@ -15,6 +16,8 @@ from weakref import WeakSet
 
 #: How long the end of a subinterpreter waits for a thread.
 JOIN_MAX = 5.0
+
+_ALL_SIGNALS = signal.valid_signals()
 
 
 class LibraryThread(threading.Thread):
@@ -48,6 +51,21 @@ def start(work: Callable[..., object], name: str, *arguments: Any) -> bool:
         return False
     _running.add(thread)
     return True
+
+
+def are_green() -> bool:
+    """Whether threads may be the greenlets of gevent or eventlet. A greenlet runs only while the
+    thread that started it does, and lets it."""
+    return "gevent.monkey" in sys.modules or "eventlet.patcher" in sys.modules
+
+
+def take_no_signals() -> None:
+    """Leaves all signals to the program's threads. A signal that those block, to wait for it later,
+    would otherwise be delivered to this one (signal(7))."""
+    if hasattr(signal, "pthread_sigmask") and not are_green():
+        # A fault has to reach the thread that caused it.
+        faults = {signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV}
+        signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_SIGNALS - faults)
 
 
 def is_main_interpreter() -> bool:

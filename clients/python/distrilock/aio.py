@@ -13,6 +13,7 @@ import sys
 import weakref
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from functools import cached_property, partial
 from datetime import datetime
 from types import TracebackType
@@ -34,7 +35,7 @@ from typing import (
     cast,
 )
 
-from . import _nesting, _slips, _threads
+from . import _holders, _nesting, _slips, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -46,6 +47,7 @@ from ._errors import LimitError, LostError, UnknownOpError
 from ._futures import Outcome
 from ._history import HistoryPages
 from ._loan import REPLY_WITHIN, Loan
+from ._session import Grant
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
 from ._shortcut import Shortcut
 from ._watch import BaseWatch
@@ -63,6 +65,9 @@ _TURNS = 4
 
 #: The calls of `on_lost` that are under way. A loop keeps only weak references to its tasks.
 _callbacks: Set[asyncio.Task[Any]] = set()
+
+#: The locks in whose `async with` blocks this task runs, or was created.
+_enclosing: ContextVar[Tuple[Grant, ...]] = ContextVar("distrilock", default=())
 
 
 async def _answer(connection: Connection, future: Future[R]) -> R:
@@ -153,7 +158,11 @@ class Held(BaseHeld):
         """Asks the daemon, which asks the storage, whether all the locks are still real. Raises
         LostError if not."""
         self.check()
-        await _answer(self._connection, self._verify())
+        try:
+            await _answer(self._connection, self._verify())
+        except LostError:
+            self._has_raised = True
+            raise
 
     async def stamp(self, age: Optional[float] = None) -> Optional[float]:
         """How many seconds ago the names were stamped: see distrilock.Held.stamp."""
@@ -170,8 +179,17 @@ class Held(BaseHeld):
             for future in self._reports(status):
                 await _answer(self._connection, future)
 
+    def _may_wait_for_caller(self) -> bool:
+        if self._task is None or self._grant in _enclosing.get():
+            return True
+        return _holders.coroutine_may_wait(self._task.get_coro())
+
     async def __aenter__(self) -> Held:
         self._check_unreleased()
+        # Only tasks that share a client can be in a cycle.
+        if not self._client._is_dedicated:
+            held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
+            _enclosing.set((*held, self._grant))
         self._task, self._block = asyncio.current_task(), _nesting.with_frame()
         if sys.version_info >= (3, 11) and self._task:
             self._cancelling = self._task.cancelling()

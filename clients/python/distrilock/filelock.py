@@ -436,7 +436,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
         names = _names_of_path(self._lock_file)
         name = names[0]
         own = _thread_local.held.get(name)
-        if wait is None and own is not None and own.valid_for > 0:
+        if wait is None and own is not None and own._valid_for() > 0:
             raise RuntimeError(
                 f"Deadlock: lock '{self._lock_file}' is already held by a different FileLock instance in this thread. "
                 "Use is_singleton=True to enable reentrant locking across instances."

@@ -128,6 +128,53 @@ class RealTest(WithoutAging):
             """
         self.assertEqual(self.run_program(program), (0, ""))
 
+    def test_the_program_blocks_a_signal(self) -> None:
+        """No thread of the library takes it, so it stays pending until the program waits for it."""
+        program = """
+            import signal
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+            os.kill(os.getpid(), signal.SIGTERM)
+            distrilock.lock("a").release()
+            assert signal.sigwait([signal.SIGTERM]) == signal.SIGTERM
+            """
+        self.assertEqual(self.run_program(program), (0, ""))
+
+    def test_the_program_closes_all_descriptors(self) -> None:
+        """Its own files get their numbers. The library neither writes to them nor closes them,
+        whether a call, a fork, its timer or the program's end finds that out."""
+        for then in (
+            "distrilock.lock('a').release()",
+            "os.fork() or os._exit(0)",
+            "while first._connection.thread.is_alive(): time.sleep(0.01)",
+            "pass",
+        ):
+            program = f"""
+                import time, warnings
+                warnings.simplefilter("ignore")
+                distrilock._idle.close_all(30)
+                distrilock._reuse.AGE_MAX = 1.0
+                for _ in range(9): (first := distrilock.lock('a')).release()
+                while not first._connection.is_idle(): time.sleep(0.001)
+                time.sleep(0.05)
+                os.closerange(3, 1024)
+                files = [open(f"{self.folder}/data{{number}}", "w") for number in range(9)]
+                {then}
+                for file in files: file.write("ours")
+                """
+            with self.subTest(then):
+                self.assertEqual(self.run_program(program), (0, ""))
+                self.assertEqual({file.read_text() for file in self.folder.glob("data*")}, {"ours"})
+
+    def test_green_threads_and_the_switch_end_reuse(self) -> None:
+        """Each call has a new connection, and its thread ends with it."""
+        green, switch = {"gevent.monkey": sys}, {"DISTRILOCK_NO_FAST_PATHS": "1"}
+        for patch in mock.patch.dict(sys.modules, green), mock.patch.dict(os.environ, switch):
+            earlier = visit()
+            with patch:
+                client = visit()
+            self.assertIsNot(client, earlier)
+            self.assertTrue(client.ended)
+
     def test_the_server_changes(self) -> None:
         """It is given by an argument, the variable, or a file that is rewritten."""
         other = Daemon()

@@ -125,6 +125,19 @@ class SlipsTest(unittest.TestCase):
         program = "with lock(NAME) as held: end(); assert held._grant.reported.wait(PATIENCE)"
         self.assertEqual(self.outcome(program, end=self.kick), "")
 
+    def test_work_that_a_stop_has_waited_for_is_complete(self) -> None:
+        """A block that never looks at its lock succeeds. One that has seen the loss does not."""
+        until_revoked = "end(); assert held._grant.reported.wait(PATIENCE)"
+        for program, expected in [
+            (f"with lock(NAME) as held: {until_revoked}", "^$"),
+            (f"with Client().lock(NAME, 'other') as held: {until_revoked}", "^$"),
+            (f"async def main():\n held = await aio.lock(NAME); {until_revoked}; await held.release()", "^$"),
+            (f"with lock(NAME) as held: {until_revoked}; held.valid_for", "^RevokedError"),
+        ]:
+            with self.subTest(program):
+                self.setUp()
+                self.assertRegex(self.outcome(program, end=self.daemon.process.terminate), expected)
+
     def test_a_callback_that_fails_still_cancels_the_block(self) -> None:
         """`on_lost` raises an error. The task must not go on with its work."""
         program = """async def main():

@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 import time
 import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -18,7 +19,7 @@ from support import PATIENCE, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _call, _idle, _queue, _reuse, _timing, aio
+from distrilock import _base, _call, _idle, _queue, _reuse, _timing, aio
 from distrilock._params import AcquireParams
 from distrilock._session import Session, PendingAcquire
 
@@ -208,6 +209,82 @@ class CycleTest(WithDaemon):
                 eventually("a request is repeated", lambda: sent.call_count > 4 or any(each.done() for each in later))
             for each in later:
                 each.result(PATIENCE).release()
+
+    async def test_long_work_of_others_is_no_deadlock(self) -> None:
+        """The cycle lasts, but the blocks that hold its locks only sleep."""
+        ends: List[bool] = []
+
+        async def in_a_task(client: aio.Client, name: str) -> None:
+            async with client.lock(name):
+                while not ends:
+                    await asyncio.sleep(0.01)
+
+        def in_a_thread(client: distrilock.Client, name: str) -> None:
+            with client.lock(name):
+                while not ends:
+                    threading.Event().wait(0.05)
+
+        def is_repeated(calls: Any) -> bool:
+            return bool(sent.call_count > 5 or calls.done())
+
+        send = mock.patch.object(_call.Call, "_send", autospec=True, side_effect=_call.Call._send)
+        with mock.patch.object(_call, "CYCLE_MAX", 0.0), send as sent, distrilock.Client(self.server) as third:
+            threads = ThreadPoolExecutor(4)
+            self.addCleanup(threads.shutdown)
+            self.addCleanup(ends.append, True)
+            loop = asyncio.get_running_loop()
+            in_threads = partial(loop.run_in_executor, threads, in_a_thread)
+            ways: List[Any] = [(in_a_task, self.one, self.two), (in_threads, third, self.other)]
+            for start, one, two in ways:
+                ends.clear()
+                holders = asyncio.gather(start(one, "x"), start(two, "y"))
+                await when("both hold", lambda: all(self.other.peek(name)["locked"] for name in "xy"))
+                await when("both blocks run", lambda: sum(bool(each._block) for each in _base.held_locks()) == 2)
+                sent.reset_mock()
+                later = asyncio.gather(start(one, "y"), start(two, "x"))
+                await when("a request is repeated", partial(is_repeated, later))
+                ends.append(True)
+                await asyncio.gather(holders, later)
+
+    async def test_a_block_that_waits_for_its_thread_is_in_a_cycle(self) -> None:
+        """The thread holds nothing itself. Its block joins it, or polls it."""
+
+        def visit(client: distrilock.Client, name: str) -> None:
+            client.lock(name).release()
+
+        def join(future: Any) -> None:
+            future.result()
+
+        def poll(future: Any) -> None:
+            while not future.done():
+                time.sleep(0.01)
+            future.result()
+
+        def hold(client: distrilock.Client, name: str, other: str, wait: Any, both: threading.Barrier) -> None:
+            with client.lock(name), ThreadPoolExecutor() as threads:
+                both.wait(PATIENCE)
+                wait(threads.submit(visit, client, other))
+
+        with mock.patch.object(_call, "CYCLE_MAX", 0.2), distrilock.Client(self.server) as third:
+            for wait in join, poll:
+                both = threading.Barrier(2)
+                holders = (third, "p", "q", wait, both), (self.other, "q", "p", wait, both)
+                ends = asyncio.gather(*(asyncio.to_thread(hold, *each) for each in holders), return_exceptions=True)
+                kinds = {type(each) for each in await asyncio.wait_for(ends, PATIENCE)}
+                self.assertEqual(kinds, {distrilock.DeadlockError, type(None)})
+
+    async def test_a_block_that_shields_its_task_is_in_a_cycle(self) -> None:
+        """What the block awaits does not lead to the task, but the task was created in it."""
+
+        async def hold(client: aio.Client, name: str, other: str) -> None:
+            async with client.lock(name):
+                await when("both hold", lambda: self.other.peek(other)["locked"])
+                await asyncio.shield(self.visit(client, other))
+
+        with mock.patch.object(_call, "CYCLE_MAX", 0.2):
+            ends = asyncio.gather(hold(self.one, "x", "y"), hold(self.two, "y", "x"), return_exceptions=True)
+            kinds = {type(each) for each in await asyncio.wait_for(ends, PATIENCE)}
+        self.assertEqual(kinds, {distrilock.DeadlockError, type(None)})
 
     async def test_a_release_may_overtake_the_refusal(self) -> None:
         """The daemon finds a cycle through a lock, confirms its release, and refuses only then."""
