@@ -2,7 +2,7 @@
 
 import type { Connection } from "./connection.js";
 import { DeadlockError, type LostError } from "./errors.js";
-import { type Acquire, copyOf, type Grant, newAcquire } from "./grant.js";
+import { type Acquire, copyOf, type Grant, isStop, newAcquire } from "./grant.js";
 import { isJobDeadlock, type OuterRuns } from "./job.js";
 import { WaitLimit } from "./limit.js";
 import { grantOf, Lock } from "./lock.js";
@@ -121,6 +121,12 @@ function together(lost: LostError, failure: unknown): LostError {
   return Object.assign(copyOf(lost), { message, cause: failure });
 }
 
+/** Such work has neither the signal nor the lock, so no loss can have made it return early. */
+function takesNoArguments(work: Work<unknown>): boolean {
+  const text = Function.prototype.toString.call(work);
+  return /^(async\s*)?(function\s*)?[\w$]*\s*\(\s*\)/.test(text) && !/arguments|\[native code\]/.test(text);
+}
+
 /** Does the work, and releases the lock when the work has ended, never before. */
 export async function workUnder<T>(
   connection: Connection,
@@ -149,6 +155,6 @@ export async function workUnder<T>(
   }
   await lock.release();
   // Work that returns early because its lock is revoked must not pass for complete.
-  if (grant.lost) throw grant.lost;
+  if (grant.lost && !(isStop(grant.lost) && takesNoArguments(work))) throw grant.lost;
   return result;
 }

@@ -14,7 +14,7 @@ import { BusyError, type DisconnectedError, DistrilockError, IncompleteListError
 import { ExtraConnections } from "./extra-connections.js";
 import { type HistoryOptions, readHistory } from "./history.js";
 import { WaitLimit } from "./limit.js";
-import { connectionOf, Lock } from "./lock.js";
+import { connectionOf, grantOf, isHeld, Lock } from "./lock.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, SIGNAL, TEXT } from "./options.js";
 import { asHolder } from "./own-holds.js";
@@ -97,7 +97,7 @@ export class Client implements AsyncDisposable {
     } catch (error) {
       const wasAlone = !hadNames && call === this.#calls && params.names.length === 1;
       if (!isCycle(error) || wasAlone || options.replace) throw error;
-      const enclosing = this.#enclosingLocks().flatMap((lock) => lock.names);
+      const enclosing = this.#enclosingLocks().map(grantOf);
       return outwaitCycle(this.#connection, params, options, context, { refusal: error, enclosing });
     }
   }
@@ -105,7 +105,7 @@ export class Client implements AsyncDisposable {
   /** The locks of this connection under which the caller works, as far as that can be known. */
   #enclosingLocks(): Lock[] {
     const locks = this.#route.enclosingLocks?.getStore() ?? [];
-    return locks.filter((lock) => connectionOf(lock) === this.#connection && lock.validForMs > 0);
+    return locks.filter((lock) => connectionOf(lock) === this.#connection && isHeld(lock));
   }
 
   /**

@@ -74,6 +74,8 @@ export interface Route {
   /** Changes with whatever else decides who the daemon takes the process for. */
   identity?: string;
   outerRuns?: OuterRuns | undefined;
+  /** Whether a connection may serve several calls of the package's functions. Default: yes. */
+  reuses?: boolean;
   /** Follows the work of `run` across its awaits, where the platform can. */
   enclosingLocks?: {
     run<T>(locks: readonly Lock[], work: () => T): T;
@@ -98,6 +100,12 @@ export interface Opened {
 export function checkToken(token: string, source: string): string {
   if (/^[!-~]{1,256}$/.test(token)) return token;
   throw new ConnectError(`${source} does not contain a token: one line of 1 to 256 visible ASCII characters`);
+}
+
+/** How long a server of this route has to answer a new connection, if it is asked first. */
+export function answerMs(route: Route, withinMs: number): number {
+  const servers = route.triesNext?.(undefined) === false ? 1 : route.servers.length;
+  return route.options.connectTimeoutMs ?? Math.min(Math.round(withinMs / servers), TIMEOUT_MS_DEFAULT);
 }
 
 /**

@@ -1,10 +1,11 @@
 // What a client does when the daemon refuses a wait as a deadlock. The daemon takes a session for
 // one thread of work, so it also sees cycles among unrelated tasks. Those end by themselves, so the
-// call asks again, and only a cycle that lasts is reported.
+// call asks again, and only a cycle that lasts is reported, if the caller may be its holder.
 
 import { acquire, isCycle, type WaitContext } from "./acquire.js";
 import { after, monotonic, type Timer } from "./clock.js";
 import type { Connection } from "./connection.js";
+import type { Grant } from "./grant.js";
 import type { Lock } from "./lock.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
@@ -13,6 +14,8 @@ import type { Message } from "./wire.js";
 const LASTING_MS = 10_000;
 const PAUSE_MS_MIN = 20;
 const PAUSE_MS_MAX = 500;
+
+const namesOf = (grants: readonly Grant[]) => grants.flatMap(({ claim }) => [...claim.names]);
 
 /** Whether somebody waits for one of these locks, or the daemon does not say. */
 async function isWaitedFor(connection: Connection, names: readonly string[]): Promise<boolean> {
@@ -32,7 +35,7 @@ export async function outwaitCycle(
   { names, wanted }: AcquireParams,
   options: LockOptions,
   context: WaitContext,
-  { refusal, enclosing }: { refusal: unknown; enclosing: readonly string[] },
+  { refusal, enclosing }: { refusal: unknown; enclosing: readonly Grant[] },
 ): Promise<Lock> {
   const { session } = connection;
   const { limit } = context;
@@ -67,9 +70,11 @@ export async function outwaitCycle(
     }
   }
 
-  // The caller cannot hold what is granted later, since it waits here.
-  const [grants, began] = [[...session.held], monotonic()];
-  let suspects = enclosing;
+  // The caller cannot hold what is granted later, since it waits here. Nor does it hold the locks
+  // of other work of `run`, which goes on.
+  const grants = [...session.held].filter((grant) => !grant.hasKnownHolder);
+  const began = monotonic();
+  let suspects = namesOf(enclosing);
   for (let pauseMs = PAUSE_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
     await pause(pauseMs, suspects);
     const waitMs = Math.max(limit.leftMs, limit.minimumMs, 1);
@@ -79,7 +84,10 @@ export async function outwaitCycle(
       if (!isCycle(error)) throw error;
       refusal = error;
     }
-    const lasting = monotonic() - began < LASTING_MS ? [] : grants.filter((grant) => session.held.has(grant));
-    suspects = lasting.flatMap(({ claim }) => [...claim.names]);
+    suspects = [];
+    if (monotonic() - began >= LASTING_MS) {
+      const lasting = [...grants, ...enclosing].filter((grant) => session.held.has(grant));
+      suspects = namesOf(lasting);
+    }
   }
 }

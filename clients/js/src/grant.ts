@@ -41,6 +41,11 @@ export function copyOf(lost: LostError, timeLeftMs = lost.timeLeftMs): LostError
     : new LostError(lost.message, lost.lock, timeLeftMs);
 }
 
+/** Whether the cause of a loss is that the daemon stops in order. */
+export function isStop(lost: LostError | undefined): boolean {
+  return lost instanceof RevokedError && lost.by === "the daemon";
+}
+
 /**
  * What the daemon keeps for the session after one acquire. Shared holders may have it in common.
  */
@@ -71,6 +76,10 @@ export class Grant {
   controllers: readonly AbortController[] = [];
   /** Whether its loss reaches the program as an error, so that its release need not warn of it. */
   throwsItsLoss = false;
+  /** Whether the program releases it without having learnt of any loss. */
+  isUnaware = false;
+  /** Whether it is held for the work of `run`, whose calls can be told from those of others. */
+  hasKnownHolder = false;
   /** Is called when the program begins to release it. */
   onRelease: (() => void) | undefined;
 

@@ -27,6 +27,8 @@ export interface Run {
 /** For the package's own use: the connection on which a lock is held, and its grant. */
 export let connectionOf: (lock: Lock) => Connection;
 export let grantOf: (lock: Lock) => Grant;
+/** Whether it is held. The program learns of no loss by this. */
+export let isHeld: (lock: Lock) => boolean;
 
 /** One or more locks that were acquired together. `await using` releases them. */
 export class Lock implements AsyncDisposable {
@@ -58,6 +60,10 @@ export class Lock implements AsyncDisposable {
   static {
     connectionOf = (lock) => lock.#connection;
     grantOf = (lock) => lock.#grant;
+    isHeld = (lock) => {
+      lock.#connection.step();
+      return !lock.#grant.lost && !lock.#releasing;
+    };
   }
 
   /** Use `lock()` or `Client.lock()` to get one. */
@@ -98,6 +104,7 @@ export class Lock implements AsyncDisposable {
   /** For how long the lock counts as held if nothing more is heard; 0 if it is not held. */
   get validForMs(): number {
     const now = this.#connection.step();
+    if (this.#grant.lost) this.#isTold = true;
     if (this.#grant.lost || this.#releasing) return 0;
     return Math.min(this.#connection.session.deadline, this.#grant.until) - now;
   }
@@ -184,20 +191,27 @@ export class Lock implements AsyncDisposable {
     this.check();
     const ask = (lock: string) =>
       this.#connection.call<Message>((session, outcome) => session.ask({ ...request, lock }, outcome, this.#grant));
-    const replies = await Promise.all(names.map(ask));
-    if (this.#grant.lost) throw this.#grant.lost;
-    return replies;
+    try {
+      const replies = await Promise.all(names.map(ask));
+      if (this.#grant.lost) throw this.#grant.lost;
+      return replies;
+    } catch (error) {
+      if (error === this.#grant.lost) this.check();
+      throw error;
+    }
   }
 
   /**
    * Releases the lock, and waits until the daemon has done so. Rejects with a LostError if it was
-   * lost before, if the daemon stops, or if the daemon does not confirm the release. Either way it
-   * is no longer held, and further calls only wait for the first. If somebody has revoked the lock
-   * and this is in time, it only warns; call `check()` first to get the error.
+   * lost before, if the program has learnt that the daemon stops, or if the daemon does not confirm
+   * the release. Either way it is no longer held, and further calls only wait for the first. If
+   * somebody has revoked the lock and this is in time, it only warns; call `check()` first to get
+   * the error.
    */
   async release(): Promise<void> {
     if (this.#releasing) return this.#releasing.catch(() => {});
     const lost = this.#isTold && !this.#grant.throwsItsLoss ? this.#grant.lost : undefined;
+    this.#grant.isUnaware = !this.#isTold;
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
     this.#onReleased?.();
     this.#grant.onRelease?.();

@@ -7,7 +7,7 @@
 
 import type { Route } from "./connect.js";
 import { DeadlockError, MismatchError } from "./errors.js";
-import { grantOf, type Lock } from "./lock.js";
+import { grantOf, isHeld, type Lock } from "./lock.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
 import { decode } from "./selector.js";
 
@@ -39,19 +39,19 @@ function needsHeld({ take = 1, where }: Wanted, held: Set<string>): boolean {
 export function checkOwnHolds(route: Route, names: Names, options: LockOptions): Wanted[] {
   const all = wantedOf(names, options);
   if ((options.waitMs ?? Infinity) < Number.MAX_SAFE_INTEGER) return all;
-  const isHeld = (lock: Lock) =>
-    lock.validForMs > 0 && JSON.stringify(holds.get(lock)?.servers) === JSON.stringify(route.servers);
+  const isHeldThere = (lock: Lock) =>
+    isHeld(lock) && JSON.stringify(holds.get(lock)?.servers) === JSON.stringify(route.servers);
   for (const wanted of all) {
     const { name, pool, noWait } = wanted;
     if (!pool || noWait) continue;
-    const own = route.enclosingLocks?.getStore()?.filter(isHeld) ?? [];
+    const own = route.enclosingLocks?.getStore()?.filter(isHeldThere) ?? [];
     const members = own.flatMap(({ locks }) => locks.find((each) => each.name === name)?.members ?? []);
     const inOtherMode = own.some((lock) => holds.get(lock)?.inOtherMode.includes(name));
     if (inOtherMode || needsHeld(wanted, new Set(members.map((member) => member.name)))) {
       const what = inOtherMode ? `${name} shared or by slots` : `a member of ${name} that the call needs`;
       throw new DeadlockError(`the run around this call holds ${what}; acquire it only once, here or there`, name);
     }
-    if ([...(unowned.get(name) ?? [])].some(isHeld)) {
+    if ([...(unowned.get(name) ?? [])].some(isHeldThere)) {
       throw new MismatchError(
         `this program holds the pool ${name} shared or by slots; release it, or give waitMs`,
         name,
@@ -84,6 +84,7 @@ export function within<T>(route: Route, lock: Lock, work: () => T): T {
 /** Does the work as the holder of a lock. */
 export function asHolder<T>({ enclosingLocks }: Route, lock: Lock, work: () => T): T {
   if (!enclosingLocks) return work();
-  const outer = enclosingLocks.getStore()?.filter((each) => each.validForMs > 0) ?? [];
+  const outer = enclosingLocks.getStore()?.filter(isHeld) ?? [];
+  grantOf(lock).hasKnownHolder = true;
   return enclosingLocks.run([...outer, lock], work);
 }

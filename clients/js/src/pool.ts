@@ -27,8 +27,13 @@ export class Pool {
   /** `changed` is called when a connection has come back. */
   constructor(private readonly changed: () => void) {}
 
-  /** An idle connection may have ended unnoticed, so not every call takes that of another queue. */
-  take({ connectionKey, isRepeatable }: Call): Pooled | undefined {
+  /**
+   * An idle connection may have ended unnoticed. So a call that cannot be repeated takes none of
+   * another queue, and none at all if it could go to another server.
+   */
+  take({ connectionKey, isRepeatable, route }: Call): Pooled | undefined {
+    const hasOthers = route.servers.length > 1 && route.triesNext?.(undefined) !== false;
+    if (route.reuses === false || (!isRepeatable && hasOthers)) return undefined;
     return takeIdle(({ key, owner }) => key === connectionKey && (isRepeatable || owner === this));
   }
 
@@ -58,6 +63,7 @@ export class Pool {
    */
   hold(pooled: Pooled, grant: Grant, params: AcquireParams): Lock {
     if (
+      pooled.opened.route.reuses === false ||
       !params.wanted.every(({ shared, resource }) => shared && !resource) ||
       params.request.fence ||
       params.request.replace

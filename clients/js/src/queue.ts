@@ -20,6 +20,7 @@ import type { Lock } from "./lock.js";
 import { onAbort } from "./options.js";
 import { type LockOptions, type Names, withoutSelfReplace } from "./params.js";
 import { Pool } from "./pool.js";
+import { SilenceWatch } from "./silence.js";
 
 /**
  * An immediate call sends this many earlier calls to the daemon first, and overtakes the rest.
@@ -195,16 +196,23 @@ class Queue {
     const context = { limit, outerRuns: route.outerRuns };
     /** What has ended a wait that was probably under way. It counts if the daemon is gone. */
     let broken: unknown;
-    for (let pooled = this.#pool.take(call); ; pooled = undefined) {
+    let pooled = this.#pool.take(call);
+    const silence = pooled && new SilenceWatch(route, pooled.opened.connection, limit.connectMs);
+    for (; ; pooled = undefined) {
       const reused = pooled?.opened.connection.session;
       const replies = reused?.replies;
       try {
         pooled ??= newPooled(
-          await open(route, options.signal, limit.connectMs, call.isRepeatable ? paramsNow : undefined),
+          await open(
+            silence?.remainingRoute() ?? route,
+            options.signal,
+            limit.connectMs,
+            call.isRepeatable ? paramsNow : undefined,
+          ),
           call.connectionKey,
         );
         // A replacement that is on its way would revoke the connection under its next user.
-        if (options.replace) pooled.reusableUntil = -Infinity;
+        if (options.replace || route.reuses === false) pooled.reusableUntil = -Infinity;
         const { connection } = pooled.opened;
         const asked = reused ? undefined : pooled.opened.asked;
         const params = asked?.params ?? paramsNow(connection.session.timing.stopWithin);
@@ -216,7 +224,7 @@ class Queue {
           call.connection?.drop();
           call.connection = undefined;
           if (this.#sending?.call === call) this.#sending = { call, isPinged: false };
-          if (monotonic() - began >= CROSSING_MS) broken = error;
+          if (monotonic() - began >= CROSSING_MS && !silence?.hasGivenUp) broken = error;
           continue;
         }
         this.#failed(call, error instanceof ConnectError ? (broken ?? error) : error, pooled);
@@ -225,6 +233,7 @@ class Queue {
       }
       break;
     }
+    silence?.stop();
     call.connection = undefined;
     if (this.#sending?.call === call) this.#sending = undefined;
     if (tries.asking === call) tries.asking = undefined;

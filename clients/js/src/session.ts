@@ -12,9 +12,12 @@ import {
   RevokedError,
   TooSlowError,
 } from "./errors.js";
-import { copyOf, Grant, type PendingAcquire, type Resolvers } from "./grant.js";
+import { copyOf, Grant, isStop, type PendingAcquire, type Resolvers } from "./grant.js";
 import { type Timing, timingRequest } from "./timing.js";
 import { decode, encode, type Message, messageOf, printable, refused, unsigned } from "./wire.js";
+
+/** With this message, a daemon that stops confirms a release, although it calls the lock lost. */
+const STOPS = "the daemon stops";
 
 /** Called with a reply, and until when that guarantees the locks. */
 type Replied = (reply: Message, validUntil: number | undefined) => void;
@@ -429,9 +432,11 @@ export class Session {
     const isKept = grant.lost instanceof RevokedError && !this.#unusable() && this.#now < grant.until;
     const finish = () => (grant.lost ? outcome?.reject(grant.lost) : outcome?.resolve());
     if (grant.lost && !isKept) finish();
-    // Nobody has chosen to end this work if the daemon stops, so that is a loss in any case.
-    const isStopped = grant.lost instanceof RevokedError && grant.lost.by === "the daemon";
-    const confirmed = () => (isStopped ? finish() : outcome?.resolve());
+    // Nobody has chosen to end the work if the daemon stops. That is a loss, unless the work cannot
+    // have been cut short.
+    const isStopped = isStop(grant.lost);
+    const isComplete = isStopped && isKept && grant.isUnaware;
+    const confirmed = () => (isStopped && !isComplete ? finish() : outcome?.resolve());
     // The end may be old news, and somebody else may have had the lock since.
     const ended = (why: DisconnectedError) => {
       const text = `the lock ${names[0]} may have been lost, since its release was not confirmed: ${why.message}`;
@@ -451,7 +456,7 @@ export class Session {
     } else {
       for (const name of names) this.#names.set(name, "leaving");
       const replied: Replied = (reply) => {
-        if (reply.ok) confirmed();
+        if (reply.ok || (isComplete && reply.message === STOPS)) confirmed();
         else {
           const error = this.#failure(reply, names[0]);
           if (error instanceof LostError) this.#lose(grant, error);

@@ -5,9 +5,9 @@ import { createHash } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
-import { type Client, lock, RevokedError, run } from "../dist/node/index.js";
+import { type Client, ConnectError, lock, RevokedError, run } from "../dist/node/index.js";
 import { relay } from "./relay.js";
-import { daemon, daemonOver, eventually, PROGRAMS, scratch, script, start } from "./support.js";
+import { daemon, daemonOver, eventually, freeze, PROGRAMS, scratch, script, start } from "./support.js";
 
 const nothing = () => {};
 const WARM = `await run("warm", () => {});
@@ -143,4 +143,29 @@ test("a connection that has died unnoticed costs no error", async (t) => {
     .resume();
   await run("x", { server, waitMs: 0 }, nothing);
   assert.equal(accepted.length, 2);
+});
+
+test("a call goes on to the next server if that of the idle connection is silent", async (t) => {
+  const first = await daemon(t);
+  const second = await daemonOver(t, first.directory);
+  const options = { server: [first.server, second.server], connectTimeoutMs: 1500 };
+  await eventually(() => run("warm", options, () => first.a.peek("warm")).then(({ locked }) => locked, nothing));
+  await freeze(first.child);
+  const held = await lock("x", options);
+  assert.equal((await second.a.peek("x")).holders.length, 1);
+  await held.release();
+});
+
+test("a silent server behind an idle connection is no busy lock", async (t) => {
+  const { child, server } = await daemon(t);
+  await run("warm", { server }, nothing);
+  await freeze(child);
+  await assert.rejects(lock("x", { server, waitMs: 100 }), ConnectError);
+});
+
+test("the switch turns off reuse", async (t) => {
+  const { server, accepted } = await relay(t, (await daemon(t)).server);
+  const text = `process.env.DISTRILOCK_NO_FAST_PATHS = "1"; for (const _ of "abc") await run("x", () => {});`;
+  assert.equal(await script(t, server, text).status, 0);
+  assert.equal(accepted.length, 3);
 });

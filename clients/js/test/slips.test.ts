@@ -72,6 +72,19 @@ test("the daemon stops: no release is a success, not even of a lock that tasks s
   }
 });
 
+test("the daemon stops: work that cannot have seen that is a success", async (t) => {
+  const { a, child, server } = await daemon(t);
+  const [witness, several, single] = await Promise.all([a.lock("w"), a.lock(["x", "y"]), lock("z", { server })]);
+  const result = await a.run("r", async () => {
+    child.kill("SIGTERM");
+    await witness.waitLost();
+    return "complete";
+  });
+  assert.equal(result, "complete");
+  await Promise.all([several.release(), single.release()]);
+  await assert.rejects(witness.release(), RevokedError);
+});
+
 test("a holder is replaced: its release warns, unless check() has thrown the loss", async (t) => {
   const { server } = await daemon(t);
   for (const name of ["checked", "unchecked"]) {

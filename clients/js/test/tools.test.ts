@@ -6,7 +6,7 @@ import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { cwd, output, TOOLS, write } from "./project.js";
-import { daemon, node, PACKAGE, scratch } from "./support.js";
+import { daemon, node, PACKAGE, scratch, start } from "./support.js";
 
 /** Returns the first line that Node prints. It has to end well. */
 async function printed(t: TestContext, server: string, args: string[], folder = cwd): Promise<string> {
@@ -121,4 +121,30 @@ test("a name is cut at a character, even without TextEncoder, which jsdom lacks"
       client.run("x", async () => console.log((await client.peek("x")).holders[0].name)));`,
   );
   assert.equal(await printed(t, server, ["named.cjs"]), `%é€${"😀".repeat(30)}`);
+});
+
+test("mocks of the network do not reach the package", async (t) => {
+  const { server } = await daemon(t);
+  const mocks = {
+    // nock 15 needs this function of Node 22.
+    nock: `Promise.withResolvers ??= (parts = {}) =>
+        ({ promise: new Promise((resolve, reject) => Object.assign(parts, { resolve, reject })), ...parts });
+      const nock = require("${TOOLS}/nock").default; nock.disableNetConnect();
+      nock("http://shop.test").get("/").reply(200, "mocked");
+      ask = () => fetch("http://shop.test/").then((reply) => reply.text());`,
+    mitm: `require("${TOOLS}/mitm")().on("connect", (socket) => socket.bypass());`,
+    socket: 'require("node:net").Socket.prototype.connect = () => { throw new Error("no network"); };',
+  };
+  for (const [name, mock] of Object.entries(mocks)) {
+    write(
+      `${name}.test.cjs`,
+      `let ask = async () => "mocked"; ${mock}
+      require("node:test")("work under a lock", async () => {
+        require("node:assert").equal(await require("distrilock").run("x", { waitMs: 60000 }, ask), "mocked");
+      });`,
+    );
+    const suite = start(t, process.execPath, [`${name}.test.cjs`], { cwd, env: { DISTRILOCK_SERVER: server } });
+    suite.child.stdout.resume();
+    assert.equal(await suite.status, 0, name);
+  }
 });

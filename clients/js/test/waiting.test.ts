@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { AlreadyHeldError, type Client, connect, DeadlockError, lock } from "../dist/node/index.js";
 import { relay } from "./relay.js";
 import { daemon, eventually, freeze, queued, script, under } from "./support.js";
@@ -86,6 +87,14 @@ test("a cycle that lasts is reported, unless a limit or a signal ends the wait b
   await assert.rejects(b.lock("x", { waitMs: 100 }), { code: "timeout" });
   await assert.rejects(b.lock("x", { signal: AbortSignal.timeout(100) }), { name: "TimeoutError" });
   await Promise.all([y.release(), forY]);
+});
+
+test("long work of other tasks is no deadlock", async (t) => {
+  const { a, b } = await daemon(t);
+  const lasts = sleep(12_000);
+  const holders = [a.run("x", () => lasts), b.run("y", () => lasts)];
+  await eventually(async () => (await a.list()).length === 2);
+  await Promise.all([...holders, a.run("y", () => {}), b.run("x", () => {})]);
 });
 
 test("closing a client ends the waits and locks of its further connections", async (t) => {

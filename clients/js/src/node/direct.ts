@@ -43,10 +43,23 @@ const buffer = Buffer.alloc(65_536);
 /** For how long the event loop has been doing anything other than waiting. */
 const activeMs = (now = monotonic()) => now - performance.nodeTiming.idleTime;
 
+/**
+ * Whether `net.connect` makes one of Node's own sockets. Mocks and tracers replace one of these
+ * functions, and their sockets have no descriptor, or another reader. They do not reach the thread.
+ */
+function hasOwnSockets(): boolean {
+  const mentions = (code: unknown, word: string) =>
+    typeof code === "function" && Function.prototype.toString.call(code).includes(word);
+  return (
+    mentions(net.connect, "new Socket(options)") && mentions(net.Socket.prototype.connect, "lookupAndConnect(this")
+  );
+}
+
 export function canLinkDirectly({ transport }: Server): boolean {
   const { node, bun, deno, electron } = process.versions;
   const isTested = process.platform === "linux" && !(bun || deno || electron) && parseInt(node, 10) <= NODE_MAJOR_MAX;
   if (!net || !isTested || (transport !== "tcp" && transport !== "unix")) return false;
+  if (!hasOwnSockets()) return false;
   // Fake timers and fake file systems do not reach the thread. The permission model throws.
   return !("clock" in process.nextTick) && orNothing(() => existsSync("/proc/self/fd")) === true;
 }

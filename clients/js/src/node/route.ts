@@ -66,6 +66,7 @@ export function routeOf(options: ConnectOptions, env: Variables = process.env): 
   const { servers, ca, cert, key, token } = settingsOf(options, env, readConfig(env));
   const runs = outerRuns(env);
   const hasTls = servers?.some(({ transport }) => transport === "tls");
+  const hasFastPaths = ["", "0"].includes(env.DISTRILOCK_NO_FAST_PATHS ?? "");
   return {
     servers: servers ?? ofThisHost(env),
     triesNext: (code) => servers !== undefined || UNUSABLE.includes(code ?? ""),
@@ -76,8 +77,9 @@ export function routeOf(options: ConnectOptions, env: Variables = process.env): 
     identity: `${process.geteuid?.()} ${runs?.keys()} ${hasTls && [ca, cert, key].map(versionOf)}`,
     outerRuns: runs,
     enclosingLocks,
+    reuses: hasFastPaths,
     dial: (server) =>
-      canLinkDirectly(server)
+      hasFastPaths && canLinkDirectly(server)
         ? new DirectLink(server)
         : new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, cert, key) : undefined),
   };
