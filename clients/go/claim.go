@@ -18,6 +18,9 @@ const (
 	releasing                   // the program does not want it any more
 )
 
+// With this message, a daemon that stops confirms a release, although it calls the lock lost.
+const stopsMessage = "the daemon stops"
+
 // claim is an acquire, from its request to its release.
 type claim struct {
 	params   *acquireParams
@@ -28,6 +31,9 @@ type claim struct {
 	suspects map[string]instant // the same for names that the daemon doubts
 	lost     error              // the first reason is kept
 	cancel   func(cause error)  // of the lock's context
+
+	isOfDo     bool // it is held for the work of Do, whose calls have its context
+	isComplete bool // it is released in time at a stop, of which its work knows nothing
 
 	acquired, released result
 
@@ -40,6 +46,12 @@ func (c *claim) until() instant {
 		until = minOf(until, suspect)
 	}
 	return until
+}
+
+// isKeptAtStop reports whether its only loss is that the daemon stops, and waits for its release.
+func (c *claim) isKeptAtStop(now instant) bool {
+	lost, isLost := c.lost.(*LostError)
+	return isLost && lost.Revoked && lost.By == "the daemon" && now < c.until()
 }
 
 // err returns why the program cannot rely on a claim that it was handed.
@@ -235,6 +247,11 @@ func (s *session) sendRelease(c *claim) {
 	answered := func(reply *message, _ instant) {
 		if reply == nil {
 			s.loseUnconfirmed(c)
+		}
+		if c.isComplete && reply != nil && (reply.ok() || reply.text("message") == stopsMessage) {
+			c.released.settle(nil)
+			s.free(names...)
+			return
 		}
 		if reply == nil || reply.ok() {
 			c.released.settle(c.lost)

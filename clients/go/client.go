@@ -142,6 +142,7 @@ func (c *Client) Do(ctx context.Context, name string, work func(context.Context)
 	if err != nil {
 		return err
 	}
+	lock.connection.with(func(*session) { lock.claim.isOfDo = len(lock.locks) == 1 })
 	defer func() {
 		switch released := lock.Release(); {
 		case released == nil || errors.Is(err, released):
@@ -153,5 +154,5 @@ func (c *Client) Do(ctx context.Context, name string, work func(context.Context)
 			err = failf(released, "%v; the work returned: %v", released, err)
 		}
 	}()
-	return work(lock.Context())
+	return doWork(lock.Context(), work)
 }

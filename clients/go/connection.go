@@ -37,7 +37,7 @@ type connection struct {
 
 	// These belong to the goroutine that may read.
 	lines              *lineReader
-	direct             io.Reader // what lines reads during a loan
+	direct             io.Reader // what lines reads during a loan; nil if there are no loans
 	received           message   // the latest; it points into lines
 	receivedAt, lentAt instant
 	loanTimer          *time.Timer
@@ -59,7 +59,8 @@ func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon 
 		lines: lines, loan: make(chan struct{}, 1),
 	}
 	c.opened = c.clock()
-	if stream == socket {
+	// TLS may keep decrypted bytes, and may write while it reads.
+	if stream == socket && hasFastPaths() {
 		c.direct, c.writeNow = directAccess(socket)
 	}
 	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) { c.timerAt = never }) })

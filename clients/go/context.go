@@ -37,12 +37,25 @@ func (c lockContext) Err() error {
 	if c.Context.Err() == nil {
 		c.lock.connection.with(func(*session) {})
 	}
-	return c.Context.Err()
+	err := c.Context.Err()
+	if err != nil {
+		c.lock.mayBeTold.Store(true)
+	}
+	return err
+}
+
+func (c lockContext) Done() <-chan struct{} {
+	c.lock.mayBeTold.Store(true)
+	return c.Context.Done()
 }
 
 func (c lockContext) Value(key any) any {
 	if key == (lockKey{}) {
 		return c.lock
+	}
+	// context.Cause learns of a loss in this way.
+	if c.Context.Err() != nil {
+		c.lock.mayBeTold.Store(true)
 	}
 	return c.Context.Value(key)
 }

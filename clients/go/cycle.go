@@ -2,10 +2,13 @@ package distrilock
 
 // The daemon takes a connection for one thread of work, so it also sees cycles among unrelated
 // goroutines. Those end by themselves, so a call asks again, and only a cycle that lasts is
-// reported.
+// reported, if the caller may be its holder.
 
 import (
+	"context"
 	"errors"
+	"reflect"
+	"runtime"
 	"time"
 )
 
@@ -66,13 +69,45 @@ func (k *call) requestOnFirst(t *queueEntry) (*Lock, error) {
 	return k.requestOn(main, t)
 }
 
+// descendsFrom reports whether the call's context descends from that of a lock with this claim.
+func (k *call) descendsFrom(c *claim) bool {
+	for lock := FromContext(k.ctx); lock != nil; lock = FromContext(lock.parent) {
+		if lock.claim == c {
+			return true
+		}
+	}
+	return false
+}
+
+// isInsideDo reports whether this goroutine runs the work of a Do, whichever context it passes on.
+func isInsideDo() bool {
+	callers := make([]uintptr, 1024)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
+	for more := true; more; {
+		var frame runtime.Frame
+		frame, more = frames.Next()
+		if frame.Function == runtime.FuncForPC(reflect.ValueOf(doWork).Pointer()).Name() {
+			return true
+		}
+	}
+	return false
+}
+
+// doWork calls the work of Do, and marks it on the stack.
+func doWork(ctx context.Context, work func(context.Context) error) error { return work(ctx) }
+
 // outwaitCycle goes on after the first connection's wait was refused as a deadlock.
 func (k *call) outwaitCycle(t *queueEntry) (*Lock, error) {
 	main, began := k.client.main, time.Now()
-	var earlier []*claim // The caller cannot hold what is granted later, since it waits here.
+	// The caller cannot hold what is granted later, since it waits here. Nor does it hold the locks
+	// of other work of Do, which goes on.
+	var earlier []*claim
+	isUnknownWork := FromContext(k.ctx) == nil && isInsideDo()
 	main.with(func(s *session) {
 		for c := range s.held {
-			earlier = append(earlier, c)
+			if !c.isOfDo || isUnknownWork || k.descendsFrom(c) {
+				earlier = append(earlier, c)
+			}
 		}
 	})
 	for pause := cyclePauseFirst; ; pause = minOf(2*pause, cyclePauseMax) {

@@ -3,6 +3,7 @@ package distrilock
 import (
 	"context"
 	"testing"
+	"time"
 )
 
 // askingAgain returns once the daemon has refused a call several times.
@@ -53,4 +54,34 @@ func TestARealCycleIsFoundBehindACallOnAnotherConnection(t *testing.T) {
 	must(forY())
 	check(x.Release())
 	must(unrelated())
+}
+
+// Each client does long work under one lock, while another goroutine waits for that of the other.
+func TestLongWorkOfOtherGoroutinesIsNoDeadlock(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	done := make(chan struct{})
+	do := func(client *Client, name string) func() (*Lock, error) {
+		return later(func() (*Lock, error) {
+			return nil, client.Do(background, name, func(context.Context) error { <-done; return nil })
+		})
+	}
+	calls := []func() (*Lock, error){do(a, "x"), do(b, "y")}
+	eventually("both hold", func() bool { return len(must(a.List(background))) == 2 })
+	calls = append(calls, do(a, "y"), do(b, "x"))
+	time.Sleep(cycleLastsAfter + 4*cyclePauseMax)
+	close(done)
+	for _, call := range calls {
+		must(call())
+	}
+}
+
+func TestACycleInsideDoIsReportedWithAnyContext(t *testing.T) {
+	d := daemonFor(t)
+	a, b := d.client(t), d.client(t)
+	must(a.Lock(background, "x"))
+	is(t, b.Do(background, "y", func(context.Context) error {
+		queue(a, "y")
+		return errorOf(b.Lock(background, "x"))
+	}), ErrDeadlock)
 }

@@ -88,3 +88,16 @@ func TestTimeThatHasPassedIsNotPromised(t *testing.T) {
 	client.main.with(func(s *session) { s.receive(revoke) })
 	equal(t, lock.Err().(*LostError).TimeLeft, 6*time.Second)
 }
+
+func TestWorkThatAStopHasWaitedForIsComplete(t *testing.T) {
+	d := daemonFor(t, slowDeadAfter)
+	client := connected(t, Config{Server: d.tcp, StopWithin: slowStopWithin})
+	witness, several := must(client.Lock(background, "w")), must(client.LockAll(background, []string{"x", "y"}))
+	check(client.Do(background, "z", func(context.Context) error {
+		check(d.process.Process.Signal(syscall.SIGTERM))
+		<-witness.Context().Done()
+		return nil
+	}))
+	check(several.Release())
+	is(t, witness.Release(), ErrRevoked)
+}

@@ -53,7 +53,7 @@ func (c *Client) keepIdle(extra *connection, a *acquireParams) bool {
 		}
 	}
 	// A replacement that is on its way would revoke the connection under its next user.
-	if a.replace != "" || len(c.idle) >= idleMax || left <= 0 {
+	if a.replace != "" || len(c.idle) >= idleMax || left <= 0 || !hasFastPaths() {
 		return false
 	}
 	c.idle[extra] = time.AfterFunc(left, func() {
@@ -111,7 +111,7 @@ func (c *Client) openExtra(ctx context.Context) (*connection, error) {
 // replacement and SameConnection are about one grant, so these are never exchanged.
 func (c *Client) sharedHold(fresh *hold) *hold {
 	a := fresh.claim.params
-	if len(a.wanted) > 1 || !a.wanted[0].Shared || a.fence || a.replace != "" || a.sameConnection {
+	if len(a.wanted) > 1 || !a.wanted[0].Shared || a.fence || a.replace != "" || a.sameConnection || !hasFastPaths() {
 		return nil
 	}
 	c.mutex.Lock()

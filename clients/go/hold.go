@@ -68,14 +68,16 @@ func (h *hold) drop(s *session, l *Lock) {
 	if l.detached != nil {
 		return
 	}
+	isComplete := h.claim.isKeptAtStop(s.now) && !l.mayBeTold.Load()
 	if len(h.locks) == 1 {
+		h.claim.isComplete = h.claim.isComplete || isComplete
 		s.release(h.claim)
 		return
 	}
 	h.remove(l)
 	l.detached, l.detachedLost = new(result), h.claim.lost
 	l.cancel(errReleased)
-	if l.detachedLost != nil {
+	if l.detachedLost != nil && !isComplete {
 		l.detached.settle(l.detachedLost)
 		return
 	}
@@ -84,6 +86,9 @@ func (h *hold) drop(s *session, l *Lock) {
 			s.loseUnconfirmed(h.claim)
 		}
 		l.detachedLost = h.claim.lost
+		if isComplete && reply != nil {
+			l.detachedLost = nil
+		}
 		l.detached.settle(l.detachedLost)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -15,6 +16,8 @@ type Lock struct {
 	contextOnce sync.Once
 	unlink      func() // from the parent context, after a release and without the mutex
 	gone        result // it is lost or released
+	// The program has seen a loss, or watches the lock's context, and so may stop its work early.
+	mayBeTold atomic.Bool
 
 	// Guarded by the connection.
 	index         int             // in hold.locks
@@ -106,6 +109,9 @@ func (l *Lock) Context() context.Context {
 // once it is released. It reads the clock, and sends no request.
 func (l *Lock) Err() (err error) {
 	l.connection.with(func(*session) { err = l.err() })
+	if err != nil {
+		l.mayBeTold.Store(true)
+	}
 	return err
 }
 
@@ -114,6 +120,8 @@ func (l *Lock) ValidFor() (left time.Duration) {
 	l.connection.with(func(s *session) {
 		if l.err() == nil {
 			left = minOf(s.deadline, l.claim.until()) - s.now
+		} else {
+			l.mayBeTold.Store(true)
 		}
 	})
 	return left
@@ -121,8 +129,9 @@ func (l *Lock) ValidFor() (left time.Duration) {
 
 // Release cancels the lock's context and returns when the lock is free, or when the connection has
 // ended. It returns a [*LostError] if the lock was lost, or if the daemon has not confirmed the
-// release. Release a lost lock too, once its work has stopped: others may be waiting for that.
-// Further calls return the same.
+// release. A stop of the daemon is no error if the work cannot have learnt of it. Release a lost
+// lock too, once its work has stopped: others may be waiting for that. Further calls return the
+// same.
 func (l *Lock) Release() error {
 	var released *result
 	l.connection.with(func(s *session) {

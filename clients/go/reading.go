@@ -13,6 +13,12 @@ import (
 // loanTime bounds how much later an event or a cancellation is noticed.
 const loanTime = 4 * time.Millisecond
 
+// hasFastPaths reports whether connections may be reused, and callers may use sockets themselves.
+func hasFastPaths() bool {
+	value := os.Getenv("DISTRILOCK_NO_FAST_PATHS")
+	return value == "" || value == "0"
+}
+
 func (c *connection) read() {
 	defer c.unread.settle(nil)
 	for {
@@ -21,15 +27,13 @@ func (c *connection) read() {
 			c.fail(err)
 			return
 		}
-		// TLS may keep decrypted bytes, and may write while it reads.
-		if isQuiet && c.stream == c.socket && c.socket.SetReadDeadline(time.Now().Add(loanTime)) == nil {
+		if isQuiet && c.direct != nil && c.socket.SetReadDeadline(time.Now().Add(loanTime)) == nil {
 			c.lend()
 		}
 	}
 }
 
-// lend lets callers read for a moment. Their reads do not wake the runtime's monitor thread, which
-// has to preempt work that computes. The timer here wakes it in time.
+// lend lets callers read for a moment.
 func (c *connection) lend() {
 	c.lines.stream, c.loanTimer, c.lentAt = c.direct, time.NewTimer(loanTime), c.receivedAt
 	c.loan <- struct{}{}

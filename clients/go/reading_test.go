@@ -1,7 +1,5 @@
 package distrilock
 
-// The race detector replaces the system calls of these tests, so check also runs them without it.
-
 import (
 	"context"
 	"io"
@@ -45,7 +43,7 @@ func TestDirectReadsLeaveNoLossUnnoticed(t *testing.T) {
 		check(must(client.Lock(background, "x")).Release())
 	}
 	lock := must(client.Lock(background, "x"))
-	check(syscall.Kill(d.process.Process.Pid, syscall.SIGKILL)) // This does not wake the runtime.
+	check(syscall.Kill(d.process.Process.Pid, syscall.SIGKILL))
 	for !lock.gone.settled() {
 	}
 	is(t, lock.Err(), ErrLost, io.EOF)

@@ -33,11 +33,11 @@ func directAccess(socket net.Conn) (io.Reader, func([]byte) int) {
 	}
 	d := &directSocket{socket: socket, raw: raw}
 	d.in.try = func(descriptor uintptr) bool {
-		d.in.count, d.in.err = readNow(int(descriptor), d.in.data)
+		d.in.count, d.in.err = syscall.Read(int(descriptor), d.in.data)
 		return d.in.err != syscall.EAGAIN
 	}
 	d.out.try = func(descriptor uintptr) bool {
-		d.out.count, d.out.err = writeNow(int(descriptor), d.out.data)
+		d.out.count, d.out.err = syscall.Write(int(descriptor), d.out.data)
 		return true
 	}
 	return d, d.write
