@@ -1,6 +1,7 @@
 //! Held locks.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -15,6 +16,9 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Member;
 use distrilock_protocol::v1::{ErrorWord, Op, RequestObject, Stamped};
 use distrilock_protocol::want::Run;
+
+/// With this message, a daemon that stops confirms a release, although it calls the lock lost.
+const STOPS: &str = "the daemon stops";
 
 /// One or more locks that were acquired together. Dropping it releases them in the background.
 ///
@@ -50,6 +54,8 @@ pub struct Held {
     handle: Arc<Handle>,
     /// The names that get no stamps.
     resources: Vec<LockName>,
+    /// Whether the program has learnt of a loss, and so may have stopped its work early.
+    is_told: AtomicBool,
 }
 
 impl Held {
@@ -60,7 +66,7 @@ impl Held {
         if let Standing::Lost(lost) = &*standing.borrow() {
             return Err(AcquireError::Lost(lost.clone()));
         }
-        Ok(Self { standing, grant, handle, resources })
+        Ok(Self { standing, grant, handle, resources, is_told: AtomicBool::new(false) })
     }
 
     /// What is held, in the order requested. See [`HeldLock`] for an example.
@@ -177,7 +183,16 @@ impl Held {
     pub fn standing(&self) -> Standing {
         // This ends what is over.
         self.handle.shared.with(|_, _| ());
-        self.standing.borrow().clone()
+        let standing = self.standing.borrow().clone();
+        self.note_loss();
+        standing
+    }
+
+    /// Call this after reading something from which the program can learn of a loss.
+    fn note_loss(&self) {
+        if matches!(*self.standing.borrow(), Standing::Lost(_)) {
+            self.is_told.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Waits until the standing of the locks is no longer `from`, and returns it: held, suspect, or
@@ -205,6 +220,7 @@ impl Held {
     pub async fn changed(&self, from: &Standing) -> Standing {
         let mut standing = self.standing.clone();
         let now = standing.wait_for(|now| now != from).await.map(|now| now.clone());
+        self.note_loss();
         now.unwrap_or_else(|_| self.standing())
     }
 
@@ -217,6 +233,7 @@ impl Held {
     pub async fn lost(&self) -> LostError {
         let mut standing = self.standing.clone();
         let lost = standing.wait_for(|standing| matches!(standing, Standing::Lost(_))).await.map(|now| now.clone());
+        self.note_loss();
         match lost {
             Ok(Standing::Lost(lost)) => lost,
             _ => unreachable!("the session keeps what is held, and its sender, until the grant is dropped"),
@@ -259,7 +276,9 @@ impl Held {
     /// ```
     #[must_use]
     pub fn valid_until(&self) -> Option<BootTime> {
-        self.handle.shared.with(|session, _| session.valid_until(self.grant.key))
+        let until = self.handle.shared.with(|session, _| session.valid_until(self.grant.key));
+        self.note_loss();
+        until
     }
 
     /// For how long the locks are certain to be held if nothing more is heard. Zero if they are
@@ -304,7 +323,9 @@ impl Held {
     /// ```
     #[must_use]
     pub fn stop_by(&self) -> Option<BootTime> {
-        self.handle.shared.with(|session, _| session.stop_by(self.grant.key))
+        let time = self.handle.shared.with(|session, _| session.stop_by(self.grant.key));
+        self.note_loss();
+        time
     }
 
     /// Asks the daemon, which asks the storage, whether all the locks are still real.
@@ -325,9 +346,12 @@ impl Held {
     /// # Ok(()) }
     /// ```
     pub async fn verify(&self) -> Result<(), RequestError> {
-        let answers = self.handle.shared.with(|session, now| session.verify(now, self.grant.key))?;
-        for answer in answers {
-            answer.await.map_err(|_| DisconnectedError::Dropped)??;
+        let answers = self.handle.shared.with(|session, now| session.verify(now, self.grant.key));
+        self.note_loss();
+        for answer in answers? {
+            let answer = answer.await;
+            self.note_loss();
+            answer.map_err(|_| DisconnectedError::Dropped)??;
         }
         // They may have been lost after an answer that said yes.
         match self.standing() {
@@ -460,7 +484,8 @@ impl Held {
     /// # Errors
     /// [`RequestError::Lost`] if they were lost before. Other errors mean that the daemon has not
     /// confirmed the release, so that others may have had the locks during the work. In any case,
-    /// they are no longer held.
+    /// they are no longer held. A stop of the daemon is no error if nothing has reported it to the
+    /// program, since the work then ran to its end.
     ///
     /// # Cancel safety
     /// The first poll of the future sends the release. Dropping the future after that only gives up
@@ -469,8 +494,24 @@ impl Held {
     /// See [`Held`] for an example.
     pub async fn release(self) -> Result<(), RequestError> {
         let (to, answer) = oneshot::channel();
-        self.handle.shared.with(|session, now| session.release(now, self.grant.key, Some(to)));
-        answer.await.map_err(|_| DisconnectedError::Dropped)??;
-        Ok(())
+        let key = self.grant.key;
+        let is_told = self.is_told.load(Ordering::Relaxed);
+        let unseen_stop = self.handle.shared.with(|session, now| match session.kept_at_stop(now, key) {
+            Some(stop) if !is_told => {
+                session.release_kept(now, key, to);
+                Some(stop)
+            }
+            _ => {
+                session.release(now, key, Some(to));
+                None
+            }
+        });
+        let answer = answer.await.map_err(|_| DisconnectedError::Dropped)?;
+        match (answer, unseen_stop) {
+            (Ok(_), _) => Ok(()),
+            (Err(RequestError::Lost(LostError::Told { reason, .. })), Some(_)) if reason == STOPS => Ok(()),
+            (Err(_), Some(stop)) => Err(stop.into()),
+            (Err(error), None) => Err(error),
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use distrilock_client::{Client, Replace, Wanted};
 use distrilock_testing::Daemon;
+use nix::sys::signal::Signal;
 
 use super::{Outcome, server};
 
@@ -42,5 +43,22 @@ async fn a_resource_has_no_record_of_runs() -> Outcome {
         held.record_run(Duration::ZERO, None).await?;
         held.release().await?;
     }
+    Ok(())
+}
+
+/// The daemon stops, and waits for its holders. Only work that has learnt of that may have been cut
+/// short.
+#[tokio::test]
+async fn work_that_a_stop_has_waited_for_is_complete() -> Outcome {
+    let daemon = Daemon::setup().flag("--stop-time", "60").start();
+    let client = Client::builder().stop_within(Duration::from_secs(20)).connect(&[server(&daemon.tcp())]).await?;
+    let told = client.lock("told").acquire().await?;
+    let one = client.lock("one").acquire().await?;
+    let several = client.locks(["a", "b"]).acquire().await?;
+    daemon.signal(Signal::SIGTERM);
+    told.lost().await;
+    one.release().await?;
+    several.release().await?;
+    assert!(told.release().await.is_err());
     Ok(())
 }

@@ -556,6 +556,27 @@ impl ClientSession {
         self.held.remove(&key);
     }
 
+    /// The loss of a grant, if that is only a stop of the daemon, which waits for its release.
+    pub(crate) fn kept_at_stop(&self, now: BootTime, key: u64) -> Option<LostError> {
+        let held = self.held.get(&key)?;
+        let has_expired = held.until().is_some_and(|until| until <= now);
+        if self.ended.is_some() || self.leaving || held.names.is_empty() || has_expired {
+            return None;
+        }
+        match &*held.standing.borrow() {
+            Standing::Lost(lost @ LostError::Revoked { by, .. }) if by == "the daemon" => Some(lost.clone()),
+            _ => None,
+        }
+    }
+
+    /// Releases such a grant. The answer is the daemon's.
+    pub(crate) fn release_kept(&mut self, now: BootTime, key: u64, to: oneshot::Sender<ReplyResult>) {
+        if let Some(names) = self.held.get(&key).map(|held| held.names.clone()) {
+            self.send_release(now, &names, Some(to));
+            self.held.remove(&key);
+        }
+    }
+
     fn send_release(&mut self, now: BootTime, names: &[LockName], to: Option<oneshot::Sender<ReplyResult>>) {
         self.names.extend(names.iter().map(|name| (name.clone(), Use::Leaving)));
         let id = self.expect_reply(now, Kind::Release { names: names.to_vec(), to });
