@@ -164,7 +164,14 @@ def serving(stage: Stage, ability: str, taken: str = "", **welcome: object) -> S
 def served(stage: Stage, daemon: Serving, name: str) -> List[int]:
     """Frees the lock, and returns the order in which the tasks have held it."""
     daemon.free(name)
+    stage.client.tell("join_tasks")
     try:
-        return list(stage.client.do("join_tasks", "joined")["order"])
+        # The patience is for each grant. This daemon shares its process with the other scenarios,
+        # and on a busy machine a hundred grants take many seconds.
+        grants = daemon.grants
+        while not stage.client.has_said_more(PATIENCE):
+            assert daemon.grants > grants, f"nothing is granted for {PATIENCE:g} s, and the tasks have not ended"
+            grants = daemon.grants
+        return list(stage.client.answer("joined")["order"])
     finally:
         daemon.check()

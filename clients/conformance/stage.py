@@ -97,6 +97,11 @@ class Client:
         self.process.stdin.write(line({"do": do, **members}))
         self.process.stdin.flush()
 
+    def has_said_more(self, within: float) -> bool:
+        """Waits until there is something to read, and leaves it there."""
+        with self._said.not_empty:
+            return self._said.not_empty.wait_for(lambda: bool(self._said.queue), within)
+
     def answer(self, *expected: str, within: float = PATIENCE) -> Message:
         """The next answer, which has to be one of these."""
         until = time.monotonic() + min(within, PATIENCE)
