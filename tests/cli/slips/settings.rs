@@ -92,9 +92,33 @@ fn members_by_name() {
             .then(advice("distrilock pool rm"))
             .then(typed("distrilock pool ls").never("rig2")),
         typed("distrilock pool set gpu.a 0 1; distrilock pool set gpu.b 0 1")
-            .then(typed("distrilock pause 1 --reason hot --until 2h").status(65).says("several pools"))
-            .then(advice("distrilock pause").prints("1 of gpu.b is paused until 2")),
+            .then(typed("distrilock pause 1 --reason hot --until 2h").prints("1 is paused").says("several pools"))
+            .then(advice("distrilock pause").prints("1 of gpu.b is paused until 2"))
+            .then(is_paused("1"))
+            .then(typed("distrilock pause 0 --reason mine --allow me").status(65).says("several pools")),
     ]);
+}
+
+/// A script pauses and resumes a lock that is called like a broken member. The member stays paused,
+/// even if the reasons are the same.
+#[test]
+fn a_lock_and_its_namesake_are_two_things() {
+    check([("backup", ""), ("broken", ""), ("backup", "--reason backup"), ("broken", "--reason broken")].map(
+        |(reason, option)| {
+            let mut resume = typed(&format!("distrilock resume rig2 {option}"));
+            if option.contains("backup") {
+                resume = resume.status(1).says("rig2 of rig is still paused");
+            }
+            typed(&format!("distrilock pause rig2 --reason {reason}"))
+                .given(RIG)
+                .given("distrilock pause rig rig2 --reason broken")
+                .then(is_paused("rig2"))
+                .then(resume)
+                .then(runs("-x rig2"))
+                .then(typed("distrilock pool ls").prints("broken").never("backup"))
+                .then(typed("distrilock resume rig2").prints("rig2 of rig is resumed"))
+        },
+    ));
 }
 
 /// A device does not get a second job through another pool without a word.

@@ -10,7 +10,7 @@ use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
 use crate::cli::options::paths::split_pattern;
 use crate::cli::options::pool::PauseOptions;
-use crate::cli::text::output::escaped;
+use crate::cli::text::output::{escaped, message};
 use crate::cli::text::pause;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause, TEXT_PREFIX, names, shell};
 use distrilock_protocol::v1::is_pattern;
@@ -39,6 +39,11 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     let status = report(&done, options.what.reply, said)?;
     warn_of_name(&options.what.configured.typed, &all);
     warn_of_members(targets[0], reason, &all);
+    if let Some(member) = bare_name(&options.what, &all).filter(|member| pools_of(&all, member).len() > 1) {
+        let commands = commands_for_members(member, options, &all);
+        let text = escaped(&format!("only the lock {member} is paused, since several pools have such a member"));
+        message(&format!("warning: {text}; to pause one of those:\n{}", commands.trim_end()));
+    }
     if !options.allow.is_empty() {
         options.allow.iter().for_each(|who| warn_of_identity(who));
         warn_of_other_pauses(&targets, reason, &client.pauses().await.unwrap_or_default());
@@ -105,7 +110,7 @@ fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSett
     }
 }
 
-/// What to pause. The name of a member means the member, and the lock of that name as well.
+/// What to pause. A name is always its lock, and also the member if one pool has such a member.
 fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec<Target<'a>>, SettingsError> {
     let mut targets = Target::named(&options.what, all)?;
     // Locks are known by the path without links, and one entry is easier to resume than two.
@@ -113,23 +118,48 @@ fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec
         let real = targets[0].name;
         targets.retain(|it| it.name == real);
     }
-    if let Some(member) = bare_name(&options.what, all) {
-        let members: Vec<_> = pools_of(all, member).iter().map(|pool| Target::new(&pool.name, Some(member))).collect();
-        if members.len() > 1 {
-            let until = options.until.map(|at_ms| format!(" --until '{}'", pause::moment(at_ms))).unwrap_or_default();
-            let allow: String = options.allow.iter().flat_map(|who| [" --allow ".into(), shell::word(who)]).collect();
-            let command = |it: &Target<'_>| it.command(&format!("pause{until}{allow}"), Some(&options.reason));
-            let commands: String = members.iter().map(|it| escaped(&command(it)) + "\n").collect();
-            let commands = format!("{commands}or write {TEXT_PREFIX}{member} for the lock of that name");
-            return Err(SettingsError::Ambiguous { member: member.to_owned(), commands });
-        }
+    let Some(name) = bare_name(&options.what, all) else { return Ok(targets) };
+    let is_reservation = !options.allow.is_empty();
+    match pools_of(all, name)[..] {
+        [] => {}
         // The right `reserve` does not cover the lock.
-        if !members.is_empty() && !options.allow.is_empty() {
-            return Ok(members);
+        [pool] if is_reservation => return Ok(vec![Target::new(&pool.name, Some(name))]),
+        [pool] => {
+            let member = Target::new(&pool.name, Some(name));
+            if !would_replace_own_pause(member, targets[0], options, all) {
+                targets.insert(0, member);
+            }
         }
-        targets.splice(..0, members);
+        _ if is_reservation => {
+            let commands = commands_for_members(name, options, all);
+            let commands = format!("{commands}or write {TEXT_PREFIX}{name} for the lock of that name");
+            return Err(SettingsError::Ambiguous { member: name.to_owned(), commands });
+        }
+        _ => {}
     }
     Ok(targets)
+}
+
+/// Whether a member has a pause of its own with the same reason, which lasts long enough. The new
+/// one would replace that, and then end together with the lock's.
+fn would_replace_own_pause(member: Target<'_>, lock: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> bool {
+    member.pauses(all).iter().any(|pause| {
+        let lasts = pause.until_unix_ms.unwrap_or(u64::MAX) >= options.until.unwrap_or(u64::MAX);
+        pause.reason == options.reason && pause.allow.is_empty() && lasts && !lock.shares(pause, all)
+    })
+}
+
+/// A line for each pool that has this member, with the command that pauses it there. Escaped.
+fn commands_for_members(member: &str, options: &PauseOptions, all: &[NameSettings]) -> String {
+    let until = options.until.map(|at_ms| format!(" --until '{}'", pause::moment(at_ms))).unwrap_or_default();
+    let allow: String = options.allow.iter().flat_map(|who| [" --allow ".into(), shell::word(who)]).collect();
+    let mut commands = String::new();
+    for pool in pools_of(all, member) {
+        let target = Target::new(&pool.name, Some(member));
+        commands += &escaped(&target.command(&format!("pause{until}{allow}"), Some(&options.reason)));
+        commands.push('\n');
+    }
+    commands
 }
 
 /// Why a daemon of 0.4 must not make this pause, if it must not.

@@ -23,11 +23,25 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     let reason = options.reason.as_deref();
     let all = client.settings().await.map_err(failure(client))?;
     let named = Target::named(&options.what, &all)?;
+    let namesakes = namesakes(&options.what, named[0], reason, &all);
     let implied = named.iter().filter_map(|it| implied(&options.what, *it, &all));
+    let implied = implied.filter(|it| !namesakes.contains(it));
     let mut seen = BTreeSet::new();
     let targets: Vec<_> = named.iter().copied().chain(implied).filter(|it| seen.insert(*it)).collect();
-    let done = send(client, &targets, reason, &all).await?;
-    let status = report(&done, options.what.reply, outcome(&targets, reason, &all))?;
+    let mut said = outcome(&targets, reason, &all);
+    let mut lifts = Vec::new();
+    for member in &namesakes {
+        for pause in member.pauses(&all) {
+            let ends = named[0].shares(pause, &all) && reason.is_none_or(|reason| reason == pause.reason);
+            if ends {
+                lifts.push(Change::lift(member.name, member.member, &pause.reason));
+            }
+            let verb = if ends { "is no longer" } else { "stays" };
+            said += &(escaped(&format!("{member} {verb} {}", describe(pause))) + "\n");
+        }
+    }
+    let done = send(client, &targets, reason, lifts, &all).await?;
+    let status = report(&done, options.what.reply, said)?;
     let left = client.pauses().await.map_err(failure(client))?;
     let is_paused = say_what_applies(client, &targets, &left).await;
     // From another directory, a relative pattern misses the paths that it has paused.
@@ -54,6 +68,30 @@ fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)
     all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
 }
 
+/// The members that are called like a paused lock, and have a pause that was made separately.
+/// Resuming the lock ends only those of their pauses that were made together with its own.
+fn namesakes<'a>(
+    what: &'a PausedOptions,
+    lock: Target<'a>,
+    reason: Option<&str>,
+    all: &'a [NameSettings],
+) -> Vec<Target<'a>> {
+    let is_meant = |pause: &Pause| reason.is_none_or(|reason| reason == pause.reason);
+    let Some(name) = bare_name(what, all) else { return Vec::new() };
+    if !lock.pauses(all).iter().any(is_meant) {
+        return Vec::new();
+    }
+    let mut members: Vec<_> = all.iter().map(|pool| Target::new(&pool.name, Some(name))).collect();
+    let paused_count = members.iter().filter(|member| !member.pauses(all).is_empty()).count();
+    members.retain(|member| {
+        let pauses = member.pauses(all);
+        let has_own = pauses.iter().any(|pause| is_meant(pause) && !lock.shares(pause, all));
+        // Of several members, none is found by its name.
+        has_own || (paused_count > 1 && !pauses.is_empty())
+    });
+    members
+}
+
 /// What is resumed with a name on the command line. `pause rig2` pauses a member and the
 /// lock of its name, and either way to resume the member ends both.
 fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
@@ -75,6 +113,7 @@ async fn send(
     client: &Client,
     targets: &[Target<'_>],
     reason: Option<&str>,
+    lifts: Vec<Change>,
     all: &[NameSettings],
 ) -> Result<Configured, CommandError> {
     // The right `reserve` does not cover the lock that is called like a member.
@@ -82,7 +121,8 @@ async fn send(
     let targets: Vec<_> =
         targets.iter().filter(|it| !has_members || it.member.is_some() || !it.pauses(all).is_empty()).collect();
     if let Some(reason) = reason {
-        match client.configure(targets.iter().map(|it| Change::lift(it.name, it.member, reason))).await {
+        let own = targets.iter().map(|it| Change::lift(it.name, it.member, reason));
+        match client.configure(own.chain(lifts.clone())).await {
             Err(error) if is_unknown_change(&error) => {}
             done => return done.map_err(failure(client)),
         }
@@ -90,7 +130,13 @@ async fn send(
             return Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into());
         }
     }
-    client.configure(targets.iter().map(|it| Change::resume(it.name, it.member))).await.map_err(failure(client))
+    let resumes = targets.iter().map(|it| Change::resume(it.name, it.member));
+    match client.configure(resumes.chain(lifts)).await {
+        Err(error) if is_unknown_change(&error) => {
+            Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into())
+        }
+        done => done.map_err(failure(client)),
+    }
 }
 
 /// A line for each pause that has ended. Escaped.

@@ -50,6 +50,11 @@ impl<'a> Target<'a> {
         self.settings(all).map(|settings| settings.pauses_of(self.member)).unwrap_or_default()
     }
 
+    /// Whether one command has made this pause of another target together with one of its own.
+    pub(super) fn shares(self, pause: &Pause, all: &[NameSettings]) -> bool {
+        self.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms && own.reason == pause.reason)
+    }
+
     /// The command line that pauses or resumes it.
     pub(super) fn command(self, verb: &str, reason: Option<&str>) -> String {
         let reason = reason.map(|reason| format!(" --reason={}", shell::word(reason))).unwrap_or_default();
