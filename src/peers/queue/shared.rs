@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::state::{Reading, Round, State, key_of};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
-use crate::limits::{QUEUE_FRESH_MS, QUEUE_WAIT_MS_MAX};
+use crate::limits::QUEUE_FRESH_MS;
 use distrilock_engine::{QueueHead, RemoteWaiter};
 use distrilock_protocol::name::LockName;
 
@@ -99,7 +99,7 @@ impl Queue {
         if now_ms > read_ms + QUEUE_FRESH_MS {
             state.ask(now_ms);
             self.due.notify_one();
-            let left = Duration::from_millis((state.expected_ms() + QUEUE_WAIT_MS_MAX).saturating_sub(now_ms));
+            let left = Duration::from_millis(state.reading_awaited_until_ms(now_ms).saturating_sub(now_ms));
             drop(self.read.wait_timeout_while(state, left, |state| state.read_ms == read_ms));
         }
     }

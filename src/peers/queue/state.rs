@@ -8,9 +8,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use sha2::{Digest, Sha256};
 
-use crate::limits::{HOLDER_ASKED_MS, HOLDERS_ASKED_MAX, QUEUE_LATE_MS_MAX, QUEUE_RELEASES_MAX, QUEUE_RENEWED_MS};
+use crate::limits::{
+    HOLDER_ASKED_MS, HOLDERS_ASKED_MAX, QUEUE_FRESH_MS, QUEUE_LATE_MS_MAX, QUEUE_RELEASES_MAX, QUEUE_RENEWED_MS,
+    QUEUE_WAIT_MS_MAX,
+};
 use distrilock_engine::{QueueHead, Ranks, RemoteWaiter};
 use distrilock_protocol::name::LockName;
+
+/// A request that is older than this has not got its lock at the first try.
+const WAITER_FROM_MS: u64 = 100;
 
 /// What stands for a name between daemons. Nobody can choose a name that has the key of another.
 pub(super) fn key_of(name: &LockName) -> u64 {
@@ -99,6 +105,20 @@ impl State {
     /// Since when a round is expected, or when it will be.
     pub(super) fn expected_ms(&self) -> u64 {
         self.round_ms.or(self.due_ms).unwrap_or_default()
+    }
+
+    /// Until when a grant waits for a reading that it has asked for.
+    ///
+    /// The first reading after a quiet time opens the queue's file, which takes a second or more
+    /// if another host has a delegation of it. Without that reading, the waiters here would pass
+    /// all others. A request that has just come does not wait so long: its lock may be free.
+    pub(super) fn reading_awaited_until_ms(&self, now_ms: u64) -> u64 {
+        let is_first = now_ms > self.read_ms + QUEUE_FRESH_MS + QUEUE_LATE_MS_MAX;
+        let has_waited = |(_, head): &(LockName, QueueHead)| head.since_ms + WAITER_FROM_MS <= now_ms;
+        if is_first && self.heads.values().any(has_waited) {
+            return self.expected_ms() + QUEUE_LATE_MS_MAX;
+        }
+        self.expected_ms() + QUEUE_WAIT_MS_MAX
     }
 
     fn begin_round_by(&mut self, due_ms: u64) {
@@ -272,6 +292,20 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A daemon has not read the queue for a long time. Its waiters let a slow reading finish, and a
+    /// request that has just come does not.
+    #[test]
+    fn waiters_outwait_a_slow_first_reading() {
+        let mut state = State::default();
+        let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since_ms: 60_000 };
+        state.set_head(LockName::parse(b"a").unwrap(), Some(head), 60_000);
+        state.ask(60_000);
+        assert_eq!(state.reading_awaited_until_ms(60_000), 60_500);
+        assert_eq!(state.reading_awaited_until_ms(60_600), 62_000);
+        state.read_ms = 59_000;
+        assert_eq!(state.reading_awaited_until_ms(60_600), 60_500);
+    }
 
     /// A request for members defers in a queue in which it does not stand. The engine must not go
     /// on believing in the remote waiter once it gets no more news of it.
