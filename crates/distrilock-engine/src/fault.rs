@@ -23,7 +23,7 @@ pub enum Cause {
         /// The error number, errno(3).
         errno: i32,
     },
-    /// A process began to delete the lock file, and does not finish.
+    /// A process began to delete the lock file, or to take slots of it, and does not finish.
     StalledDeletion,
     /// Another process kept the fence of the lock file locked for too long.
     FenceBusy,
@@ -192,8 +192,8 @@ impl Fault {
         match self.cause {
             Cause::System { errno, .. } => system_remedy(errno),
             Cause::StalledDeletion => {
-                "find the process that began to delete the lock file and was stopped (lslocks); after a restart of an NFS \
-                 server, wait for its lease time"
+                "find the process that began to take the lock or to delete its file, and was stopped (lslocks); after a \
+                 restart of an NFS server, wait for its lease time"
             }
             Cause::FenceBusy => "try again; if it stays so, find the process that keeps the lock file locked (lslocks)",
             Cause::MarkBusy => {

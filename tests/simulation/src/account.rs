@@ -14,7 +14,7 @@ use crate::{operator, trace, witness};
 
 /// How old a daemon's knowledge of the others may be: a hold is shown after a second, and boards
 /// are written and read once a second.
-const BOARD_LAG_US: u64 = 4 * SECOND;
+pub(crate) const BOARD_LAG_US: u64 = 4 * SECOND;
 
 /// How many sessions hold the name whose obstacles are checked.
 const HOLDERS_MAX: u64 = 3;

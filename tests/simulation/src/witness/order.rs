@@ -88,8 +88,10 @@ impl Record {
         }
         for other in self.others(all).filter(|other| other.is_granted() && self.has_waited_beyond(other)) {
             // docs/concepts/queue.md: `run -n` can overtake waiters at other daemons, except in
-            // a pool.
-            let is_foreign_try = other.is_try() && other.node != self.node && other.part.mode != Mode::Pool;
+            // a pool. There it can if it runs inside a job of another daemon.
+            let is_outer_elsewhere = |it: &Self| other.outer.as_ref() == Some(&it.job) && it.node != other.node;
+            let asks_queue = other.part.mode == Mode::Pool && !all.iter().any(is_outer_elsewhere);
+            let is_foreign_try = other.is_try() && other.node != self.node && !asks_queue;
             // A daemon that cannot read the queue lets its waiters compete.
             let is_blind = other.node != self.node && other.node.is_troubled_since(self.asked_us);
             // Daemons learn of a reservation at different times, and then let its owner go first.

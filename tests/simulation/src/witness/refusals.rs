@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{Record, RecordId, Tap, cycles, waits};
 use crate::cluster::{self, REPLY_US_MAX};
 use crate::members::MEMBERS;
+use crate::plan::Fault;
 use crate::request::{Mode, Part};
 use crate::settings::{Key, may_be};
 use crate::trace::count;
@@ -36,7 +37,9 @@ pub(super) fn check_acquire(session: &Tap, id: RecordId, request: &Value, refusa
         "lost" => node.may_lose_locks_since(since_us),
         "storage" => {
             let needs_common_file = first.request.fence || first.request.sequence.is_some();
-            node.may_lack_storage_since(since_us) || (needs_common_file && node.another_may_hang_since(since_us))
+            node.may_lack_storage_since(since_us)
+                || (needs_common_file && node.another_may_hang_since(since_us))
+                || id.parts(all).any(|record| record.is_try() && record.may_meet_halted_daemon(all))
         }
         "timeout" => first.may_time_out(all),
         _ => id.parts(all).any(|record| record.may_be_refused(error, all)),
@@ -87,6 +90,16 @@ impl Record {
         self.others(all).filter(move |other| {
             let is_lower = other.request.sequence < self.request.sequence;
             self.may_replace(other) && !is_lower && other.may_be_there_since(since_us)
+        })
+    }
+
+    /// Whether another daemon may have hung or died in the middle of taking its name, or of
+    /// deleting its file (docs/concepts/safety.md). The keeper of a dead one keeps the file open.
+    pub(super) fn may_meet_halted_daemon(&self, all: &[Self]) -> bool {
+        self.others(all).any(|other| {
+            let was_killed = other.node.troubles_since(other.asked_us).iter().any(|it| it.fault == Fault::Kill);
+            let may_have_halted = was_killed || (other.node != self.node && other.node.may_hang_since(self.asked_us));
+            may_have_halted && other.may_be_kept_since(all, self.asked_us)
         })
     }
 

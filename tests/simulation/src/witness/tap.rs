@@ -171,7 +171,7 @@ impl Tap {
 fn end_wait(id: RecordId) {
     records(|all| {
         if all[id.0].is_waiting() {
-            all[id.0].check_time_limit();
+            all[id.0].check_time_limit(all);
             id.parts(all).for_each(|record| record.check_order(all));
         }
     });

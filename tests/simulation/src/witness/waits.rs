@@ -15,6 +15,9 @@ pub(super) const FIRST_TRY_US_MAX: u64 = 500 * MS;
 /// For how long a try for a pool may queue behind a waiter at another daemon (protocol.md).
 const POOL_TRY_US_MAX: u64 = 1500 * MS;
 
+/// For how long a try waits for a daemon that has halted in the middle of a step (safety.md).
+const DISTURBED_US_MAX: u64 = 6 * SECOND;
+
 /// For how long a lock may stay idle although somebody waits for it
 /// (docs/internals/mechanisms.md, "The order of the queue").
 pub(super) fn idle_us_max() -> u64 {
@@ -28,7 +31,7 @@ pub(super) fn idle_us_max() -> u64 {
 pub(crate) fn watch() {
     loop {
         sleep(SECOND);
-        records(|all| waiting(all).for_each(Record::check_time_limit));
+        records(|all| waiting(all).for_each(|record| record.check_time_limit(all)));
         let idle = records(|all| waiting(all).find(|record| record.is_idle(all)).map(ToString::to_string));
         if let Some(idle) = idle {
             account::trace_locks();
@@ -44,10 +47,13 @@ fn waiting(all: &[Record]) -> impl Iterator<Item = &Record> {
 
 impl Record {
     /// It is still waiting.
-    pub(super) fn check_time_limit(&self) {
+    pub(super) fn check_time_limit(&self, all: &[Self]) {
         let Some(wait_ms) = self.request.wait_ms else { return };
         let pools = self.request.parts.iter().filter(|part| part.mode == Mode::Pool).count() as u64;
-        let limit_us = if wait_ms == 0 { FIRST_TRY_US_MAX + pools * POOL_TRY_US_MAX } else { wait_ms * MS };
+        let mut limit_us = if wait_ms == 0 { FIRST_TRY_US_MAX + pools * POOL_TRY_US_MAX } else { wait_ms * MS };
+        if wait_ms == 0 && self.id.parts(all).any(|record| record.may_meet_halted_daemon(all)) {
+            limit_us += DISTURBED_US_MAX;
+        }
         // A call that is under way is awaited, until `--storage-timeout`.
         let since_us = self.asked_us;
         let awaits_call = wait_ms == 0 || self.needs_common_file() || self.request.parts.len() > 1;
