@@ -18,7 +18,12 @@ pub(crate) enum Verdict<'a> {
     Unlisted,
     /// This entry has the host's short name and a domain, and the host does not know its domain.
     UnknownDomain(&'a str),
+    /// This entry has the host's short name, and another domain than the host has.
+    OtherDomain(&'a str),
 }
+
+/// How a refusal goes on whose list has the host's short name in another domain.
+pub(crate) const ONLY_THE_DOMAIN_DIFFERS: &str = "differs only in its domain";
 
 impl Host {
     /// The host of this process.
@@ -47,6 +52,13 @@ impl Host {
         self.0.iter().map(String::as_str).find(|name| name.contains('.'))
     }
 
+    /// Whether its only domain is the one that installers write when they are given none.
+    #[must_use]
+    pub(crate) fn has_placeholder_domain(&self) -> bool {
+        let mut domains = self.0.iter().filter_map(|name| name.split_once('.'));
+        domains.all(|(_, domain)| domain == "localdomain")
+    }
+
     /// Compares the host with entries in lower case, which may have `*` and `?` as wildcards. An
     /// entry matches one of its names, or the part of its own name before the first dot.
     #[must_use]
@@ -57,8 +69,8 @@ impl Host {
             if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
                 return Verdict::Listed;
             }
-            if !has_domain && entry.split_once('.').is_some_and(|(first, _)| first == short) {
-                verdict = Verdict::UnknownDomain(entry);
+            if entry.split_once('.').is_some_and(|(first, _)| first == short) {
+                verdict = if has_domain { Verdict::OtherDomain(entry) } else { Verdict::UnknownDomain(entry) };
             }
         }
         verdict

@@ -7,7 +7,7 @@ use std::task::Waker;
 use super::mailbox::Notice;
 use super::settings_table::SettingsTable;
 use super::{Locks, Shards, Source};
-use crate::base::host_list::{Host, Verdict};
+use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use crate::limits::SWEPT_AT_ONCE;
 use crate::telemetry::description::{Cause, Revocation};
 use distrilock_engine::{Admission, Asked, Input, SessionId, Withdrawal};
@@ -97,9 +97,13 @@ impl Locks {
         match host.judge(hosts_of(table, lock)) {
             Verdict::Listed => None,
             Verdict::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
+            Verdict::OtherDomain(entry) if !host.has_placeholder_domain() => {
+                Some(format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}"))
+            }
             // Older clients never say their domain. A refusal would make their job run nowhere.
-            Verdict::UnknownDomain(entry) => {
+            Verdict::UnknownDomain(entry) | Verdict::OtherDomain(entry) => {
                 if self.name_settings.is_new_doubt(&host) {
+                    let host = host.name();
                     tracing::warn!(
                         "{host} has not said its domain, and counts as {entry} for the lock {lock}; put its whole \
                          name in its /etc/hosts and upgrade its client, or list it as {host}"
@@ -155,7 +159,8 @@ mod tests {
             ["db1", "db2.example.com", "web1.example.org", "pi.lab.example.org"].map(judge),
             [Verdict::Listed; 4]
         );
-        assert_eq!(["db10", "web1.example.com", "web2", "pi", "backend"].map(judge), [Verdict::Unlisted; 5]);
+        assert_eq!(["db10", "web2", "pi", "backend"].map(judge), [Verdict::Unlisted; 4]);
+        assert_eq!(judge("web1.example.com"), Verdict::OtherDomain("web1.example.org"));
         assert_eq!(judge("web1"), Verdict::UnknownDomain("web1.example.org"));
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn entries(lists: &[HostList]) -> impl Iterator<Item = &str> {
 pub(crate) fn is_listed(host: &Host, lists: &[HostList]) -> Result<bool, UsageError> {
     match host.judge(entries(lists)) {
         Verdict::Listed => Ok(true),
-        Verdict::Unlisted => Ok(false),
+        Verdict::Unlisted | Verdict::OtherDomain(_) => Ok(false),
         Verdict::UnknownDomain(entry) => {
             Err(UsageError::UnknownDomain { pattern: entry.to_owned(), host: host.name().to_owned() })
         }

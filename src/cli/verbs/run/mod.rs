@@ -70,7 +70,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::base::host::host_name;
-use crate::base::host_list::Host;
+use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use crate::cli::lock::{nesting, stop_monitor};
 use crate::cli::options::hosts::{entries, is_listed, never_matching};
 use crate::cli::options::usage_error::UsageError;
@@ -134,9 +134,15 @@ fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
     for warning in never_matching(entries(&options.only_on)) {
         output::message(&format!("--only-on: {warning}"));
     }
-    let runs_here = is_listed(&Host::local(), &options.only_on)?;
+    let host = Host::local();
+    let runs_here = is_listed(&host, &options.only_on)?;
     if !runs_here {
-        let why = format!("this host, {}, is not in the list of --only-on", host_name());
+        let why = match host.judge(entries(&options.only_on)) {
+            Verdict::OtherDomain(entry) => {
+                format!("this host, {host}, is not in the list of --only-on, where {entry} {ONLY_THE_DOMAIN_DIFFERS}")
+            }
+            _ => format!("this host, {}, is not in the list of --only-on", host_name()),
+        };
         other_host::report(options, &why);
         other_host::log(options, &why);
     }

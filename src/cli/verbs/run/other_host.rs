@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
+use crate::base::host_list::ONLY_THE_DOMAIN_DIFFERS;
 use crate::cli::options::RunOptions;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;
@@ -12,9 +13,13 @@ use crate::cli::text::warnings::has_reader;
 /// The socket of syslog(3), which journald serves as well (systemd-journald.service(8)).
 const SYSLOG: &str = "/dev/log";
 
-/// Says why nothing is done: on request, at a terminal, and in a CI job.
+/// Says why nothing is done: on request, at a terminal, and in a CI job. A list that has this host
+/// in another domain is always reported, since the job may then run nowhere.
 pub(super) fn report(options: &RunOptions, why: &str) {
-    if options.acquire.verbose || has_reader() {
+    if why.contains(ONLY_THE_DOMAIN_DIFFERS) {
+        let remedy = "if this host is meant, correct the list or /etc/hosts; if not, add -q";
+        message(&escaped(&format!("warning: doing nothing: {why}; {remedy}")));
+    } else if options.acquire.verbose || has_reader() {
         message(&escaped(&format!("doing nothing: {why}")));
     }
 }
