@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::token::TokenHash;
 use crate::base::clock::now_ms;
+use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
 use crate::limits::USER_NAME_WAIT_MS;
 use distrilock_client::names::{self, User};
@@ -209,7 +210,7 @@ impl Identity {
     #[must_use]
     pub(crate) fn awaits_name(&self) -> bool {
         let Origin::Unix(peer) = &self.origin else { return false };
-        let is_recent = |since_ms: u64| now_ms().saturating_sub(since_ms) < USER_NAME_WAIT_MS;
+        let is_recent = |since_ms: u64| now_ms().saturating_sub(since_ms) < stretched_ms(USER_NAME_WAIT_MS);
         matches!(locked(&USERS).get(&peer.uid), Some(UserName::Pending { since_ms }) if is_recent(*since_ms))
     }
 

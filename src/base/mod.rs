@@ -16,6 +16,7 @@ pub(crate) mod moved_member;
 pub(crate) mod name_pattern;
 pub(crate) mod omit;
 pub(crate) mod origin;
+pub(crate) mod patience;
 pub(crate) mod pem;
 pub(crate) mod session_label;
 pub(crate) mod shortage;

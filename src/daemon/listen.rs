@@ -17,6 +17,7 @@ use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, Sockadd
 use rustix::fs::{FlockOperation, flock};
 
 use super::StartError;
+use crate::base::patience::stretched_ms;
 use crate::limits::SOCKET_FOLDER_WAIT_MS_MAX;
 use crate::server::{Endpoint, Handshakes, KernelTlsEvidence, Listening, Transport, try_kernel_tls};
 use crate::settings::{Address, Settings};
@@ -368,7 +369,7 @@ fn lock_folder_of(socket: &Path) -> Option<File> {
     let folder = File::open(std::path::absolute(socket).ok()?.parent()?).ok()?;
     let begun = Instant::now();
     while let Err(errno) = flock(&folder, FlockOperation::NonBlockingLockExclusive) {
-        let is_late = begun.elapsed() >= Duration::from_millis(SOCKET_FOLDER_WAIT_MS_MAX);
+        let is_late = begun.elapsed() >= Duration::from_millis(stretched_ms(SOCKET_FOLDER_WAIT_MS_MAX));
         if is_late || errno != rustix::io::Errno::WOULDBLOCK {
             return None;
         }

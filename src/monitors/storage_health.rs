@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::survey::Survey;
 use crate::base::cached::{Cached, Generation};
 use crate::base::host::open_descriptors;
+use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
 use crate::limits::{CHECKUP_EVERY_MS, CHECKUP_WAIT_MS_MAX, SURVEY_EVERY_MS};
@@ -53,7 +54,14 @@ impl HealthCheck {
     pub(crate) fn new(locks: Arc<Locks>) -> Self {
         let (checkup, survey, state) = Default::default();
         let worker = Worker::new("checkup", 2, 1, Some(Duration::ZERO));
-        Self { locks, worker, checkup, survey, state, patience: Duration::from_millis(CHECKUP_WAIT_MS_MAX) }
+        Self {
+            locks,
+            worker,
+            checkup,
+            survey,
+            state,
+            patience: Duration::from_millis(stretched_ms(CHECKUP_WAIT_MS_MAX)),
+        }
     }
 
     /// Finds out whether the storage answers. A finding is good for a second, however many ask.

@@ -28,6 +28,7 @@ use rustix::net::{
 
 use super::notify::{Notifier, Receipt};
 use crate::base::clock::millis;
+use crate::base::patience::stretched;
 use distrilock_keeper::set_peeks_advance;
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.
@@ -189,7 +190,7 @@ impl Store {
         if let Some(receipt) = receipt {
             let begun = Instant::now();
             while !receipt.has_come() {
-                if begun.elapsed() >= RECEIPT_WAIT_MAX {
+                if begun.elapsed() >= stretched(RECEIPT_WAIT_MAX) {
                     return Err(NotKeptError::Silent);
                 }
                 tokio::time::sleep(RECEIPT_POLL).await;

@@ -11,8 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{
-    DISTRILOCK, Daemon, Running, Scripted, V1, VacantPort, command, copy_program, ended, eventually, play,
-    write_program,
+    DISTRILOCK, Daemon, Running, Scripted, V1, VacantPort, command, copy_program, ended, eventually, in_real_time,
+    play, write_program,
 };
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{Signal, kill, killpg};
@@ -118,7 +118,7 @@ fn the_limit_covers_everything() {
         arguments.extend(options);
         arguments.extend(["x", "echo", "ran"]);
         let began = Instant::now();
-        let run = ended(command(&server, &arguments));
+        let run = ended(in_real_time(command(&server, &arguments)));
         assert_eq!((run.code(), run.out.as_str()), (68, ""), "{options:?}: {}", run.err);
         // Without the limit, each of the servers has 10 s.
         assert!(began.elapsed() < Duration::from_secs(18), "{options:?}: {:?}", began.elapsed());
@@ -129,7 +129,7 @@ fn the_limit_covers_everything() {
     let mut holder = V1::connect(&server);
     assert!(holder.gets("x"));
     let began = Instant::now();
-    let mut waiting = Running::start(command(&server, &["run", "-w", "3", "x", "echo", "ran"]));
+    let mut waiting = Running::start(in_real_time(command(&server, &["run", "-w", "3", "x", "echo", "ran"])));
     eventually("it waits", || ended(command(&server, &["peek", "x"])).out.contains("waits"));
     daemon.signal(Signal::SIGSTOP);
     let run = waiting.end();
@@ -153,7 +153,7 @@ fn a_wait_for_a_silent_daemon() {
         peer.yes(&peek, &serde_json::json!({"lock": "x", "locked": true}));
         while peer.request().is_some() {}
     });
-    let run = ended(command(&silent.to_string(), &["wait", "-w", "0.3", "x"]));
+    let run = ended(in_real_time(command(&silent.to_string(), &["wait", "-w", "0.3", "x"])));
     assert!(run.code() == 68 && run.err.contains("did not answer within"), "{} {}", run.code(), run.err);
     script.join().unwrap();
 }

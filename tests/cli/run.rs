@@ -2,9 +2,13 @@
 //! input and faults are in `faults.rs`.
 
 use std::fs;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{DISTRILOCK, Daemon, PATIENCE, Running, V1, command, ended, eventually, files};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, PATIENCE, Running, V1, command, ended, eventually, files, in_real_time, lacks_namespace,
+    not_run,
+};
 use nix::sys::signal::{Signal, kill};
 
 /// CMD runs while the lock is held, its status is the command's, and the lock is free afterwards.
@@ -305,7 +309,7 @@ fn once_per_without_a_record() {
             }
             _ => serde_json::json!({"ok": true}),
         });
-        let run = ended(command(daemon.server(), &["run", "--once-per", "1d", "x", "echo", "ran"]));
+        let run = ended(in_real_time(command(daemon.server(), &["run", "--once-per", "1d", "x", "echo", "ran"])));
         assert_eq!((run.code(), run.out.as_str()), (status, ""), "{}", run.err);
         assert!(run.err.contains(says), "{}", run.err);
     }
@@ -369,12 +373,33 @@ fn lists_in_a_pipe() {
         let line: serde_json::Value = serde_json::from_str(&run.out).unwrap();
         assert_eq!(line["holders"][0]["note"], note);
     }
-    let mut shell = std::process::Command::new("bash");
+    let mut shell = Command::new("bash");
     shell.args(["-c", "$D ls --watch | head -n 4; echo ${PIPESTATUS[0]}"]).env("D", DISTRILOCK);
     shell.env("DISTRILOCK_SERVER", &server);
     let run = ended(shell);
     assert!(!run.out.contains('\u{1b}') && run.out.matches("LOCK").count() == 2, "{}", run.out);
     assert!(run.out.ends_with("\n0\n") && run.err.is_empty(), "{}{}", run.out, run.err);
+}
+
+/// A list has this host in another domain. The job may then run nowhere, so cron gets a message.
+#[test]
+fn a_list_with_another_domain_is_reported() {
+    if let Some(why) = lacks_namespace("unshare --map-root-user --uts --mount") {
+        return not_run(&why);
+    }
+    let daemon =
+        Daemon::setup().flag("--access", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml")).start();
+    let listed = ended(command(&daemon.tcp(), &["pool", "set", "backup", "--hosts", "db1.example.com"]));
+    assert_eq!(listed.code(), 0, "{}", listed.err);
+    for arguments in ["backup", "--only-on db1.example.com other"] {
+        let mut job = Command::new("unshare");
+        let script = format!("hostname db1.example.org; $0 run {arguments} echo ran");
+        job.args(["--map-root-user", "--uts", "sh", "-c", &script, DISTRILOCK]);
+        job.env("DISTRILOCK_SERVER", daemon.tcp()).env_remove("CI");
+        let run = ended(job);
+        assert_eq!((run.code(), run.out.as_str()), (0, ""), "{}", run.err);
+        assert!(run.err.contains("db1.example.com differs only in its domain"), "{}", run.err);
+    }
 }
 
 /// The options for cron: another host, a busy lock that is no failure, and a random wait.

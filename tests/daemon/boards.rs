@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, Running, V1, command, ended, eventually, hold_file};
+use distrilock_testing::{Daemon, Running, V1, command, ended, eventually, hold_file, in_real_time};
 use serde_json::{Value, json};
 
 /// A session that has introduced itself and holds a lock.
@@ -259,7 +259,9 @@ fn holders_that_nobody_names() {
     let _file = hold_file(&other.file("program"));
     let _held = holder(&one, "secret");
     for lock in ["program", "secret"] {
-        let (code, said) = says(&other, &["who", lock]);
+        let who = ended(in_real_time(command(&other.tcp(), &["who", lock])));
+        let code = who.code();
+        let said = who.out + &who.err;
         assert!(
             code == 1 && said.contains("a program that locks its file and is no daemon") && said.contains("--no-board"),
             "{said}"

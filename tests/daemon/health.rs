@@ -181,7 +181,7 @@ fn a_pause_waits_for_a_daemon_without_files() {
     let unlisted = Watched::start(Daemon::setup().directory(directory.path()));
     unlisted.daemon.signal(Signal::SIGSTOP);
     fs::remove_file(&folder).expect("it is ours");
-    let other = Watched::start(Daemon::setup().directory(directory.path()));
+    let other = Watched::start(Daemon::setup().directory(directory.path()).in_real_time());
     let paused = other.run(&["pause", "job", "--reason", "a test"]);
     unlisted.daemon.signal(Signal::SIGCONT);
     assert_eq!(paused.code(), 68, "{}", paused.err);

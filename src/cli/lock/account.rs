@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{holders, lists};
 use crate::account::{LockRequest, LockView};
+use crate::base::patience::stretched;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::text::output::{duration, escaped, message};
@@ -97,7 +98,7 @@ impl Account {
 
 /// Awaits a fact without which the rest is still worth showing, and warns if it is not known.
 async fn optional<T>(what: &str, request: impl Future<Output = Result<T, RequestError>>) -> Option<T> {
-    let why = match timeout(ANSWERED_WITHIN, request).await {
+    let why = match timeout(stretched(ANSWERED_WITHIN), request).await {
         Ok(Ok(fact)) => return Some(fact),
         // An earlier release keeps no such thing.
         Ok(Err(RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. })) => return None,

@@ -10,6 +10,7 @@ use super::plan::LockPlan;
 use super::suspension::JobState;
 use super::time_limit::TimeLimit;
 use super::{holders, misuse, nesting, nesting_fallback, refusal, stop_monitor, waiting};
+use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::lease::SlotLease;
@@ -62,7 +63,7 @@ impl AcquiredLock {
             let Self { client: _client, held } = self;
             let _ = held.release().await;
         };
-        let _ = timeout(RELEASE_TIME_MAX, release).await;
+        let _ = timeout(stretched(RELEASE_TIME_MAX), release).await;
     }
 
     /// Releases the lock once all work under this session has stopped. If the
@@ -70,7 +71,7 @@ impl AcquiredLock {
     pub(crate) async fn release_stopped(self, last_word: impl AsyncFnOnce(&Self)) {
         let client = self.client.clone();
         self.release_after(last_word).await;
-        client.end_own_delay(RELEASE_TIME_MAX).await;
+        client.end_own_delay(stretched(RELEASE_TIME_MAX)).await;
     }
 }
 
@@ -391,7 +392,7 @@ async fn say_who_holds(client: &Client, options: &AcquireOptions) {
             }
         }
     };
-    let _ = timeout(HOLDERS_WITHIN, say).await;
+    let _ = timeout(stretched(HOLDERS_WITHIN), say).await;
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::plan::LockPlan;
+use crate::base::patience::stretched;
 use crate::cli::options::AcquireOptions;
 use distrilock_client::{AcquireError, Client, Held, LockName};
 
@@ -89,6 +90,6 @@ async fn has_queued(client: &Client, options: &AcquireOptions, name: &LockName) 
     let holders = peeked.holders_total.unwrap_or(peeked.holders.len());
     let has_room = options.shared || options.slots.is_some_and(|slots| holders < usize::from(slots));
     if holders > 0 && has_room && peeked.place == Some(1) {
-        tokio::time::sleep(JOINS_WITHIN).await;
+        tokio::time::sleep(stretched(JOINS_WITHIN)).await;
     }
 }

@@ -14,6 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::environment::{HELD, OF_NESTING};
+use crate::base::patience::stretched;
 use crate::cli::process::exec::become_program;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::local_socket;
@@ -61,7 +62,7 @@ fn variables_of(process: ProcessHandle) -> Option<Variables> {
 }
 
 fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
-    let (stream, listener) = local_socket::connect(&socket_name(guard), ANSWER_TIME_MAX).ok()?;
+    let (stream, listener) = local_socket::connect(&socket_name(guard), stretched(ANSWER_TIME_MAX)).ok()?;
     if listener.pid() != guard.pid()?.as_raw() {
         return None;
     }

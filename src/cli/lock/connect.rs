@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::time_limit::TimeLimit;
 use crate::base::host::host_name;
+use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use crate::cli::options::values::ServerList;
@@ -66,7 +67,7 @@ pub(crate) fn ask<T>(
 
 /// Connects to this server, in place of those that are named, to ask it something in passing.
 pub(crate) async fn connect_beside(server: Server, servers: &ServerOptions) -> Result<Client, CommandError> {
-    let time = servers.connect_timeout.map_or(BESIDE_WITHIN, |time| time.min(BESIDE_WITHIN));
+    let time = servers.connect_timeout.map_or(stretched(BESIDE_WITHIN), |time| time.min(stretched(BESIDE_WITHIN)));
     let named = vec![ServerList(vec![server])];
     connect_to_ask(&ServerOptions { named, connect_timeout: Some(time), ..servers.clone() }).await
 }

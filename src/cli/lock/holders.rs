@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::account::{Claimant, LockView};
+use crate::base::patience::stretched;
 use crate::cli::options::names::Names;
 use distrilock_client::{Client, LockName, RequestError, SessionInfo};
 
@@ -73,7 +74,7 @@ pub(crate) async fn ask_until_known<T>(
 ) -> Result<T, RequestError> {
     loop {
         let peeked = ask().await?;
-        if !is_unknown(&peeked) || began.elapsed() >= SHOWN_WITHIN {
+        if !is_unknown(&peeked) || began.elapsed() >= stretched(SHOWN_WITHIN) {
             return Ok(peeked);
         }
         sleep(ASK_INTERVAL).await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::connect::{block_on, connect_to_ask};
+use crate::base::patience::stretched;
 use crate::cli::options::ServerOptions;
 use crate::cli::text::output::escaped;
 use distrilock_client::{Client, Server};
@@ -20,7 +21,7 @@ impl OtherLog {
     /// That of the daemon that answers, if it is on this host. A daemon tells it only through a
     /// Unix socket.
     pub(crate) fn of_daemon(servers: &ServerOptions) -> Option<Self> {
-        let time = servers.connect_timeout.map_or(ANSWER_WITHIN, |time| time.min(ANSWER_WITHIN));
+        let time = servers.connect_timeout.map_or(stretched(ANSWER_WITHIN), |time| time.min(stretched(ANSWER_WITHIN)));
         let servers = ServerOptions { connect_timeout: Some(time), ..servers.clone() };
         let asked = block_on(async {
             let client = connect_to_ask(&servers).await?;

@@ -8,6 +8,7 @@ use super::connect::introduction;
 use super::suspension::Suspension;
 use super::time_limit::{ANSWER_TIME_MIN, TimeLimit};
 use super::waiting::Audience;
+use crate::base::patience::stretched;
 use crate::cli::options::{AcquireOptions, ServerOptions};
 use distrilock_client::{Builder, Introduction, LockName, Wanted};
 
@@ -66,7 +67,7 @@ impl<'a> LockPlan<'a> {
 
     /// Starts the time limit: that of the wait, or for a try that of one answer.
     pub(crate) fn start_limit(&self) -> TimeLimit {
-        let answer_time = self.servers.connect_timeout.unwrap_or(ANSWER_TIME_MIN);
+        let answer_time = self.servers.connect_timeout.unwrap_or(stretched(ANSWER_TIME_MIN));
         TimeLimit::at_most(if self.waits() { self.wait } else { Some(answer_time) })
     }
 

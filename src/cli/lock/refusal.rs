@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::account::Account;
 use super::plan::LockPlan;
 use crate::account::{LockRequest, LockView};
+use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::text::delay;
@@ -31,7 +32,7 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
         let pools = options.pool.names().filter(|pool| plan.tried.is_empty() && !names.contains(pool));
         let pools: Vec<_> = pools.cloned().collect();
         names.extend(pools);
-        let found = timeout(EXPLAINED_WITHIN, obstacles(client, options, &names)).await.unwrap_or_default();
+        let found = timeout(stretched(EXPLAINED_WITHIN), obstacles(client, options, &names)).await.unwrap_or_default();
         let (of_closed, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, obstacle)| {
             matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
         });

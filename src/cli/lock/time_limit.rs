@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::patience::stretched;
+
 /// A daemon has at least this long to answer: a shorter limit would call one unreachable that is
 /// merely far away, or that lost the first packet (a second until it is sent again, RFC 6298).
 pub(super) const ANSWER_TIME_MIN: Duration = Duration::from_secs(2);
@@ -23,7 +25,7 @@ pub(crate) struct TimeLimit {
 impl TimeLimit {
     /// This limit, from now on.
     pub(crate) fn at_most(time: Option<Duration>) -> Self {
-        Self { began: Instant::now(), time: time.map(|time| time.max(ANSWER_TIME_MIN)) }
+        Self { began: Instant::now(), time: time.map(|time| time.max(stretched(ANSWER_TIME_MIN))) }
     }
 
     /// How much time has passed.
@@ -40,7 +42,7 @@ impl TimeLimit {
     /// last answer, are over.
     pub(crate) async fn bound<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         match self.left() {
-            Some(left) => tokio::time::timeout(left + ANSWER_MARGIN, work).await.ok(),
+            Some(left) => tokio::time::timeout(left + stretched(ANSWER_MARGIN), work).await.ok(),
             None => Some(work.await),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, SigmaskHow};
 
+use crate::base::patience::stretched;
 use crate::base::sync::locked;
 
 /// How long a text may hold up whoever writes it. Usually it is written at once, and so comes
@@ -70,7 +71,7 @@ pub(crate) fn is_behind() -> bool {
 
 /// Gives the reader a last chance, before this process ends or becomes another program.
 pub(crate) fn finish() {
-    wait(END_WAIT_MAX);
+    wait(stretched(END_WAIT_MAX));
 }
 
 /// Waits until everything is written, but at most this long.

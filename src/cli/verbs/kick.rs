@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::account::LockView;
 use crate::base::clock::millis;
+use crate::base::patience::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::account::{Account, Membership};
 use crate::cli::lock::connect::connect_beside;
@@ -133,7 +134,7 @@ async fn kick_session(
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
     // A lock directory that hangs must not keep anybody from ending a session here.
-    let listed = timeout(LISTED_WITHIN, client.list_everywhere()).await.unwrap_or_else(|_| Ok(Vec::new()));
+    let listed = timeout(stretched(LISTED_WITHIN), client.list_everywhere()).await.unwrap_or_else(|_| Ok(Vec::new()));
     let (listed, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     let Some(seen) = session_elsewhere(client, &listed, session, node)? else {
         return match client.kick_with(session, &options.reason, options.after).await {
@@ -257,7 +258,7 @@ fn has_crash_delay(lock: &LockView) -> bool {
 
 /// The daemon is ending a delay after a crash: waits for that. A keeper of release 0.4 ignores it.
 async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView) -> Result<u8, CommandError> {
-    let deadline = Instant::now() + ENDED_WITHIN;
+    let deadline = Instant::now() + stretched(ENDED_WITHIN);
     loop {
         let lock = peek(client, name, true).await.map_err(CommandError::request(client))?;
         match lock.delay.as_ref().filter(|_| has_crash_delay(&lock)) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::account::LockView;
+use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
@@ -65,7 +66,7 @@ async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option
 
 /// Asks again while the lock directory is slow.
 async fn look(client: &Client, name: &LockName) -> Result<Option<Listed>, RequestError> {
-    let end = Instant::now() + ANSWERED_WITHIN;
+    let end = Instant::now() + stretched(ANSWERED_WITHIN);
     loop {
         match client.look_with_runs(name.as_str()).await {
             Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if Instant::now() < end => {

@@ -20,6 +20,7 @@ use super::STORAGE_REST;
 use crate::base::clock::{millis, now_ms};
 use crate::base::host::{descriptors_max, open_descriptors};
 use crate::base::omit::is_omitted;
+use crate::base::patience::stretched;
 use crate::locks::Source;
 use crate::server::{Frozen, HandedConnection, Resumed, SessionThreads};
 use crate::shared::Shared;
@@ -79,7 +80,7 @@ pub(super) async fn hand_over(
     let frozen = await_frozen(shared, threads).await;
     // What is left to this thread can have notices for them.
     let _ = timeout(STORAGE_REST, shared.locks.effects_done()).await;
-    let waits = Waits { rest: STORAGE_REST, ended: ENDED_WAIT };
+    let waits = Waits { rest: STORAGE_REST, ended: stretched(ENDED_WAIT) };
     let Settled { sessions: going, ended } = settle(shared, frozen, waits).await;
     let sessions = going.len();
     let deadlines = Deadlines::new(&shared.settings, now_ms(), going.iter().filter_map(holder));
@@ -134,7 +135,7 @@ async fn await_frozen(shared: &Shared, threads: &SessionThreads) -> Vec<Frozen> 
     loop {
         let all = threads.frozen() >= shared.locks.mailboxes.count();
         let waited = begun.elapsed();
-        if (all && (threads.connections() == 0 || waited > BETWEEN_WAIT)) || waited > TASKS_WAIT {
+        if (all && (threads.connections() == 0 || waited > BETWEEN_WAIT)) || waited > stretched(TASKS_WAIT) {
             return threads.take_frozen();
         }
         tokio::time::sleep(Duration::from_millis(1)).await;

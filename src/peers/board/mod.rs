@@ -30,6 +30,7 @@ use tokio::time::timeout;
 use super::state::PeerState;
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
+use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
 use crate::limits::{BOARD_ASKED_MS, BOARD_FRESH_MS, BOARD_WAIT_MS_MAX, DAEMONS_WAIT_MS_MAX};
 use crate::locks::Locks;
@@ -148,7 +149,7 @@ impl Boards {
 
     async fn read_unless_fresh(&self) {
         if !self.has_ended() {
-            let limit = Duration::from_millis(BOARD_WAIT_MS_MAX);
+            let limit = Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX));
             self.shown.get(Instant::now(), FRESH, limit, || self.watchers.wake()).await;
         }
     }
@@ -159,7 +160,7 @@ impl Boards {
         let (to, board) = oneshot::channel();
         *locked(&self.last_board) = Some(LastBoard { free_at_ms, to });
         self.watchers.wake();
-        let board = timeout(Duration::from_millis(BOARD_WAIT_MS_MAX), board).await.ok()?.ok()?;
+        let board = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), board).await.ok()?.ok()?;
         // The next process removes it.
         *locked(&self.own) = None;
         Some(board)
@@ -194,7 +195,7 @@ impl Boards {
     /// The other daemons, which the thread of the boards looks for only on request.
     pub(crate) async fn daemons(&self) -> Arc<DaemonList> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
-        let limit = Duration::from_millis(DAEMONS_WAIT_MS_MAX);
+        let limit = Duration::from_millis(stretched_ms(DAEMONS_WAIT_MS_MAX));
         self.daemons.get(Instant::now(), FRESH, limit, || drop(self.read_again())).await.unwrap_or_else(|| {
             let incomplete = Some("the lock directory does not say in time which daemons use it".to_owned());
             Arc::new(DaemonList { daemons: Vec::new(), incomplete })

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
+use crate::base::patience::stretched;
 use crate::base::worker::{SubmitError, Worker};
 use crate::limits::{BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_QUESTIONS_MAX, RUNS_REST_MS_MAX, RUNS_STALE_MS};
 use crate::locks::Locks;
@@ -87,7 +88,7 @@ impl Runs {
         }
         let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
         let answer = match within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
-            Some(earlier) => timeout(PATIENCE, read).await.unwrap_or(Some(earlier)),
+            Some(earlier) => timeout(stretched(PATIENCE), read).await.unwrap_or(Some(earlier)),
             None => unless_hung(&self.list_progress, read).await,
         };
         answer.unwrap_or(Err(RunsUnknownError::Slow))
@@ -98,7 +99,7 @@ impl Runs {
     pub(super) async fn answer(self: &Arc<Self>, question: RunsQuestion, boards: impl Future) {
         let progress = if question.name.is_some() { &self.name_progress } else { &self.list_progress };
         let mut read = pin!(async {
-            drop(timeout(PATIENCE, boards).await);
+            drop(timeout(stretched(PATIENCE), boards).await);
             let runs = Arc::clone(self);
             let answer = match question.name {
                 Some(name) => {
@@ -110,7 +111,7 @@ impl Runs {
             question.answer.set(answer).ok()
         });
         // The boards may take all of the first period.
-        if timeout(PATIENCE, &mut read).await.is_err() {
+        if timeout(stretched(PATIENCE), &mut read).await.is_err() {
             unless_hung(progress, read).await;
         }
     }
@@ -152,7 +153,7 @@ async fn unless_hung<T>(progress: &AtomicU64, read: impl Future<Output = Option<
     let mut read = pin!(read);
     loop {
         let before = progress.load(Ordering::Relaxed);
-        match timeout(PATIENCE, &mut read).await {
+        match timeout(stretched(PATIENCE), &mut read).await {
             Err(_) if progress.load(Ordering::Relaxed) != before => {}
             result => return result.ok()?,
         }

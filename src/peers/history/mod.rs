@@ -36,6 +36,7 @@ use tokio::time::timeout;
 use super::state::PeerState;
 use crate::access::{Allowed, Demand, Right};
 use crate::base::clock::now_ms;
+use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
 use crate::base::worker::{Jobs, SubmitError, Worker};
 use crate::limits::{
@@ -141,7 +142,7 @@ impl DirectoryHistory {
         let (done, written) = oneshot::channel();
         locked(&self.state).closing = Some((closing, done));
         self.changed.notify_all();
-        let _ = timeout(Duration::from_millis(BOARD_WAIT_MS_MAX), written).await;
+        let _ = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), written).await;
     }
 
     /// Asks, and returns the answer to come.

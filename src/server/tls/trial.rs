@@ -16,6 +16,7 @@ use rustls::{
 };
 
 use super::kernel;
+use crate::base::patience::stretched;
 use crate::tls::provider;
 
 /// The name in the trial's own certificate.
@@ -77,14 +78,14 @@ fn suites() -> impl Iterator<Item = SupportedCipherSuite> {
 
 fn connected_pair() -> io::Result<[TcpStream; 2]> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let near = TcpStream::connect_timeout(&listener.local_addr()?, CONNECT_WITHIN)?;
-    socket2::SockRef::from(&listener).set_read_timeout(Some(READ_WITHIN))?;
+    let near = TcpStream::connect_timeout(&listener.local_addr()?, stretched(CONNECT_WITHIN))?;
+    socket2::SockRef::from(&listener).set_read_timeout(Some(stretched(READ_WITHIN)))?;
     let (far, peer) = listener.accept()?;
     if peer != near.local_addr()? {
         return Err(io::Error::other("another process connected first"));
     }
-    near.set_read_timeout(Some(READ_WITHIN))?;
-    far.set_read_timeout(Some(READ_WITHIN))?;
+    near.set_read_timeout(Some(stretched(READ_WITHIN)))?;
+    far.set_read_timeout(Some(stretched(READ_WITHIN)))?;
     Ok([near, far])
 }
 

@@ -17,6 +17,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::name_file::{NameFile, NameFileKind};
+use crate::base::patience::stretched_ms;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use crate::storage::daemon_dir::{self, ARRIVALS, SharedFile, if_exists, poll, reread, sync_directory};
 use crate::storage::framed_text::{content_of, json_of, json_text};
@@ -101,7 +102,9 @@ fn parse(bytes: &[u8]) -> Option<Option<Sequence>> {
 
 /// Locks one of a file's records until the file is closed. Returns false if that takes too long.
 fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
-    poll(RECORD_WAIT_MS_MAX, &PAUSE_MS, || file.lock_range(Mode::Exclusive, (WRITERS + record.cast_signed(), 1)))
+    poll(stretched_ms(RECORD_WAIT_MS_MAX), &PAUSE_MS, || {
+        file.lock_range(Mode::Exclusive, (WRITERS + record.cast_signed(), 1))
+    })
 }
 
 /// The record of a name's sequence number, locked for writing.

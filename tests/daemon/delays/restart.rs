@@ -68,7 +68,7 @@ fn a_restart_after_the_store_was_dropped_is_a_stop() {
 #[test]
 fn a_restart_under_a_silent_manager_is_a_stop() {
     let manager = patient_manager();
-    let mut daemon = manager.spawn("");
+    let mut daemon = manager.spawn("unset DISTRILOCK_TEST_PATIENCE");
     let holder = Holder::new(&manager.address(), "job", Route::Proxied, LONG).session;
     rustix::process::kill_process(rustix::process::Pid::from_child(&daemon), rustix::process::Signal::USR2).unwrap();
     is_stopped_in_order(&manager, holder);

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::{PATIENCE, default_for_children, eventually};
+use crate::{PATIENCE, REAL_TIME, STRETCH, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const DISTRILOCK: &str = concat!(env!("PROGRAMS"), "/distrilock");
@@ -120,9 +120,16 @@ pub fn command(server: &str, arguments: &[&str]) -> Command {
     command.env("XDG_RUNTIME_DIR", env!("SCRATCH"));
     // What is printed in a CI job, which these tests may be.
     command.env_remove("CI");
+    stretch_time_limits(&mut command);
     if !server.is_empty() {
         command.env("DISTRILOCK_SERVER", server);
     }
+    command
+}
+
+/// Does not stretch the command's time limits, for a test that waits for one of them.
+pub fn in_real_time(mut command: Command) -> Command {
+    command.env(STRETCH, REAL_TIME);
     command
 }
 
@@ -157,6 +164,7 @@ impl Running {
     #[track_caller]
     pub fn start(mut command: Command) -> Self {
         default_for_children();
+        stretch_time_limits(&mut command);
         let (folder, tree) = (TempDir::new().expect("a folder"), Tree::new());
         let file = |name: &str| File::create(folder.path().join(name)).expect("a file");
         let child = command.env(MARK, &tree.mark).stdout(file("out")).stderr(file("err")).spawn().expect("it runs");
@@ -167,6 +175,7 @@ impl Running {
     #[track_caller]
     pub fn on_terminal(mut command: Command, [input, output, errors]: [OwnedFd; 3]) -> Self {
         default_for_children();
+        stretch_time_limits(&mut command);
         let (folder, tree) = (TempDir::new().expect("a folder"), Tree::new());
         command.env(MARK, &tree.mark).stdin(input).stdout(output).stderr(errors);
         let child = command.spawn().expect("it runs");

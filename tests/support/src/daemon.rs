@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 use tempfile::TempDir;
 
-use crate::{PATIENCE, copy_program, default_for_children, eventually};
+use crate::{PATIENCE, REAL_TIME, STRETCH, copy_program, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const BINARY: &str = concat!(env!("PROGRAMS"), "/distrilockd");
@@ -116,6 +116,11 @@ impl Setup {
         self
     }
 
+    /// Does not stretch the daemon's time limits, for a test that waits for one of them.
+    pub fn in_real_time(self) -> Self {
+        self.environment(STRETCH, REAL_TIME)
+    }
+
     /// A line of shell that runs in the daemon's process before the daemon does.
     pub fn script(mut self, line: &str) -> Self {
         self.script.push(line.to_owned());
@@ -210,6 +215,7 @@ impl Setup {
         }
         drop(passed);
         command.envs(self.environment);
+        stretch_time_limits(&mut command);
 
         let mut child = command.spawn().expect("the daemon can be run");
         let stderr_reader = Some(stderr.collect_from(child.stderr.take().expect("its stderr is a pipe")));

@@ -36,7 +36,7 @@ use nix::libc::{F_WRLCK, SEEK_SET, flock};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 pub use clients::{GOB_REPLY_TYPES, GOB_REQUEST_TYPE, Gob, V1, Ws, connect, frame, gob_request, http, reset};
-pub use command::{DISTRILOCK, Ended, Running, Tree, command, ended, number_of};
+pub use command::{DISTRILOCK, Ended, Running, Tree, command, ended, in_real_time, number_of};
 pub use daemon::{BINARY, Daemon, Setup};
 pub use history::{unix_ms, write_history};
 pub use in_process::InProcess;
@@ -54,6 +54,19 @@ pub use vacant::VacantPort;
 /// How long a test waits for what must happen. It is generous, since a loaded machine must not fail
 /// a test; no test is right or wrong by how much of it passes.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The variable that multiplies the programs' own time limits for answers (`base::patience`).
+const STRETCH: &str = "DISTRILOCK_TEST_PATIENCE";
+
+/// The value of [`STRETCH`] for a test that waits for one of those limits.
+const REAL_TIME: &str = "1";
+
+/// Stretches those limits, unless the test has chosen otherwise.
+fn stretch_time_limits(command: &mut std::process::Command) {
+    if command.get_envs().all(|(name, _)| name != STRETCH) {
+        command.env(STRETCH, "5");
+    }
+}
 
 /// Polls `condition` until it holds, and panics with `what` if it does not within [`PATIENCE`].
 #[track_caller]

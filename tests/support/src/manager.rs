@@ -5,7 +5,7 @@ use std::fs;
 use std::io::IoSliceMut;
 use std::mem::MaybeUninit;
 use std::net::TcpListener;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tempfile::TempDir;
 
-use crate::{BINARY, PATIENCE};
+use crate::{BINARY, PATIENCE, eventually, stretch_time_limits};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -68,7 +68,18 @@ impl Manager {
     /// Keeps no more than so many descriptors from now on, and closes the others.
     pub fn limit_store(&mut self, count: usize) {
         self.stored_max = count;
-        self.stored.truncate(count);
+        self.close_surplus();
+    }
+
+    /// Closes what does not fit into the store. The daemon finds that out by the end of the last
+    /// copy, and a child that another test is starting has a copy until its execve(2).
+    fn close_surplus(&mut self) {
+        while self.stored.len() > self.stored_max {
+            let Some(surplus) = self.stored.pop() else { return };
+            let link = fs::read_link(format!("/proc/self/fd/{}", surplus.as_raw_fd())).expect("it is open");
+            drop(surplus);
+            eventually("no other test's child has a copy", || !is_open_in_a_stranger(&link));
+        }
     }
 
     /// The address of the first socket.
@@ -124,6 +135,7 @@ impl Manager {
         }
         command.env("LISTEN_FDNAMES", &names).env("LISTEN_FDS", names.split(':').count().to_string());
         command.env("NOTIFY_SOCKET", self.folder.path().join("notify")).env_remove("JOURNAL_STREAM");
+        stretch_time_limits(&mut command);
         command.fd_mappings(mappings.collect()).expect("each descriptor has its number");
         command.spawn().expect("the daemon runs")
     }
@@ -146,7 +158,7 @@ impl Manager {
                 self.stored.extend(descriptors.filter(|_| stores));
             }
         }
-        self.stored.truncate(self.stored_max);
+        self.close_surplus();
         text
     }
 
@@ -180,6 +192,16 @@ impl Manager {
         kill(Pid::from_raw(child.id().cast_signed()), signal).expect("it is our child");
         child
     }
+}
+
+/// Whether a child of this process that is no daemon has a descriptor with this target.
+fn is_open_in_a_stranger(link: &Path) -> bool {
+    let entries = |folder: String| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let lists = entries("/proc/self/task".to_owned()).flat_map(|task| fs::read_to_string(task.join("children")));
+    lists.collect::<String>().split_whitespace().any(|child| {
+        let is_daemon = fs::read_to_string(format!("/proc/{child}/comm")).is_ok_and(|name| name == "distrilockd\n");
+        !is_daemon && entries(format!("/proc/{child}/fd")).any(|it| fs::read_link(it).is_ok_and(|found| found == link))
+    })
 }
 
 impl Drop for Manager {

@@ -8,6 +8,7 @@ use clap::{Arg, ValueHint};
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, timeout_at};
 
+use crate::base::patience::stretched;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
 use crate::cli::text::output::escaped;
@@ -77,7 +78,7 @@ fn names(begun: &str, servers: &[String]) -> Vec<Candidate> {
 fn locks(begun: &str, servers: &[String]) -> BTreeMap<String, Listed> {
     let mut locks = BTreeMap::new();
     let servers = options_of(servers);
-    let until = Instant::now() + ANSWER_WITHIN;
+    let until = Instant::now() + stretched(ANSWER_WITHIN);
     let _ = block_on(async {
         let Ok(client) = timeout_at(until, connect_to_ask(&servers)).await else { return Ok(()) };
         let client = client?;
@@ -93,14 +94,22 @@ fn locks(begun: &str, servers: &[String]) -> BTreeMap<String, Listed> {
 
 fn options_of(servers: &[String]) -> ServerOptions {
     let named = servers.iter().filter_map(|server| server.parse().ok()).collect();
-    ServerOptions { named, connect_timeout: Some(ANSWER_WITHIN), ca: None, cert: None, key: None, token_file: None }
+    ServerOptions {
+        named,
+        connect_timeout: Some(stretched(ANSWER_WITHIN)),
+        ca: None,
+        cert: None,
+        key: None,
+        token_file: None,
+    }
 }
 
 /// The names that have settings, and those that are in use.
 fn configured(begun: &str, servers: &[String]) -> Vec<Candidate> {
     let options = options_of(servers);
     let asked = async { connect_to_ask(&options).await.ok()?.settings().await.ok() };
-    let known = block_on(async { Ok(timeout_at(Instant::now() + ANSWER_WITHIN, asked).await.ok().flatten()) });
+    let known =
+        block_on(async { Ok(timeout_at(Instant::now() + stretched(ANSWER_WITHIN), asked).await.ok().flatten()) });
     let known = known.ok().flatten().into_iter().flatten().map(|settings| settings.name);
     let known = known.filter(|name| name.starts_with(begun) && LockName::parse(name.as_bytes()).is_ok());
     let all: BTreeMap<_, _> = known.map(|name| (name, None)).chain(names(begun, servers)).collect();

@@ -13,6 +13,7 @@ use clap::{CommandFactory, Parser};
 
 use jiff::{Span, SpanRelativeTo};
 
+use crate::base::patience::stretched;
 use crate::cli::lock::stop_time;
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use crate::cli::process::units::properties;
@@ -67,7 +68,7 @@ fn ask_about(lock: &str, timer: &str) -> io::Result<(Properties, Properties, Opt
         is_due |= value(&timer_state, "SubState") == "waiting";
         let kill_after = kill_after(value(&hold, "MainPID"));
         let starts = is_due || value(&hold, "ActiveState") == "activating";
-        if kill_after.is_some() || !starts || begun.elapsed() >= START_TIME_MAX {
+        if kill_after.is_some() || !starts || begun.elapsed() >= stretched(START_TIME_MAX) {
             return Ok((hold, timer_state, kill_after));
         }
         sleep(ASK_INTERVAL);

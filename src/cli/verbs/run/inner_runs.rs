@@ -8,6 +8,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::base::patience::stretched;
 use crate::cli::lock::cleared_environment::{ANSWER_TIME_MAX, socket_name};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::local_socket;
@@ -46,7 +47,7 @@ async fn answer_all(listener: UnixListener, answer: Vec<u8>, guard: ProcessHandl
         // A long answer may not fit into the socket, and this thread has a lock to watch.
         let write = move || {
             stream.set_nonblocking(false)?;
-            stream.set_write_timeout(Some(ANSWER_TIME_MAX))?;
+            stream.set_write_timeout(Some(stretched(ANSWER_TIME_MAX)))?;
             stream.write_all(&answer)
         };
         let _ = spawn_blocking(write).await;

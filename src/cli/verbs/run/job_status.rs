@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
 use super::children::Ending;
+use crate::base::patience::stretched;
 use crate::cli::status;
 use distrilock_client::Held;
 
@@ -30,7 +31,7 @@ pub(super) async fn report(held: &Held, exit_status: u8) {
         return;
     }
     if has_members && exit_status != status::DONE {
-        let _ = timeout(PAUSED_WITHIN, held.report(exit_status)).await;
+        let _ = timeout(stretched(PAUSED_WITHIN), held.report(exit_status)).await;
         return;
     }
     // One poll sends it, so the release follows without a round trip.

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::blocked::BlockedError;
 use super::other_host;
 use super::plan::RunPlan;
+use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;
@@ -71,8 +72,8 @@ async fn settle(AcquiredLock { client, held }: &AcquiredLock) -> Result<(), Comm
             sleep(SETTLE_INTERVAL).await;
         }
     };
-    if timeout(SETTLE_TIME_MAX, settled).await.is_err() {
-        return Err(CommandError::NoAnswer { server, after: SETTLE_TIME_MAX, so: "the command is not run" });
+    if timeout(stretched(SETTLE_TIME_MAX), settled).await.is_err() {
+        return Err(CommandError::NoAnswer { server, after: stretched(SETTLE_TIME_MAX), so: "the command is not run" });
     }
     match held.standing() {
         Standing::Lost(lost) => Err(CommandError::Lost { server, lost }),

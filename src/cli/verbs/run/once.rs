@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::blocked::BlockedError;
 use super::plan::RunPlan;
 use crate::base::clock::millis;
+use crate::base::patience::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::acquire::{AcquiredLock, acquire};
 use crate::cli::lock::holders::{self, SHOWN_WITHIN};
@@ -142,7 +143,7 @@ impl Run<'_> {
             }
             self.look(&runs).await.ok()?
         };
-        Err(match timeout(RECORD_TIME_MAX, last_look).await {
+        Err(match timeout(stretched(RECORD_TIME_MAX), last_look).await {
             Ok(Some(not_due)) => not_due.into(),
             _ if error.is_busy() && !error.is_paused() => BlockedError::new(self.options, &error).into(),
             _ => error,
@@ -222,7 +223,7 @@ impl Run<'_> {
         match self.once {
             Once::PerStart(_) => bounded(client, NOT_RUN, runs.record(begun)).await,
             Once::PerSuccess(_) => {
-                let _ = timeout(TOLD_TIME_MAX, runs.record(begun.not_counted())).await;
+                let _ = timeout(stretched(TOLD_TIME_MAX), runs.record(begun.not_counted())).await;
                 Ok(())
             }
         }
@@ -233,7 +234,9 @@ impl Run<'_> {
         let asked = BootTime::now();
         loop {
             match self.look(runs).await {
-                Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if since(asked) < RECORD_TIME_MAX / 2 => {
+                Err(RequestError::Refused { word: ErrorWord::Storage, .. })
+                    if since(asked) < stretched(RECORD_TIME_MAX) / 2 =>
+                {
                     sleep(PAUSES[0]).await;
                 }
                 // Then the stamp alone decides, as it does at a daemon that keeps no more.
@@ -276,7 +279,7 @@ pub(super) async fn record_end(
     }
     // The stamp has the beginning of a run that counts. It is not written again: a daemon that
     // hangs now would take a later moment for it, and skip the next run.
-    let _ = timeout(TOLD_TIME_MAX, runs.record(record.not_counted())).await;
+    let _ = timeout(stretched(TOLD_TIME_MAX), runs.record(record.not_counted())).await;
     Ok(())
 }
 
@@ -289,9 +292,11 @@ async fn bounded<T>(
     so: &'static str,
     request: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, CommandError> {
-    match timeout(RECORD_TIME_MAX, request).await {
+    match timeout(stretched(RECORD_TIME_MAX), request).await {
         Ok(done) => done.map_err(CommandError::record(client)),
-        Err(_) => Err(CommandError::NoAnswer { server: client.server().clone(), after: RECORD_TIME_MAX, so }),
+        Err(_) => {
+            Err(CommandError::NoAnswer { server: client.server().clone(), after: stretched(RECORD_TIME_MAX), so })
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use super::plan::RunPlan;
 use super::process_tree::{SURVIVOR_INTERVAL, kill_all};
 use super::signal_forwarding::{EchoTime, Pass, SignalForwarding};
 use crate::base::omit::is_omitted;
+use crate::base::patience::stretched;
 use crate::cli::error::describe_loss;
 use crate::cli::lock::stop_time::{self, MoreTime, SHUTDOWN_WAIT, StopTime};
 use crate::cli::options::values::OnLost;
@@ -339,10 +340,10 @@ impl<'a> Supervisor<'a> {
         let given_up = async {
             use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
             // Until then signals stay unread: the one that ended CMD may still be on its way to us.
-            sleep(CONFIRM_TIME_MIN).await;
+            sleep(stretched(CONFIRM_TIME_MIN)).await;
             let gives_up = |signal| matches!(signal, SIGINT | SIGTERM | SIGHUP | SIGQUIT) || self.link.launcher_died();
             while !gives_up(self.link.next_signal().await?.signal) {}
-            Ok(Event::Lost(LostError::Disconnected(DisconnectedError::Silent { silence: CONFIRM_TIME_MIN })))
+            Ok(Event::Lost(LostError::Disconnected(DisconnectedError::Silent { silence: stretched(CONFIRM_TIME_MIN) })))
         };
         match lock.held().standing() {
             // After the host has slept, CMD's end may be the first that we hear of.

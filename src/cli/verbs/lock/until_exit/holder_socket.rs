@@ -14,6 +14,7 @@ use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
+use crate::base::patience::stretched;
 use crate::cli::options::{AcquireOptions, ServerOptions};
 use crate::cli::process::local_socket;
 use crate::cli::process::process_list::ProcessHandle;
@@ -69,7 +70,7 @@ impl HolderAddress {
 
     /// Asks the shell's holder. `None` means that it has none.
     pub(super) fn ask(&self, question: Question) -> io::Result<Option<Answer>> {
-        let (mut stream, listener) = match local_socket::connect(&self.name, ANSWER_TIME_MAX) {
+        let (mut stream, listener) = match local_socket::connect(&self.name, stretched(ANSWER_TIME_MAX)) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
             connected => connected?,
         };
@@ -92,7 +93,7 @@ impl HolderAddress {
     /// takes them a moment, in which the script's next start must not find the lock busy.
     pub(super) fn let_others_release(&self) {
         for name in local_socket::names_with(&self.of_lock) {
-            if let Ok((mut stream, _)) = local_socket::connect(&name, SETTLE_TIME_MAX) {
+            if let Ok((mut stream, _)) = local_socket::connect(&name, stretched(SETTLE_TIME_MAX)) {
                 let _ = stream.write_all(&[Question::Status as u8]).and_then(|()| stream.read(&mut [0]));
             }
         }
@@ -121,7 +122,7 @@ impl Asker {
             };
             let mut byte = [0];
             let read = stream.async_io(Interest::READABLE, || stream.try_read(&mut byte));
-            let _ = timeout(QUESTION_TIME_MAX, read).await;
+            let _ = timeout(stretched(QUESTION_TIME_MAX), read).await;
             for question in [Question::Status, Question::Unlock] {
                 if byte[0] == question as u8 {
                     return Self { stream, question };
