@@ -11,6 +11,8 @@ pub(crate) struct Author {
     pub(crate) by: String,
     /// What is proven.
     pub(crate) identity: Identity,
+    /// Its hello names a process, but no command line. The libraries name both.
+    pub(crate) may_be_the_command: bool,
 }
 
 /// A change, with the right by which it is made.

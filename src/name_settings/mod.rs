@@ -6,6 +6,9 @@
 //! A member that changes its pool takes its pauses along (`moved_pauses`), and is paused there
 //! (`moves`) until a daemon finds it free in the former one (`departures`). Pauses whose time is
 //! over are kept for a while (`ended`).
+//!
+//! Daemons of several releases write the same files. This one keeps what it does not understand
+//! (`unknown`), and puts back what 0.4 drops (`policies`).
 
 mod author;
 mod departures;
@@ -17,9 +20,11 @@ mod listing;
 mod moved_pauses;
 mod moves;
 mod names;
+mod policies;
 mod reader;
 mod refused;
 mod stored;
+mod unknown;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +53,7 @@ use failures::JobOutcome;
 use listing::Listing;
 use moves::Moves;
 use names::Names;
+use policies::Policies;
 use reader::Reader;
 pub(crate) use refused::Refused;
 use write::Written;
@@ -245,12 +251,23 @@ impl SettingsStore {
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
         let clears = changes.first().is_some_and(|first| first.change == Change::clear());
+        // `pool apply` of 0.4 knows no policies, so its file cannot mean to remove them. Later
+        // commands name the revision that they have compared.
+        let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
+        let is_old_apply = clears && author.may_be_the_command && !names_revision;
+        let mut mended = Vec::new();
         let files = &self.locks.storage.files;
         // Members that have left a pool earlier, and are free by now, need no pause in another.
         let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
         let written = self.write(&author.by, clears, &findings, |names, revision, now_ms| {
-            edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)
+            let policies = Policies::of(revision, names.values());
+            let ended = edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)?;
+            if is_old_apply {
+                mended = policies.put_back(names);
+            }
+            Ok(ended)
         })?;
+        policies::log_mended(&mended);
         let mut unconfirmed = write::await_daemons(files, written.revision);
         // The reply means that the new pool grants a member that was free. If a daemon is silent,
         // nobody knows that, and the pause says so.

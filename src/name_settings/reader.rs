@@ -15,9 +15,7 @@ use crate::base::clock::now_ms;
 use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
-use crate::limits::{
-    SETTINGS_FAULT_AFTER_MS, SETTINGS_LOGGED_MAX, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS,
-};
+use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
 use crate::locks::Locks;
 use crate::locks::settings_table::SettingsTable;
 use crate::storage::settings_file::{Content, Copies, FileVersion};
@@ -46,6 +44,8 @@ pub(super) struct Reader {
     pieces: Arc<Pieces>,
     /// What is in force, for sessions, which cannot wait for the reader.
     pub(super) listing: Arc<Mutex<Listing>>,
+    /// A daemon of 0.4 has dropped policies from the files.
+    lacks_policies: bool,
     /// Exactly one of the two copies is whole.
     pub(super) has_bad_copy: bool,
     /// Pools or lists of hosts have vanished with the files, and none has been set since.
@@ -156,8 +156,14 @@ impl Reader {
         self.is_settled = is_same || version.is_none();
         let known = locks.name_settings.current();
         match copies.content.as_ref().map(|content| (content.revision, content)) {
-            // Deleting damaged copies is a remedy. After any other loss, the pauses are unknown.
-            Some((0, _)) if known.revision == 0 && known.fault() != Some(&files.damage()) && files.have_vanished() => {
+            // Deleting damaged copies is a remedy, and deleting both while no daemon runs is a
+            // reset. Otherwise another daemon knows the pauses, and is about to write them again.
+            Some((0, _))
+                if known.revision == 0
+                    && known.fault() != Some(&files.damage())
+                    && files.have_vanished()
+                    && others_may_know_settings(locks) =>
+            {
                 self.is_settled = false;
                 self.fail(locks, files.loss());
             }
@@ -167,21 +173,26 @@ impl Reader {
                 locks.enforce_hosts();
             }
             Some((revision, content)) => match parse(content) {
-                Some((names, notes)) => {
+                Some((mut names, notes)) => {
                     if revision < known.revision {
                         tracing::warn!(
                             MESSAGE_ID = ids::SETTINGS_DAMAGED,
                             "the settings were replaced by older ones; check the pauses: distrilock pool ls"
                         );
                     }
+                    self.lacks_policies = false;
                     if is_of_earlier_release(content) {
-                        warn_of_dropped_fields(&known);
+                        let policies = write::latest_policies(&files.note().unwrap_or_default(), &known);
+                        self.lacks_policies = !policies.put_back(&mut names).is_empty();
                     }
                     self.accept(locks, revision, names, notes);
                 }
                 None => self.fail(locks, files.damage()),
             },
             None => self.fail(locks, files.damage()),
+        }
+        if self.lacks_policies {
+            self.write_policies(locks);
         }
         // At the first reading, a writer may be between the copies.
         self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
@@ -199,6 +210,7 @@ impl Reader {
     /// force, and it writes them again for the daemons that start later.
     fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
         let (files, known) = (locks.storage.files.settings(), locks.name_settings.current());
+        self.lacks_policies = false;
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
         self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
         let has_pauses = !kept.is_empty();
@@ -226,6 +238,15 @@ impl Reader {
         }
     }
 
+    /// Stores the policies again that a daemon of 0.4 has dropped. They are in force here already.
+    fn write_policies(&mut self, locks: &Arc<Locks>) {
+        self.is_settled = false;
+        match write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default())) {
+            Ok(_) => self.lacks_policies = false,
+            Err((_, why)) => tracing::debug!("the policies are not written again yet: {why}"),
+        }
+    }
+
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
         self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
@@ -237,6 +258,7 @@ impl Reader {
     }
 
     fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
+        self.lacks_policies = false;
         let known = locks.name_settings.current();
         if known.fault() != Some(&fault) {
             tracing::error!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "nothing new is granted: {fault}");
@@ -245,13 +267,10 @@ impl Reader {
     }
 }
 
-fn warn_of_dropped_fields(before: &SettingsTable) {
-    let affected = before.iter().filter(|it| it.has_policy() || it.pauses.iter().any(|pause| !pause.allow.is_empty()));
-    for name in affected.map(|it| it.name.as_str()).take(SETTINGS_LOGGED_MAX) {
-        tracing::warn!(
-            LOCK = name,
-            "a daemon of 0.4 has rewritten the settings, so {name} has lost any --order, --pause-after and --allow; set \
-             them again, and make changes only through upgraded daemons"
-        );
+/// Whether a daemon runs that has read some settings, or that cannot be told.
+fn others_may_know_settings(locks: &Locks) -> bool {
+    match locks.storage.files.live_daemons() {
+        Ok(daemons) => daemons.iter().any(|daemon| daemon.settings_revision > 0),
+        Err(_) => true,
     }
 }

@@ -10,11 +10,15 @@ use super::ended::EndedPauses;
 use super::moved_pauses;
 use super::moves::{Arrival, Moves};
 use super::names::{Names, by_name};
+use super::policies::{self, Policies};
 use super::refused::Refused;
 use super::stored::{self, Notes, parse};
+use super::unknown::Unknown;
+use crate::base::patience::stretched_ms;
 use crate::base::wall_clock::unix_ms;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::locks::Locks;
+use crate::locks::settings_table::SettingsTable;
 use crate::storage::Files;
 use crate::storage::live_daemons::LiveDaemon;
 use crate::systemd::ids;
@@ -50,15 +54,15 @@ impl Contents {
         Self { names, ended, moves }
     }
 
-    fn text(&self) -> Result<Vec<u8>, Refused> {
+    fn text(&self, unknown: &Unknown) -> Result<Vec<u8>, Refused> {
         let mut names = self.names.clone();
         self.moves.put_into(&mut names);
         let mut notes = Notes { ended: self.ended.clone(), departures: self.moves.departures.clone() };
         notes.ended.trim();
-        let mut text = stored::text(&names, &notes);
+        let mut text = stored::text(&names, &notes, unknown);
         if text.len() > SETTINGS_BYTES_MAX {
             notes.ended = EndedPauses::default();
-            text = stored::text(&names, &notes);
+            text = stored::text(&names, &notes, unknown);
         }
         if text.len() > SETTINGS_BYTES_MAX {
             return Err((
@@ -90,7 +94,13 @@ pub(super) fn change(
     let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
     let stored = writer.copies.content.as_ref().and_then(|content| Some((content.revision, parse(content)?)));
     let mut is_whole = stored.is_some() && writer.copies.bad.is_none();
-    let (revision, (names, notes)) = match stored {
+    let mut unknown = Unknown::default();
+    let mut is_of_earlier_release = false;
+    if let (Some(content), Some((1.., (names, notes)))) = (&writer.copies.content, &stored) {
+        unknown = stored::unknown_in(content, names, notes);
+        is_of_earlier_release = stored::is_of_earlier_release(content);
+    }
+    let (revision, (mut names, notes)) = match stored {
         // There are no settings yet, or the files have vanished. That ends no pause.
         Some((0, _)) => {
             let paused = edit::only_pauses(known.iter());
@@ -105,6 +115,13 @@ pub(super) fn change(
     // With the time in it, a revision that daemons have confirmed does not come again after
     // somebody has deleted the files.
     let next_revision = revision.max(known.revision).saturating_add(1).max(now_ms);
+
+    let noted: Policies = files.note().unwrap_or_default();
+    let mut mended = Vec::new();
+    if is_of_earlier_release {
+        mended = latest_policies(&noted, &known).put_back(&mut names);
+        is_whole &= mended.is_empty();
+    }
 
     let old = Contents::new(names, notes, revision, now_ms);
     let mut new = old.clone();
@@ -121,9 +138,18 @@ pub(super) fn change(
     if changed.is_empty() && is_whole && new.ended == old.ended && new.moves.has_same_effect(&old.moves) {
         return Ok(Written { revision, ..Written::default() });
     }
-    if let Some(error) = writer.write(next_revision, &new.text()?).map_err(failed)? {
+    unknown.follow(&old.names, &new.names);
+    if let Some(error) = writer.write(next_revision, &new.text(&unknown)?).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
+    let policies = Policies::of(next_revision, new.names.values());
+    if policies.names != noted.names
+        && let Err(error) = writer.write_note(&policies)
+    {
+        tracing::debug!("only running daemons can put back what a daemon of 0.4 drops: {error}");
+    }
+    drop(writer);
+    policies::log_mended(&mended);
     log(&changed, &old.names, &new.names, by);
     log_moves(&old.moves, &new.moves);
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -133,6 +159,14 @@ pub(super) fn change(
     let has_arrived = new.moves.arrivals.keys().any(|arrival| !old.moves.arrivals.contains_key(arrival));
     let has_moved = has_arrived || new.moves.departures.iter().any(|departure| !departure.also_in.is_empty());
     Ok(Written { revision: next_revision, changed: changed.len(), has_moved })
+}
+
+/// The policies as they were before a daemon of 0.4 wrote. The note lacks the changes of a daemon
+/// of 0.5, and this daemon's own settings lack those that it has not read.
+pub(super) fn latest_policies(noted: &Policies, known: &SettingsTable) -> Policies {
+    let own = Policies::of(known.revision, known.iter());
+    // Without any, it may have read what 0.4 has left.
+    if own.revision > noted.revision && !own.names.is_empty() { own } else { noted.clone() }
 }
 
 fn log_moves(old: &Moves, new: &Moves) {
@@ -172,12 +206,21 @@ pub(super) fn await_daemons(files: &Files, revision: u64) -> Vec<Unconfirmed> {
     let pause_ms = if files.network().is_some() { 400 } else { 20 };
     let unknown = || Unconfirmed::new(String::new(), None, Unconfirmed::NO_ANSWER);
     // First, since such a daemon may create its keeper file at any time.
-    let unlisted = (!files.await_unlisted_daemons(revision, SETTINGS_CONFIRMED_WITHIN_MS, pause_ms)).then(unknown);
-    let Ok(daemons) = files.live_daemons() else { return vec![unknown()] };
+    let unlisted =
+        (!files.await_unlisted_daemons(revision, stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS), pause_ms)).then(unknown);
+    let is_late = || begun.elapsed() > Duration::from_millis(stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS));
+    let daemons = loop {
+        match files.live_daemons() {
+            Ok(daemons) => break daemons,
+            Err(_) if is_late() => return vec![unknown()],
+            // A daemon that starts, or was killed just then, has files that cannot be read yet.
+            Err(_) => std::thread::sleep(Duration::from_millis(pause_ms)),
+        }
+    };
     let (earlier, mut behind): (Vec<_>, Vec<_>) = daemons.into_iter().partition(|daemon| daemon.version.is_none());
     loop {
         behind.retain(|daemon| daemon.settings_revision < revision);
-        if behind.is_empty() || begun.elapsed() > Duration::from_millis(SETTINGS_CONFIRMED_WITHIN_MS) {
+        if behind.is_empty() || is_late() {
             break;
         }
         std::thread::sleep(Duration::from_millis(pause_ms));

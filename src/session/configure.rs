@@ -87,6 +87,7 @@ impl Session {
         let author = || Author {
             by: self.describe_as_author(),
             identity: self.shared.access.verified(&self.mailbox.identity()),
+            may_be_the_command: self.mailbox.introduction().is_some_and(|it| it.pid.is_some() && it.command.is_none()),
         };
         let begun = store
             .collect(self.id, changes, configure.part, configure.more)

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, statx};
 use rustix::io::Errno;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::daemon_dir::{DaemonDir, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory};
 use super::framed_text;
@@ -24,6 +26,9 @@ use distrilock_engine::Mode;
 
 /// What a copy of this version begins with. The revision is the first line of its content.
 const HEAD: &str = "distrilock settings 1 ";
+
+/// What the note begins with, if it has a value.
+const NOTE_HEAD: &str = "distrilock note 1 ";
 
 /// The pause between two tries of a lock. It varies, so that daemons do not try in step.
 const PAUSE_MS: RangeInclusive<u64> = 5..=49;
@@ -130,14 +135,23 @@ impl<'a> SettingsFiles<'a> {
         self.is_noted() && matches!(self.version(), Ok(None))
     }
 
-    /// What a daemon says that finds the settings gone, and has never read them.
+    /// What a daemon says that has never read the settings, and finds them gone while others that
+    /// have read them still run.
     #[must_use]
     pub(crate) fn loss(&self) -> String {
         format!(
-            "the settings have vanished, so any lock may be paused; write them anew with distrilock pool apply FILE, or \
-             delete {} to do without them",
+            "the settings have vanished, so any lock may be paused; wait until the other daemons have noticed, write \
+             them anew with distrilock pool apply FILE, or delete {} to do without them",
             self.dir.path.join(SETTINGS_NOTE).display()
         )
+    }
+
+    /// The value in the note, if it has one that is whole and can be read.
+    #[must_use]
+    pub(crate) fn note<T: DeserializeOwned>(&self) -> Option<T> {
+        let note = self.dir.folder().ok()?.open_unchecked(SETTINGS_NOTE, OFlags::RDONLY, 0).ok()?;
+        let bytes = note.read_all(0, 2 * SETTINGS_BYTES_MAX as u64).ok()?;
+        framed_text::json_of(NOTE_HEAD, &bytes)
     }
 
     fn is_noted(&self) -> bool {
@@ -228,7 +242,7 @@ impl SettingsWriter<'_> {
     ///
     /// # Errors
     /// If the first one could not be written.
-    pub(crate) fn write(self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
+    pub(crate) fn write(&self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
         let framed = framed_text::text(HEAD, &[checked_line(revision).as_bytes(), text].concat());
         let write = |copy| match copy {
             0 => self.first.replace(&framed),
@@ -248,6 +262,14 @@ impl SettingsWriter<'_> {
             let _ = self.files.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(1));
         }
         Ok(failed)
+    }
+
+    /// Keeps a value in the note, which earlier releases leave alone.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub(crate) fn write_note(&self, value: &impl Serialize) -> io::Result<()> {
+        self.files.open_or_create(SETTINGS_NOTE)?.replace(&framed_text::json_text(NOTE_HEAD, value))
     }
 
     /// It is locked as well, so that a file server refuses the write if the locks are lost, and the

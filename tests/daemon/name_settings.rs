@@ -1,6 +1,7 @@
 //! The settings of names at daemons that share a directory: pauses, hosts, changes and damage.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -8,7 +9,7 @@ use std::time::SystemTime;
 
 use distrilock::internals::TokenHash;
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{Daemon, Gob, Manager, V1, command, ended, eventually};
+use distrilock_testing::{Daemon, Gob, Manager, Setup, V1, command, ended, eventually, unix_ms};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -34,7 +35,25 @@ impl Site {
     }
 
     fn daemon(&self) -> Daemon {
-        Daemon::setup().tcp("127.0.0.1:0").directory(&self.locks()).flag("--access", &self.rules()).start()
+        self.setup().start()
+    }
+
+    fn setup(&self) -> Setup {
+        Daemon::setup().tcp("127.0.0.1:0").directory(&self.locks()).flag("--access", &self.rules())
+    }
+
+    /// Replaces both copies of the settings with a newer revision, as another release would.
+    fn write_settings(&self, names: &Value) {
+        let sum = |text: &str| {
+            text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+        };
+        let revision = format!("{:020}", unix_ms() + 1);
+        let content = format!("{revision} {:08x}\n{names}", sum(&revision));
+        let text = format!("distrilock settings 1 {:010} {:08x}\n{content}", content.len(), sum(&content));
+        for name in ["settings", "settings.copy"] {
+            let mut file = fs::File::options().write(true).open(self.file(name)).expect("it is ours");
+            file.write_all(text.as_bytes()).expect("it is ours");
+        }
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -286,8 +305,12 @@ fn host_names_outlast_a_hand_over() {
     manager.run("");
     let refusal = db1.request(json!({"op": "acquire", "lock": "billing"}));
     assert_refused(&refusal, "wrong_host", "db1.test.example.org is not one of the hosts");
+    assert_refused(&refusal, "wrong_host", "db1.prod.example.org differs only in its domain");
     db1.release("backup");
     db1.acquire("backup");
+    let mut installed = V1::connect(&manager.address());
+    installed.request(json!({"op": "host_names", "names": ["db1", "db1.localdomain"]}));
+    installed.acquire("billing");
 }
 
 /// A group changes: the holder on a host that has left it is told to stop and keeps the lock until
@@ -630,20 +653,84 @@ fn damage() {
     assert_eq!(try_lock(&daemon, "a")["ok"], true);
 }
 
-/// Settings that vanish while no daemon runs may have had a pause. Both remedies work. A daemon
-/// that sees its pools vanish reports that until they are back.
+/// Deleting both copies while no daemon runs is a reset, which the next daemon logs.
+#[test]
+fn deleted_settings_are_a_reset() {
+    let site = Site::new(ALL);
+    change(&site.daemon(), pause("a"));
+    ["settings", "settings.copy"].iter().for_each(|name| fs::remove_file(site.file(name)).expect("it is ours"));
+    let daemon = site.daemon();
+    assert_eq!(try_lock(&daemon, "a")["ok"], true);
+    eventually("it is logged", || daemon.said().contains("the settings have vanished"));
+}
+
+/// A daemon of 0.4 has rewritten the settings without the policy and the reservation. They are put
+/// back, whether this release was running or not. So is what that release's `pool apply` drops.
+#[test]
+fn what_an_earlier_release_drops_is_put_back() {
+    let site = Site::new(ALL);
+    let set = json!({"do": "set", "name": "rig", "members": [{"name": "rig1"}]});
+    let policy = json!({"do": "policy", "name": "rig", "fixed_order": true, "pause_after": 3});
+    let reserve = json!({"do": "reserve", "name": "rig", "member": "rig1", "reason": "r", "allow": ["unix:joe"]});
+    let names = |daemon: &Daemon| V1::connect(&daemon.tcp()).request(json!({"op": "settings"}))["names"].take();
+    let mut daemon = site.daemon();
+    V1::connect(&daemon.tcp()).configure(&json!([set, policy, reserve]));
+    let whole = names(&daemon);
+    let mut left = whole.clone();
+    left[0].as_object_mut().expect("a name").retain(|key, _| key != "fixed_order" && key != "pause_after");
+    left[0]["pauses"][0].as_object_mut().expect("a pause").retain(|key, _| key != "allow" && key != "owner");
+    for is_running in [true, false] {
+        if !is_running {
+            daemon.signal(Signal::SIGTERM);
+            daemon.wait();
+        }
+        site.write_settings(&left);
+        if !is_running {
+            daemon = site.daemon();
+        }
+        eventually("it is logged", || daemon.said().contains("of rig, and that is put back"));
+        assert_eq!(names(&daemon), whole);
+        assert!(fs::read_to_string(site.file("settings")).expect("it is ours").contains("pause_after"));
+    }
+    for (command, is_kept) in [(Value::Null, true), (json!("sync.py"), false)] {
+        let mut session = V1::connect(&daemon.tcp());
+        session.request(json!({"op": "hello", "pid": 7, "command": command}));
+        session.configure(&json!([{"do": "clear"}, set]));
+        assert_eq!(names(&daemon) == whole, is_kept, "{command}");
+    }
+}
+
+/// A later release has stored a field that this one does not know. A change keeps it.
+#[test]
+fn unknown_settings_survive_a_change() {
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    change(&daemon, pause("a"));
+    site.write_settings(&json!([{"name": "seats", "size": 2, "quota": {"joe": 1}}]));
+    change(&daemon, json!({"do": "set", "name": "seats", "size": 3}));
+    let stored = fs::read_to_string(site.file("settings")).expect("it is ours");
+    assert!(stored.contains(r#""quota":{"joe":1}"#) && stored.contains(r#""size":3"#), "{stored}");
+}
+
+/// Settings vanish while a daemon is frozen that knows a pause. Another one that starts then grants
+/// nothing, until either remedy. A daemon that sees its pools vanish reports that until they are
+/// back.
 #[test]
 fn vanished_settings_are_reported() {
     let site = Site::new(ALL);
     let delete = |names: &[&str]| names.iter().for_each(|name| fs::remove_file(site.file(name)).expect("it is ours"));
     for applies in [true, false] {
-        change(&site.daemon(), pause("a"));
+        let frozen = site.daemon();
+        change(&frozen, pause("a"));
+        frozen.signal(Signal::SIGSTOP);
+        let state = || fs::read_to_string(format!("/proc/{}/stat", frozen.pid())).expect("it is our child");
+        eventually("it is stopped", || state().contains(") T "));
         delete(&["settings", "settings.copy"]);
-        let daemon = site.daemon();
+        let daemon = site.setup().in_real_time().start();
         assert_refused(&try_lock(&daemon, "a"), "storage", "have vanished");
         assert_refused(&try_change(&daemon, &[resume("b")]), "storage", "have vanished");
         if applies {
-            change(&daemon, json!({"do": "clear"}));
+            try_change(&daemon, &[json!({"do": "clear"})]);
         } else {
             delete(&["settings-note"]);
         }
@@ -709,7 +796,7 @@ fn pauses_stack() {
 #[test]
 fn daemons_that_do_not_confirm_are_named() {
     let site = Site::new(ALL);
-    let (daemon, stopped) = (site.daemon(), site.daemon());
+    let (daemon, stopped) = (site.setup().in_real_time().start(), site.daemon());
     let _earlier = UnixListener::bind(site.file("7-0.sock")).expect("it is ours");
     site.daemon().kill();
     stopped.signal(Signal::SIGSTOP);

@@ -39,8 +39,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const YOUNG_SECONDS: i64 = 60;
 
 /// A file that stays empty for this long is of a process that ended or stalled while creating it.
-/// If that one serves at all, it still has its previous file.
-const UNWRITTEN_SECONDS: i64 = 10;
+/// If that one serves at all, it still has its previous file. A change of the settings outwaits
+/// this time.
+const UNWRITTEN_SECONDS: i64 = 4;
 
 /// The longest content of a file that is read.
 const PRESENCE_BYTES_MAX: u64 = 4096;
