@@ -92,3 +92,9 @@ distrilock run --skip-if-busy held echo ran
 distrilock run --signal-once 'name:feature/a b' sh -c 'echo $DISTRILOCK_LOCK'
 distrilock run --sequence 2 built echo ran; distrilock run --sequence 1 built echo again
 distrilock run --pool none --take 2 echo ran
+distrilock run --ci free echo ran
+distrilock run --pool none --member rig1 echo ran
+distrilock resume free --reason none
+distrilock pause free --reason mine --allow me
+distrilock last-run --json free
+distrilock pool ls --json

@@ -1,5 +1,5 @@
-//! What a release leaves in a lock directory: fences, stamps, ends of runs, and the board of a
-//! daemon that was killed.
+//! What a release leaves in a lock directory: fences, stamps, ends of runs, settings, and the board
+//! of a daemon that was killed.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -31,6 +31,26 @@ fn files(folder: &Path, below: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// A part of a file as it is recorded: as text if it is one, and otherwise in hexadecimal.
+fn encoded(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => json!(text),
+        Err(_) => {
+            let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            json!({"hex": digits.concat()})
+        }
+    }
+}
+
+fn decoded(part: &Value) -> Vec<u8> {
+    if let Some(text) = part.as_str() {
+        return text.as_bytes().to_vec();
+    }
+    let digits = part["hex"].as_str().expect("a text or hexadecimal digits");
+    let byte_at = |place: usize| u8::from_str_radix(&digits[place..place + 2], 16).expect("two digits");
+    (0..digits.len()).step_by(2).map(byte_at).collect()
+}
+
 /// The texts of a file, by their places.
 fn texts(bytes: &[u8]) -> Map<String, Value> {
     let mut texts = Map::new();
@@ -39,8 +59,7 @@ fn texts(bytes: &[u8]) -> Map<String, Value> {
         begin += first;
         let end = bytes[begin..].windows(GAP).position(|gap| gap.iter().all(|byte| *byte == 0));
         let end = end.map_or(bytes.len(), |end| begin + end);
-        let text = String::from_utf8(bytes[begin..end].to_vec()).expect("we write text");
-        texts.insert(begin.to_string(), text.into());
+        texts.insert(begin.to_string(), encoded(&bytes[begin..end]));
         begin = end;
     }
     texts
@@ -53,7 +72,7 @@ fn restore(directory: &Path, record: &Value) {
         let file = File::create_new(path).expect("a file");
         for (place, text) in texts.as_object().expect("texts") {
             let place = place.parse().expect("a number");
-            file.write_all_at(text.as_str().expect("a text").as_bytes(), place).expect("there is space");
+            file.write_all_at(&decoded(text), place).expect("there is space");
         }
     }
 }
@@ -86,6 +105,9 @@ fn directories_of_each_release() {
             let attempt = &job.expect("the job is listed")["attempt"];
             assert_eq!((&attempt["status"], &attempt["host"]), (&json!(3), &json!("db1")), "{listed}");
         }
+        if record["settings"].is_array() {
+            assert_eq!(session.request(json!({"op": "settings"}))["names"], record["settings"]);
+        }
         if record["boards"] == true {
             let seen = session.request(json!({"op": "peek", "lock": "held", "all": true}));
             assert_eq!(seen["last_known"][0]["name"], "backup@db1", "{seen}");
@@ -98,8 +120,11 @@ fn directories_of_each_release() {
 fn record() {
     let directory = tempfile::tempdir().expect("a folder");
     let path = directory.path();
-    let mut daemon = Daemon::setup().program(&old("distrilockd")).directory(path).tcp("127.0.0.1:0").start();
-    let mut session = V1::connect(&daemon.tcp());
+    // Only a Unix socket tells the daemon who asks, so that it allows a change of the settings.
+    let elsewhere = tempfile::tempdir().expect("a folder");
+    let socket = format!("unix:{}/socket", elsewhere.path().display());
+    let mut daemon = Daemon::setup().program(&old("distrilockd")).directory(path).tcp(&socket).start();
+    let mut session = V1::connect(&socket);
     session.request(json!({"op": "hello", "name": "backup@db1", "host": "db1", "pid": 7, "user": "joe"}));
     session.acquire("held");
     session.acquire("job");
@@ -108,6 +133,18 @@ fn record() {
     session.acquire("failed");
     session.request(json!({"op": "stamp", "lock": "failed", "age_ms": 0, "period_ms": 3_600_000, "status": 3}));
     let ends = path.join(".distrilock/ends/failed.end").exists();
+    let changes = json!([
+        {"do": "set", "name": "rig", "members": [{"name": "rig1", "labels": {"board": "x86"}}, {"name": "rig2"}]},
+        {"do": "policy", "name": "rig", "fixed_order": true, "pause_after": 3},
+        {"do": "reserve", "name": "rig", "member": "rig2", "reason": "night", "allow": ["token:ci"]},
+        {"do": "set", "name": "backup", "hosts": ["db*"]},
+        {"do": "pause", "name": "deploy.*", "reason": "freeze"},
+    ]);
+    // Releases before 0.5 refuse some of these, and their settings are then not recorded.
+    let mut settings = Value::Null;
+    if session.request(json!({"op": "configure", "changes": changes}))["ok"] == true {
+        settings = session.request(json!({"op": "settings"}))["names"].clone();
+    }
     let fenced = json!({"op": "acquire", "lock": "fenced", "fence": true});
     session.request(fenced.clone());
     session.release("fenced");
@@ -125,6 +162,7 @@ fn record() {
         (file.display().to_string(), Value::Object(texts))
     };
     let files: Map<String, Value> = files(path, Path::new("")).into_iter().map(read).collect();
-    let record = json!({"fence": fence, "stamps": stamps, "ends": ends, "boards": boards, "files": files});
+    let record =
+        json!({"fence": fence, "stamps": stamps, "ends": ends, "boards": boards, "settings": settings, "files": files});
     write(FILE, &format!("{record:#}\n"));
 }

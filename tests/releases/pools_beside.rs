@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::recorded::old;
 
 /// The old daemon grants from a large pool, and takes a reservation for a pause. Its own change
-/// keeps both, and this release reports what is dropped.
+/// keeps both, and this release puts back what it drops.
 #[test]
 #[ignore = "tests/releases/run runs it"]
 fn a_reservation_is_a_plain_pause() {
@@ -38,8 +38,9 @@ fn a_reservation_is_a_plain_pause() {
     assert_eq!(take(&mut at_new, "7")["ok"], true);
     at_new.release("rig");
     assert_eq!(configure(&mut at_old, json!([{"do": "set", "name": "other", "size": 1}]))["ok"], true);
-    eventually("it is logged", || new.said().contains("rig has lost"));
-    assert_eq!(take(&mut at_new, "7")["error"], "busy");
+    eventually("it is logged", || new.said().contains("of rig, and that is put back"));
+    assert_eq!(take(&mut at_new, "7")["ok"], true);
+    at_new.release("rig");
     assert_eq!(take(&mut at_new, "1199")["ok"], true);
 }
 

@@ -14,6 +14,8 @@ use crate::recorded::releases;
 mod of_39eaa90;
 #[path = "733e07b/program.rs"]
 mod of_733e07b;
+#[path = "ba8b48c/program.rs"]
+mod of_ba8b48c;
 #[path = "c904673/program.rs"]
 mod of_c904673;
 #[path = "e94881a/program.rs"]
@@ -23,9 +25,10 @@ mod of_ff3406f;
 
 type Program = fn(&str) -> Result<(), Box<dyn Error>>;
 
-const PROGRAMS: [(&str, Program); 5] = [
+const PROGRAMS: [(&str, Program); 6] = [
     ("39eaa90", of_39eaa90::run),
     ("733e07b", of_733e07b::run),
+    ("ba8b48c", of_ba8b48c::run),
     ("c904673", of_c904673::run),
     ("e94881a", of_e94881a::run),
     ("ff3406f", of_ff3406f::run),

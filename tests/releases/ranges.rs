@@ -3,6 +3,8 @@
 
 use nix::libc::flock;
 
+#[path = "ba8b48c/ranges.rs"]
+mod of_ba8b48c;
 #[path = "c904673/ranges.rs"]
 mod of_c904673;
 #[path = "ff3406f/ranges.rs"]
@@ -28,7 +30,9 @@ macro_rules! ranges {
 
 #[test]
 fn each_release_locks_the_same_bytes() {
-    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 2, "each one is compared here");
+    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 3, "each one is compared here");
+    assert_eq!(ranges!(of_ba8b48c), ranges!(today));
+    assert_eq!([of_ba8b48c::GUARDS, of_ba8b48c::places(&(3..70_000))], [today::GUARDS, today::places(&(3..70_000))]);
     assert_eq!(ranges!(of_c904673), ranges!(today));
     assert_eq!([of_c904673::GUARDS, of_c904673::places(&(3..70_000))], [today::GUARDS, today::places(&(3..70_000))]);
     assert_eq!(ranges!(of_ff3406f), ranges!(today));

@@ -7,11 +7,14 @@ use std::process::Command;
 
 use serde_json::Value;
 
+/// The folders beside the releases that have programs of the tests.
+const TOOLS: [&str; 3] = ["compare", "libraries", "outcomes"];
+
 /// The folders of all releases.
 pub(crate) fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(place()).expect("it is there").map(|entry| entry.expect("an entry").path());
-    let mut folders: Vec<PathBuf> =
-        entries.filter(|path| path.is_dir() && !path.ends_with("libraries") && !path.ends_with("outcomes")).collect();
+    let is_release = |path: &PathBuf| path.is_dir() && !TOOLS.iter().any(|tool| path.ends_with(tool));
+    let mut folders: Vec<PathBuf> = entries.filter(is_release).collect();
     folders.sort();
     assert!(folders.len() >= 5, "no release is ever taken away: {folders:?}");
     folders

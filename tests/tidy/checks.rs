@@ -1,6 +1,6 @@
 //! The tests and labs themselves can fail.
 
-use crate::sources::{none, rust_files, text};
+use crate::sources::{files_under, none, rust_files, text};
 
 /// A lab reports a check whose condition is the constant `true`.
 #[test]
@@ -31,4 +31,35 @@ fn the_mutations_by_hand_apply() {
         }
     }
     none(&offences, "update labs/mutations/by-hand.toml, whose `old` must stand once in its file");
+}
+
+/// A difference to 0.5 or a later release is allowed, and no test shows that the old result was
+/// wrong.
+#[test]
+fn each_allowed_difference_has_its_test() {
+    let tests: String = rust_files().iter().filter(|path| path.starts_with("tests/")).map(|path| text(path)).collect();
+    let is_test = |name: &str| tests.contains(&format!("fn {name}()"));
+    let mut offences = Vec::new();
+    let corrected: toml::Table = text("tests/releases/compare/corrected.toml").parse().unwrap();
+    for correction in corrected.values().flat_map(|list| list.as_array().unwrap()) {
+        if !is_test(correction["test"].as_str().unwrap()) {
+            offences.push(format!("corrected.toml: {}", correction["test"]));
+        }
+    }
+    // A paragraph of these has its reason after `#`, and then what it allows.
+    let earlier = ["39eaa90", "e94881a", "733e07b", "ff3406f", "c904673"];
+    let is_earlier = |text: &str| earlier.iter().any(|commit| text.contains(commit));
+    let mut files = files_under("tests/releases/libraries");
+    files.retain(|path| path.ends_with("-changed.txt") && !is_earlier(path));
+    files.push("tests/releases/outcomes/allowed.txt".to_owned());
+    for path in files {
+        for paragraph in text(&path).split("\n\n") {
+            let is_for_later = paragraph.lines().any(|line| !line.starts_with('#') && !is_earlier(line));
+            let named = paragraph.lines().find_map(|line| line.strip_prefix("# Test: "));
+            if is_for_later && !named.is_some_and(is_test) {
+                offences.push(format!("{path}: {paragraph}"));
+            }
+        }
+    }
+    none(&offences, "only a wrong result may change; name the test that shows it, as in `# Test: NAME`");
 }

@@ -1,0 +1,114 @@
+"""Compares a release with this tree by generated programs, and shrinks those that differ."""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import differences
+import stage
+import vocabulary
+from differences import Difference
+from programs import Step, generate
+
+#: A difference counts if it shows this often in a row. Others come from the machine's speed.
+CONFIRMATIONS = 5
+
+
+def smaller(steps: list[Step]) -> Iterator[list[Step]]:
+    """The same program with one thing less."""
+    for index in reversed(range(len(steps))):
+        yield steps[:index] + steps[index + 1 :]
+    for index, step in enumerate(steps):
+        for simpler in step.simpler():
+            yield [*steps[:index], simpler, *steps[index + 1 :]]
+
+
+class Comparison:
+    def __init__(self, release: str, old: Path, new: Path) -> None:
+        self.release = release
+        self.old = old
+        self.new = new
+        self.verbs = vocabulary.read(old / "distrilock")
+        self.corrections = differences.corrections(release)
+        self.mutex = threading.Lock()
+        self.kinds: set[object] = set()
+        self.programs = 0
+        self.steps = 0
+        self.unsteady = 0
+
+    def difference(self, steps: list[Step]) -> Difference | None:
+        return differences.first(steps, stage.play(self.old, steps), stage.play(self.new, steps), self.corrections)
+
+    def shows(self, steps: list[Step], wanted: Difference) -> bool:
+        found = self.difference(steps)
+        return found is not None and found.kind() == wanted.kind()
+
+    def shrunk(self, steps: list[Step], found: Difference) -> list[Step]:
+        end = next(index for index, step in enumerate(steps) if step is found.step)
+        steps = steps[: end + 1]
+        while less := next((each for each in smaller(steps) if self.shows(each, found)), None):
+            steps = less
+        return steps
+
+    def play(self, seed: int) -> None:
+        steps = generate(seed, self.verbs)
+        found = self.difference(steps)
+        with self.mutex:
+            self.programs += 1
+            self.steps += len(steps)
+            if found is None or found.kind() in self.kinds:
+                return
+        is_steady = all(self.shows(steps, found) for _ in range(CONFIRMATIONS - 1))
+        with self.mutex:
+            if not is_steady:
+                self.unsteady += 1
+                print(f"seed {seed} differed only at times: {found.step}: {found.text}", flush=True)
+            if not is_steady or found.kind() in self.kinds:
+                return
+            self.kinds.add(found.kind())
+        lines = [f"FAILED: {found.text}", *(f"    {step}" for step in self.shrunk(steps, found))]
+        lines += [f"    # it says: {line}" for line in found.errors.splitlines()[:2]]
+        lines.append(f"  to repeat it: tests/releases/compare/run --release {self.release} --seed {seed} --count 1\n")
+        print("\n".join(lines), flush=True)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="tests/releases/compare/run [--release COMMIT]")
+    parser.add_argument("release", help=argparse.SUPPRESS)
+    parser.add_argument("old", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("new", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--seconds", type=float, default=60, help="for how long programs are begun (60)")
+    parser.add_argument("--seed", type=int, default=0, help="that of the first program (0)")
+    parser.add_argument("--count", type=int, default=sys.maxsize, help="how many programs at most")
+    parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="how many at a time")
+    options = parser.parse_args()
+    comparison = Comparison(options.release, options.old, options.new)
+    if not stage.can_be_another_host():
+        print("NOT RUN: the comparison on other hosts, which needs user namespaces")
+    end = time.monotonic() + options.seconds
+    seeds = itertools.count(options.seed)
+
+    def work() -> None:
+        while time.monotonic() < end and (seed := next(seeds)) < options.seed + options.count:
+            comparison.play(seed)
+
+    with ThreadPoolExecutor(options.jobs) as threads:
+        for worker in [threads.submit(work) for _ in range(options.jobs)]:
+            worker.result()
+    print(
+        f"{comparison.programs} programs with {comparison.steps} steps compared with {options.release}: "
+        f"{len(comparison.kinds)} kinds of difference, and {comparison.unsteady} that did not repeat"
+    )
+    return int(bool(comparison.kinds) or not comparison.programs)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,172 @@
+"""Programs: short sequences of command lines, which a seed chooses from a release's vocabulary."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from enum import Enum
+from random import Random
+
+from vocabulary import Option, Verb
+
+#: `web1` is a lock and a member, and `rig` a lock and a pool.
+NAMES = ("rig", "rig", "web1", "web1", "job", "perf")
+POOLS = ("rig", "rig", "rig", "perf")
+MEMBERS = ("web1", "web1", "web2")
+HOSTS = ("db1", "db1.example.com", "db1.example.com", "db2", "*", "@job")
+
+#: Values by flag, or else by placeholder. No time is near to that which a command takes.
+VALUES = {
+    "--wait": ("0.2",),
+    "--retry": ("0.05",),
+    "--jitter": ("0.01",),
+    "--min-hold": ("0",),
+    "--after": ("0", "1"),
+    "--kill-after": ("1", "5"),
+    "--since": ("1h", "-1h"),
+    "--on-lost": ("kill", "warn", "signal:TERM"),
+    "--sort": ("name", "age", "waiters"),
+    "--reason": ("broken", "backup"),
+    "--lease": ("rig", "web1", "job=1:2"),
+    "TIME": ("1h", "2h"),
+    "N": ("1", "2", "2"),
+    "STATUS": ("9",),
+    "TEXT": ("text",),
+    "SIG": ("INT",),
+    "WHO": ("me", "unix:nobody"),
+    "POOL": POOLS,
+    "KEY[=VALUE]": ("board", "board=arm"),
+    "KEY=VALUE": ("board=arm",),
+    "MEMBER[,...]": MEMBERS,
+    "HOSTS": HOSTS,
+    "HOST[,HOST...]": HOSTS[:-1],
+    "NAME": NAMES,
+    "SESSION|NAME": NAMES,
+    "NAME[,NAME...]": (*NAMES, "job,rig", "job,web1"),
+    "PATTERN": (*NAMES, "*", "web*"),
+    "NAME|PATTERN": (*NAMES, *NAMES, "*", "web*"),
+    "MEMBER": MEMBERS,
+    "MEMBER|KEY=VALUE": MEMBERS,
+    "FILE": ("pools.toml",),
+}
+
+#: How much more often than others these verbs come.
+WEIGHTS = {("run",): 10, ("pause",): 6, ("resume",): 4, ("pool", "set"): 2, ("peek",): 2, ("history",): 2}
+
+#: Many programs begin with some of these lines, so that their names mean something.
+BEGINNINGS = (
+    ("rig", "web1"),
+    ("rig", "web1", "board=arm", "web2"),
+    ("perf", "web1"),
+    ("perf", "--size", "2"),
+    ("job", "--hosts", "db1.example.com"),
+    ("rig", "--hosts", "db2"),
+)
+
+#: The domains that /etc/hosts may give the host db1.
+DOMAINS = ("localdomain", "example.com", "example.org")
+
+
+class Kind(Enum):
+    """What a step does. The value is how it is shown."""
+
+    COMMAND = "{}"
+    FAILING_JOB = "{} -- sh -c 'env; exit 3'"
+    JOB = "{} -- env"
+    HOLDER = "{} -- sleep 1000 &"
+    RESTART = "# end the jobs, and restart the daemon"
+    RESET = "# end the jobs, stop the daemon, delete both copies of the settings, and start it"
+    EXPORT = "distrilock pool export >pools.toml"
+
+
+@dataclass(frozen=True)
+class Step:
+    kind: Kind
+    verb: tuple[str, ...] = ()
+    #: Each is a flag, perhaps with its value.
+    options: tuple[tuple[str, ...], ...] = ()
+    arguments: tuple[str, ...] = ()
+    #: It runs on a host db1 with this domain.
+    domain: str | None = None
+    #: It runs inside a run of this lock.
+    outer: str | None = None
+
+    def words(self) -> list[str]:
+        """The arguments of the command, without the job."""
+        inner = [*self.verb, *("=".join(option) for option in self.options), *self.arguments]
+        return ["run", "-w", "0.2", self.outer, "--", "distrilock", *inner] if self.outer else inner
+
+    def __str__(self) -> str:
+        line = self.kind.value.format(shlex.join(["distrilock", *self.words()]))
+        return f"{line}  # on db1.{self.domain}" if self.domain else line
+
+    def simpler(self) -> Iterator[Step]:
+        """The same step with one thing less."""
+        if self.domain:
+            yield replace(self, domain=None)
+        if self.outer:
+            yield replace(self, outer=None)
+        for index, option in enumerate(self.options):
+            if option[0] != "--wait":
+                yield replace(self, options=self.options[:index] + self.options[index + 1 :])
+
+
+def _value(random: Random, option: Option) -> tuple[str, ...]:
+    if option.placeholder is None:
+        return (option.flag,)
+    values = option.choices or VALUES.get(option.flag) or VALUES[option.placeholder]
+    return option.flag, random.choice(values)
+
+
+def _arguments(random: Random, verb: Verb) -> tuple[str, ...]:
+    arguments = []
+    for placeholder in verb.arguments:
+        is_optional = placeholder.startswith("[")
+        if is_optional and random.random() < 0.6:
+            break
+        placeholder = placeholder.removesuffix("...")
+        if placeholder.startswith(("<", "[")):
+            placeholder = placeholder[1:-1]
+        arguments.append(random.choice(VALUES[placeholder]))
+    return tuple(arguments)
+
+
+def _step(random: Random, verb: Verb, favourites: set[str]) -> Step:
+    flags = {*verb.required}
+    flags.update(option.flag for option in verb.options if option.flag in favourites and random.random() < 0.4)
+    flags.update(option.flag for option in random.sample(verb.options, random.choice((0, 0, 1))))
+    for flag, chance in ("--json", 0.7), ("--pool", 0.3):
+        if random.random() < chance:
+            flags.add(flag)
+    # Nothing may wait for a holder that never ends.
+    if "--nonblock" not in flags and verb.words != ("try",):
+        flags.add("--wait")
+    options = tuple(_value(random, option) for option in verb.options if option.flag in flags)
+    arguments = _arguments(random, verb)
+    if "--pool" in flags and verb.option("--pool") and random.random() < 0.7:
+        arguments = ()
+    kind = Kind.COMMAND
+    if verb.words == ("run",):
+        kind = random.choices((Kind.JOB, Kind.FAILING_JOB, Kind.HOLDER), (5, 1, 2))[0]
+    outer = random.choice(NAMES) if kind != Kind.HOLDER and random.random() < 0.06 else None
+    return Step(kind, verb.words, options, arguments, outer=outer)
+
+
+def generate(seed: int, verbs: list[Verb]) -> list[Step]:
+    """The program of a seed. It prefers a few verbs and options, so that they meet each other."""
+    random = Random(seed)
+    flags = sorted({option.flag for verb in verbs for option in verb.options})
+    favourites = set(random.sample(flags, 6))
+    weights = [WEIGHTS.get(verb.words, 1) * random.choice((1, 1, 5)) for verb in verbs]
+    domain = random.choice(DOMAINS) if random.random() < 0.3 else None
+    steps = []
+    for arguments in random.sample(BEGINNINGS, random.randint(0, 3)):
+        steps.append(Step(Kind.COMMAND, ("pool", "set"), arguments=arguments))
+    for verb in random.choices(verbs, weights, k=random.randint(3, 8)):
+        if verb.words == ("pool", "apply") and random.random() < 0.7:
+            steps.insert(random.randint(0, len(steps)), Step(Kind.EXPORT))
+        steps.append(replace(_step(random, verb, favourites), domain=domain))
+        if random.random() < 0.04:
+            steps.append(Step(random.choice((Kind.RESTART, Kind.RESET))))
+    return steps
