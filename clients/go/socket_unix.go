@@ -15,6 +15,8 @@ type directSocket struct {
 	socket  net.Conn
 	raw     syscall.RawConn
 	in, out transfer
+
+	hasWaited bool // this read has had its brief wait in the kernel
 }
 
 // transfer holds the arguments and results of a system call, so that none is allocated.
@@ -33,6 +35,10 @@ func directAccess(socket net.Conn) (io.Reader, func([]byte) int) {
 	}
 	d := &directSocket{socket: socket, raw: raw}
 	d.in.try = func(descriptor uintptr) bool {
+		if !d.hasWaited {
+			d.hasWaited = true
+			waitBriefly(int(descriptor))
+		}
 		d.in.count, d.in.err = syscall.Read(int(descriptor), d.in.data)
 		return d.in.err != syscall.EAGAIN
 	}
@@ -46,6 +52,7 @@ func directAccess(socket net.Conn) (io.Reader, func([]byte) int) {
 // Read returns what the socket's own Read would.
 func (d *directSocket) Read(buffer []byte) (int, error) {
 	d.in.data = buffer
+	d.hasWaited = false
 	switch err := d.raw.Read(d.in.try); {
 	case err != nil, d.in.err == syscall.EINTR:
 		return d.socket.Read(buffer)

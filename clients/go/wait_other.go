@@ -1,0 +1,6 @@
+//go:build unix && !linux
+
+package distrilock
+
+// waitBriefly leaves all waiting to the runtime.
+func waitBriefly(int) {}
