@@ -33,6 +33,9 @@ def _of_json(path: str, old: object, new: object) -> Iterator[str]:
             return
         for old_row, new_row in zip(old, new, strict=True):
             yield from _of_json(f"{path}[]", old_row, new_row)
+    elif isinstance(old, float) and isinstance(new, float):
+        # Fractions are measured, as the share of the time in which a lock was busy.
+        return
     elif old != new:
         yield f"{path}: {old!r}, now {new!r}"
 

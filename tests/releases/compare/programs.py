@@ -62,7 +62,11 @@ BEGINNINGS = (
     ("perf", "--size", "2"),
     ("job", "--hosts", "db1.example.com"),
     ("rig", "--hosts", "db2"),
+    ("web1", "--hosts", "db2"),
 )
+
+#: Some go on with a pause of one of these.
+PAUSES = (("rig", "web1"), ("rig", "web1"), ("perf", "web1"), ("web1",), ("rig",))
 
 #: The domains that /etc/hosts may give the host db1.
 DOMAINS = ("localdomain", "example.com", "example.org")
@@ -161,8 +165,10 @@ def generate(seed: int, verbs: list[Verb]) -> list[Step]:
     weights = [WEIGHTS.get(verb.words, 1) * random.choice((1, 1, 5)) for verb in verbs]
     domain = random.choice(DOMAINS) if random.random() < 0.3 else None
     steps = []
-    for arguments in random.sample(BEGINNINGS, random.randint(0, 3)):
+    for arguments in random.sample(BEGINNINGS, random.randint(0, 4)):
         steps.append(Step(Kind.COMMAND, ("pool", "set"), arguments=arguments))
+    if random.random() < 0.3:
+        steps.append(Step(Kind.COMMAND, ("pause",), (("--reason", "broken"),), random.choice(PAUSES)))
     for verb in random.choices(verbs, weights, k=random.randint(3, 8)):
         if verb.words == ("pool", "apply") and random.random() < 0.7:
             steps.insert(random.randint(0, len(steps)), Step(Kind.EXPORT))
