@@ -5,6 +5,7 @@ use kernel::host::LEASE_US;
 use kernel::thread::{NEVER, SECOND, now_us};
 
 use super::refusals::NEWS_US_MAX;
+use super::waits::POOL_TRY_US_MAX;
 use super::{Record, records};
 use crate::cluster::REPLY_US_MAX;
 use crate::excuses::{self, Episode};
@@ -64,6 +65,24 @@ impl Record {
             || self.node.is_troubled_since(since_us)
             || self.needs_common_file() && self.node.another_may_hang_since(since_us)
             || self.others(all).any(|other| other.may_be_kept_since(all, since_us))
+            || self.may_meet_queued_request(all, since_us)
+            // docs/concepts/queue.md, "Limits": a waiter keeps its place during a lock delay.
+            || rivals.iter().any(|other| other.is_waiting() && other.node.withholds_all_until_us() >= since_us.max(1))
+    }
+
+    /// Whether it is a try for a pool, and an earlier request at its daemon has just begun to queue
+    /// behind a waiter at another one (docs/reference/protocol.md, "Pools").
+    fn may_meet_queued_request(&self, all: &[Self], since_us: u64) -> bool {
+        if !self.is_try() || self.part.mode != Mode::Pool {
+            return false;
+        }
+        let is_new_here = |other: &Self| {
+            other.node == self.node && other.is_waiting() && other.asked_us + POOL_TRY_US_MAX >= since_us
+        };
+        let waits_elsewhere = |other: &Self| {
+            other.node != self.node && other.granted_us == NEVER && other.may_be_shown_since(since_us, NEWS_US_MAX)
+        };
+        self.others(all).any(is_new_here) && self.others(all).any(waits_elsewhere)
     }
 
     /// Whether it needs a file that all daemons lock in turn.

@@ -96,12 +96,24 @@ impl Record {
             let is_blind = other.node != self.node && other.node.is_troubled_since(self.asked_us);
             // Daemons learn of a reservation at different times, and then let its owner go first.
             let is_new_owner = other.node != self.node && self.may_see_reservation_change(other.user, self.asked_us);
-            if is_foreign_try || is_blind || is_new_owner {
+            if is_foreign_try || is_blind || is_new_owner || self.may_await_hung_daemon(other, all) {
                 continue;
             }
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
             assert!(other.may_be_ahead_of(self, all), "order: {other} overtook {self}");
         }
+    }
+
+    /// Whether its daemon may still have waited for one that hangs, when that of the other request
+    /// had passed it over already (docs/concepts/queue.md, "Limits").
+    fn may_await_hung_daemon(&self, other: &Self, all: &[Self]) -> bool {
+        let has_just_come = other.decided_after_us < self.asked_us + waits::passed_over_us_max();
+        let is_ahead_and_hangs = |third: &Self| {
+            third.node.may_hang_since(self.asked_us)
+                && third.asked_us < self.asked_us
+                && third.may_be_shown_since(self.asked_us, 0)
+        };
+        other.node != self.node && has_just_come && self.others(all).any(is_ahead_and_hangs)
     }
 
     /// Whether another request was granted what this one wants, while it was known to wait.

@@ -13,15 +13,21 @@ use crate::{account, excuses};
 pub(super) const FIRST_TRY_US_MAX: u64 = 500 * MS;
 
 /// For how long a try for a pool may queue behind a waiter at another daemon (protocol.md).
-const POOL_TRY_US_MAX: u64 = 1500 * MS;
+pub(super) const POOL_TRY_US_MAX: u64 = 1500 * MS;
 
 /// For how long a try waits for a daemon that has halted in the middle of a step (safety.md).
 const DISTURBED_US_MAX: u64 = 6 * SECOND;
 
+/// For how long a daemon waits for another one that hangs, before it passes that one over
+/// (docs/internals/mechanisms.md, "The order of the queue").
+pub(super) fn passed_over_us_max() -> u64 {
+    if plan().is_nfs { 6 * SECOND } else { SECOND }
+}
+
 /// For how long a lock may stay idle although somebody waits for it
 /// (docs/internals/mechanisms.md, "The order of the queue").
 pub(super) fn idle_us_max() -> u64 {
-    let usual_us = if plan().is_nfs { 6 * SECOND } else { SECOND };
+    let usual_us = passed_over_us_max();
     // The others wait about as long for each daemon that hangs, before they pass it over.
     let troubled = excuses::troubled_count_since(now_us().saturating_sub(2 * usual_us));
     usual_us + troubled * usual_us
