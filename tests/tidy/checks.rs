@@ -43,7 +43,7 @@ fn each_allowed_difference_has_its_test() {
     let corrected: toml::Table = text("tests/releases/compare/corrected.toml").parse().unwrap();
     for correction in corrected.values().flat_map(|list| list.as_array().unwrap()) {
         if !is_test(correction["test"].as_str().unwrap()) {
-            offences.push(format!("corrected.toml: {}", correction["test"]));
+            offences.push(format!("corrected.toml: {:?}", correction["test"]));
         }
     }
     // A paragraph of these has its reason after `#`, and then what it allows.

@@ -20,6 +20,12 @@ VOLATILE = re.compile(
 )
 
 
+def _without_pids(value: object) -> object:
+    if isinstance(value, str):
+        return re.sub(r"\bpid \d+", "pid", value)
+    return value
+
+
 def _of_json(path: str, old: object, new: object) -> Iterator[str]:
     if isinstance(old, dict) and isinstance(new, dict):
         for key, value in old.items():
@@ -36,7 +42,7 @@ def _of_json(path: str, old: object, new: object) -> Iterator[str]:
     elif isinstance(old, float) and isinstance(new, float):
         # Fractions are measured, as the share of the time in which a lock was busy.
         return
-    elif old != new:
+    elif _without_pids(old) != _without_pids(new):
         yield f"{path}: {old!r}, now {new!r}"
 
 
