@@ -78,6 +78,8 @@ class Correction:
     #: The test that shows that the old result was wrong.
     test: str
     says: str = ""
+    #: The directories differ afterwards, even if only a warning shows that.
+    is_lasting: bool = False
 
     def covers(self, found: Difference) -> bool:
         pairs = (self.line, str(found.step)), (self.difference, found.text), (self.says, found.errors)
@@ -95,8 +97,9 @@ def first(steps: list[Step], old: list[Outcome], new: list[Outcome], known: list
     for step, old_outcome, new_outcome in zip(steps, old, new, strict=True):
         for text in _of_step(old_outcome, new_outcome):
             found = Difference(step, text, new_outcome.errors)
-            if not any(correction.covers(found) for correction in known):
+            covering = [correction for correction in known if correction.covers(found)]
+            if not covering:
                 return found
-            if not text.startswith("stderr"):
+            if not text.startswith("stderr") or any(correction.is_lasting for correction in covering):
                 return None
     return None
