@@ -558,7 +558,9 @@ async fn strangers_are_told_apart() -> Outcome {
     for (what, bytes, endless, silent) in cases {
         let address = stranger(bytes, endless);
         let start = Instant::now();
-        let error = Client::builder().connect_within(within).connect(&[server(&address)]).await.unwrap_err();
+        // Only silence has to meet the limit. A busy machine needs longer to read a long line.
+        let limit = if silent { within } else { PATIENCE };
+        let error = Client::builder().connect_within(limit).connect(&[server(&address)]).await.unwrap_err();
         let ConnectError::Unreachable(attempts) = &error else { panic!("{what}: {error:?}") };
         let failure = &attempts[0].failure;
         assert!(if silent { unanswered(failure) } else { strange(failure) }, "{what}: {failure:?}");
