@@ -293,8 +293,8 @@ impl State {
 mod tests {
     use super::*;
 
-    /// A daemon has not read the queue for a long time. Its waiters let a slow reading finish, and a
-    /// request that has just come does not.
+    /// A daemon has not read the queue for a long time. Its waiters let a slow reading finish, and
+    /// a request that has just come does not.
     #[test]
     fn waiters_outwait_a_slow_first_reading() {
         let mut state = State::default();
