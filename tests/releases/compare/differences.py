@@ -4,11 +4,11 @@ are none."""
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import tomllib
 from programs import Step
 from stage import Outcome
 
