@@ -155,7 +155,7 @@ def _step(random: Random, verb: Verb, favourites: set[str]) -> Step:
         kind = random.choices((Kind.JOB, Kind.FAILING_JOB, Kind.HOLDER), (5, 1, 2))[0]
     outer = random.choice(NAMES) if kind != Kind.HOLDER and random.random() < 0.06 else None
     if verb.words == ("kick",):
-        # A job that kicks itself ends just as its loss arrives, so its status is a matter of chance.
+        # A job that kicks itself ends just as its loss arrives, so its status is random.
         outer = None
     return Step(kind, verb.words, options, arguments, outer=outer)
 
