@@ -233,7 +233,10 @@ class CycleTest(WithDaemon):
             self.addCleanup(threads.shutdown)
             self.addCleanup(ends.append, True)
             loop = asyncio.get_running_loop()
-            in_threads = partial(loop.run_in_executor, threads, in_a_thread)
+
+            def in_threads(client: distrilock.Client, name: str) -> Any:
+                return loop.run_in_executor(threads, in_a_thread, client, name)
+
             ways: List[Any] = [(in_a_task, self.one, self.two), (in_threads, third, self.other)]
             for start, one, two in ways:
                 ends.clear()
