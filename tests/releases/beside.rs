@@ -228,7 +228,7 @@ fn a_fight_over_hand_overs() {
 }
 
 /// The old daemon grants nothing of a name that is held as a pool. If it has no pools, it refuses
-/// `--pool` clearly.
+/// `--pool` clearly, and likewise a choice of members.
 #[test]
 #[ignore = "tests/releases/run runs it"]
 fn pools_keep_the_old_one_out() {
@@ -238,6 +238,8 @@ fn pools_keep_the_old_one_out() {
     let change = json!({"do": "set", "name": "rig", "members": [{"name": "rig1"}]});
     assert_eq!(holder.request(json!({"op": "configure", "changes": [change]}))["ok"], true);
     let has_pools = Command::new(old("distrilock")).args(["pool", "--help"]).output().unwrap().status.success();
+    let help = Command::new(old("distrilock")).args(["run", "--help"]).output().unwrap().stdout;
+    let chooses_members = String::from_utf8_lossy(&help).contains("--except");
     let old = Daemon::setup().program(&old("distrilockd")).directory(new.directory()).start();
     let pool = json!({"op": "acquire", "lock": "rig", "mode": "pool"});
     let mut requests = vec![json!({}), json!({"mode": "shared"}), json!({"slots": 2})];
@@ -248,7 +250,7 @@ fn pools_keep_the_old_one_out() {
     }
     for words in [&["--member=rig1"][..], &["--except=rig1"], &["--pool=rig", "--where=a=b"]] {
         let run = ended(distrilock_testing::command(&old.tcp(), &[&["run", "--pool=rig"], words, &["true"]].concat()));
-        assert!(run.code() == 76 && run.err.contains("too old"), "{words:?}: {}", run.err);
+        assert_eq!(run.code() == 76 && run.err.contains("too old"), !chooses_members, "{words:?}: {}", run.err);
     }
     let mut other = V1::connect(&old.tcp());
     for mut request in requests {
