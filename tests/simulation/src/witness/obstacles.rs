@@ -82,7 +82,9 @@ impl Record {
         let waits_elsewhere = |other: &Self| {
             other.node != self.node && other.granted_us == NEVER && other.may_be_shown_since(since_us, NEWS_US_MAX)
         };
-        self.others(all).any(is_new_here) && self.others(all).any(waits_elsewhere)
+        let is_behind_one =
+            |here: &Self| self.others(all).any(|other| waits_elsewhere(other) && other.may_be_ahead_of(here, all));
+        self.others(all).any(|other| is_new_here(other) && is_behind_one(other))
     }
 
     /// Whether it needs a file that all daemons lock in turn.
