@@ -6,11 +6,10 @@
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 
 use distrilock_testing::certificates::{Authority, Valid};
-use distrilock_testing::{Daemon, Ended, Setup, V1, command, ended, eventually};
+use distrilock_testing::{Daemon, Ended, Setup, V1, command, ended, eventually, listen_as_peer};
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -195,7 +194,7 @@ fn a_pause_waits_for_a_daemon_without_files() {
 fn lost_safeguards_are_shown() {
     let watched = Watched::start(Daemon::setup());
     watched.must(&["pool", "set", "licence", "--size", "8"]);
-    let _earlier = UnixListener::bind(watched.file("7-0.sock")).expect("it is ours");
+    let _earlier = listen_as_peer(&watched.file("7-0.sock"));
     kill(keeper_of(&watched.daemon), Signal::SIGKILL).expect("it lives");
     watched.shows("earlier_daemons", "degraded", 200, "earlier release");
     let mut files = fs::read_dir(watched.file("")).expect("it is ours").flatten();

@@ -3,10 +3,10 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use distrilock_testing::{Daemon, Dice, Setup, V1, eventually, hold_file};
+use distrilock_testing::{Daemon, Dice, Setup, V1, eventually, hold_file, listen_as_peer};
 use serde_json::{Value, json};
 
 /// Sets up another daemon on a directory; it logs the wake-ups that it gets.
@@ -253,7 +253,7 @@ fn forgeries(dice: &mut Dice) -> Vec<u8> {
 fn forged_words() {
     let one = Daemon::start();
     let forged = one.directory().join(".distrilock").join("forged.sock");
-    let forger = UnixListener::bind(&forged).expect("a socket of our own");
+    let forger = listen_as_peer(&forged);
     let mut two = Daemon::setup().directory(one.directory()).start();
     let mut holder = V1::connect(&one.tcp());
     holder.acquire("forged");

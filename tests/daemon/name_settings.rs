@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::SystemTime;
 
 use distrilock::internals::TokenHash;
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{Daemon, Gob, Manager, Setup, V1, command, ended, eventually, unix_ms};
+use distrilock_testing::{Daemon, Gob, Manager, Setup, V1, command, ended, eventually, listen_as_peer, unix_ms};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -797,7 +796,7 @@ fn pauses_stack() {
 fn daemons_that_do_not_confirm_are_named() {
     let site = Site::new(ALL);
     let (daemon, stopped) = (site.setup().in_real_time().start(), site.daemon());
-    let _earlier = UnixListener::bind(site.file("7-0.sock")).expect("it is ours");
+    let _earlier = listen_as_peer(&site.file("7-0.sock"));
     site.daemon().kill();
     stopped.signal(Signal::SIGSTOP);
     let state = || fs::read_to_string(format!("/proc/{}/stat", stopped.pid())).expect("it is our child");
