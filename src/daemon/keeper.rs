@@ -190,7 +190,10 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
     let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
     drop(untagged);
     boards.into_iter().for_each(daemon_dir::note_death);
-    let own_file = own_file.map(|file| KeptFile::announce(file, &lock_files, died_ms + delay_ms, roster.is_some()));
+    let mut own_file = own_file.map(|file| KeptFile::new(file, died_ms + delay_ms, roster.is_some()));
+    if let Some(file) = &mut own_file {
+        file.announce(&lock_files);
+    }
     if !holders.is_empty() && stderr_has_room() {
         // Its log has died with the daemon.
         let _ = writeln!(
@@ -200,7 +203,12 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
             holders.len()
         );
     }
-    await_stop(holders, || own_file.iter().for_each(|file| file.release_kicked(&mut lock_files)));
+    await_stop(holders, || {
+        if let Some(file) = &mut own_file {
+            file.announce(&lock_files);
+            file.release_kicked(&mut lock_files);
+        }
+    });
     roster.into_iter().for_each(|(table, index)| leave_as_keeper(table, index));
     drop(lock_files);
     own_file.into_iter().for_each(KeptFile::remove);

@@ -38,21 +38,29 @@ pub(crate) struct KeptFile {
     file: File,
     until_ms: u64,
     in_roster: bool,
+    /// Whether it has the names of the locks, and its own new name.
+    is_announced: bool,
 }
 
 impl KeptFile {
-    /// Shows other daemons which lock files are kept, and until when at most. That is only for
-    /// show, and needs /proc.
+    /// Takes over the daemon's keeper file. Its locks are kept until `until_ms` at most.
     #[must_use]
-    pub(crate) fn announce(file: OwnedFd, locks: &[KeptLock], until_ms: u64, in_roster: bool) -> Self {
-        let kept = Self { file: file.into(), until_ms, in_roster };
-        if kept.write(locks).is_ok()
-            && let Some(path) = path_of(&kept.file)
+    pub(crate) fn new(file: OwnedFd, until_ms: u64, in_roster: bool) -> Self {
+        Self { file: file.into(), until_ms, in_roster, is_announced: false }
+    }
+
+    /// Shows other daemons which lock files are kept, unless that is done. This needs /proc and
+    /// room on the disk, so call it again from time to time. Until it succeeds, the others take the
+    /// daemon for one that lives and does not answer. The locks are safe either way.
+    pub(crate) fn announce(&mut self, locks: &[KeptLock]) {
+        if self.is_announced || self.write(locks).is_err() {
+            return;
+        }
+        if let Some(path) = path_of(&self.file)
             && let Some(unique) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(KEEPER_PREFIX))
         {
-            let _ = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}")));
+            self.is_announced = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}"))).is_ok();
         }
-        kept
     }
 
     /// Writes the record with the first names, and then a line for each further name.
