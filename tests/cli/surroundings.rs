@@ -9,7 +9,7 @@ use std::time::Duration;
 use distrilock_testing::{
     DISTRILOCK, Daemon, Ended, Keyboard, Running, V1, command, ended, eventually, lacks_program, not_run,
 };
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
 /// The command, started by another program, which changes what it inherits.
@@ -97,6 +97,8 @@ fn ignored_signals_stay_ignored() {
 /// others are.
 #[test]
 fn blocked_signals_stay_blocked() {
+    // Children get this thread's mask, and some runners start the tests with signals blocked.
+    SigSet::empty().thread_set_mask().expect("it is a valid mask");
     let daemon = Daemon::start();
     for how in [&[][..], &["-F"]] {
         let arguments = [&["run"], how, &["x", "grep", "SigBlk", "/proc/self/status"]].concat();

@@ -139,21 +139,37 @@ fn a_history_that_is_off() {
     assert!(page["events"] == json!([]) && page["incomplete"].to_string().contains("turned off"), "{page}");
 }
 
-/// A lock is lost many times a second, and the history is asked for all the time: the daemon writes
+/// Locks are lost many times a second, and the history is asked for all the time: the daemon writes
 /// once a second. A flood leaves a gap, and the history says so.
 #[test]
 fn one_write_a_second() {
     let daemon = Daemon::setup().flag("--history-bytes", "256KiB").start();
     let (mut joe, mut asker) = (client(&daemon.tcp(), "joe"), V1::connect(&daemon.tcp()));
     let (begun, mut sizes) = (Instant::now(), vec![0]);
+    let names: Vec<String> = (0..100).map(|number| format!("db-{number}")).collect();
+    // All requests go out at once. One at a time, they are no flood on a busy machine.
+    let mut ask_for_all = |op: &str, succeeds: bool, sizes: &mut Vec<u64>| {
+        let requests = names.iter().map(|name| format!("{}\n", json!({"op": op, "lock": name})));
+        joe.send_bytes(requests.collect::<String>().as_bytes());
+        let mut replies = 0;
+        while replies < names.len() {
+            let received = joe.receive();
+            if received["event"].is_null() {
+                assert_eq!(received["ok"], succeeds, "{received}");
+                replies += 1;
+            }
+            sizes.push(bytes(&daemon));
+        }
+    };
     let mut says_so = false;
     eventually("it has written twice, and missed some", || {
         asker.send(&json!({"op": "history", "lock": "other"}));
-        for _ in 0..100 {
-            joe.acquire("db");
-            fs::remove_file(daemon.file("db")).expect("it is there");
-            assert_eq!(joe.request(json!({"op": "verify", "lock": "db"}))["error"], "lost");
-            sizes.push(bytes(&daemon));
+        for _ in 0..3 {
+            ask_for_all("acquire", true, &mut sizes);
+            for name in &names {
+                fs::remove_file(daemon.file(name)).expect("it is there");
+            }
+            ask_for_all("verify", false, &mut sizes);
         }
         says_so |= asker.receive()["incomplete"].to_string().contains("than it could record");
         sizes.dedup();
