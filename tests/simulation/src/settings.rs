@@ -162,6 +162,12 @@ pub(crate) fn skipped(key: Key, since_us: u64) -> Vec<u64> {
     })
 }
 
+/// Whether a change of a setting may have reached some daemon between two times.
+pub(crate) fn may_change_between(key: Key, from_us: u64, until_us: u64) -> bool {
+    let is_meanwhile = |change: &Change| change.sent_us <= until_us && change.confirmed_us >= from_us;
+    CHANGES.with_borrow(|changes| changes.iter().any(|change| change.key == key && is_meanwhile(change)))
+}
+
 /// Whether a setting has certainly been on from then until now.
 pub(crate) fn is_on(key: Key, since_us: u64) -> bool {
     !may_be(key, 0, since_us)

@@ -5,9 +5,10 @@ use kernel::thread::{MS, SECOND, now_us};
 
 use super::{Record, waits};
 use crate::cluster::{self, REPLY_US_MAX};
+use crate::members::MEMBERS;
 use crate::plan::plan;
 use crate::request::Mode;
-use crate::settings::{Key, may_be, reservations};
+use crate::settings::{self, Key, may_be, reservations};
 use crate::trace::count;
 
 /// By how much a step of priority moves a request.
@@ -99,9 +100,30 @@ impl Record {
             if is_foreign_try || is_blind || is_new_owner || self.may_await_hung_daemon(other, all) {
                 continue;
             }
+            if self.may_have_given_back_before(other) {
+                continue;
+            }
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
             assert!(other.may_be_ahead_of(self, all), "order: {other} overtook {self}");
         }
+    }
+
+    /// Whether it wants several names, and its part of a pool may have changed under it before
+    /// the other request was granted (docs/concepts/queue.md, "Limits").
+    fn may_have_given_back_before(&self, other: &Self) -> bool {
+        if self.request.parts.len() == 1 || self.part.mode != Mode::Pool {
+            return false;
+        }
+        let is_changed = |key: Key| settings::may_change_between(key, self.asked_us, other.granted_us);
+        if self.part.name == "seats" {
+            return is_changed(Key::Size);
+        }
+        let kinds = self.part.kinds_of_members();
+        let mut usable = MEMBERS.into_iter().filter(|(member, _)| kinds.iter().any(|kind| kind.can_use(member)));
+        usable.any(|(member, _)| {
+            let keys = [Key::HasMember, Key::OnBench, Key::MemberPaused, Key::Failed, Key::Moving];
+            keys.into_iter().any(|key| is_changed(key(member))) || reservations(member).into_iter().any(is_changed)
+        })
     }
 
     /// Whether its daemon may still have waited for one that hangs, when that of the other request
