@@ -129,13 +129,19 @@ impl Record {
     /// Whether its daemon may still have waited for one that hangs, when that of the other request
     /// had passed it over already (docs/concepts/queue.md, "Limits").
     fn may_await_hung_daemon(&self, other: &Self, all: &[Self]) -> bool {
-        let has_just_come = other.decided_after_us < self.asked_us + waits::passed_over_us_max();
         let is_ahead_and_hangs = |third: &Self| {
             third.node.may_hang_since(self.asked_us)
                 && third.asked_us < self.asked_us
                 && third.may_be_shown_since(self.asked_us, 0)
         };
-        other.node != self.node && has_just_come && self.others(all).any(is_ahead_and_hangs)
+        // Its daemon begins to wait when both have come, and nobody is ahead of the hung one.
+        let may_be_awaited = |third: &Self| {
+            let earlier = third.others(all).filter(|it| it.asked_us < third.asked_us + third.swap_us_max(it));
+            let left_us = earlier.map(|it| it.answered_us).filter(|at_us| *at_us < other.decided_after_us).max();
+            let since_us = self.asked_us.max(left_us.unwrap_or(0));
+            other.decided_after_us < since_us + waits::passed_over_us_max()
+        };
+        other.node != self.node && self.others(all).any(|third| is_ahead_and_hangs(third) && may_be_awaited(third))
     }
 
     /// Whether another request was granted what this one wants, while it was known to wait.
