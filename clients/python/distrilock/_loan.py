@@ -148,7 +148,9 @@ class Loan:
         elif last.grant:
             session.adopt_grant(last.grant)
             session.release(last.sent, last.grant, last.future)
-        self.replies.modify(self._stream, select.EPOLLOUT)  # This wakes the caller.
+        # This wakes the caller. If the socket is closed before the caller runs, epoll(7) forgets
+        # the event, and the caller wakes after REPLY_WITHIN.
+        self.replies.modify(self._stream, select.EPOLLOUT)
         if not is_known:
             session.end("a thread has stopped in the middle of a request")
             return b""

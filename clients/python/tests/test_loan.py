@@ -21,11 +21,11 @@ from support import PATIENCE, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _connection, _idle, _loan, aio
+from distrilock import _connection, _idle, _loan, _reuse, aio
 from distrilock._params import AcquireParams
 from distrilock._session import encode
 
-#: With these, no timer ends a loan or a wait within a test.
+#: With these, no timer ends a loan, a wait or a connection within a test.
 HOUR = 3600.0
 SLOW: Any = {"silence_max": HOUR}
 
@@ -75,11 +75,13 @@ def throw(kind: type[BaseException]) -> None:
 
 class WithLongLoans(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
-        for module, name in (_loan, "LENGTH_MAX"), (_connection, "REPLY_WITHIN"), (aio, "REPLY_WITHIN"):
+        timers = (_loan, "LENGTH_MAX"), (_connection, "REPLY_WITHIN"), (aio, "REPLY_WITHIN"), (_reuse, "AGE_MAX")
+        for module, name in timers:
             patch = mock.patch.object(module, name, HOUR)
             patch.start()
             self.addCleanup(patch.stop)
         _idle.close_all(PATIENCE)
+        self.addCleanup(_idle.close_all, PATIENCE)
         gc.freeze()  # so that collections are quick
         self.addCleanup(gc.unfreeze)
         self.threads = ThreadPoolExecutor()
