@@ -80,6 +80,12 @@ impl Node {
         latest.expect("the daemons start first").1
     }
 
+    /// Whether its daemon has, or has had, this process number.
+    pub(crate) fn has_had_process(self, number: u64) -> bool {
+        let is_it = |(node, pid): &(Self, Pid)| *node == self && u64::from(pid.0) == number;
+        CLUSTER.with_borrow(|cluster| cluster.processes.iter().any(is_it))
+    }
+
     /// When the first process after this one was ready.
     pub(crate) fn ready_after(self, process: Pid) -> Option<u64> {
         let ready = self.0.get().ready.borrow();

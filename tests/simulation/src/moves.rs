@@ -13,12 +13,12 @@ use crate::operator;
 use crate::plan::{Action, plan};
 use crate::request::{Part, Request};
 use crate::settings::{self, Key};
-use crate::trace;
+use crate::{trace, witness};
 
 /// The second pool. It exists only while it has a member of `rigs`.
 pub(crate) const BENCH: &str = "bench";
 
-/// How long the pause of a move may last once no fault is left: a job's work and its lock delay.
+/// How long the pause of a move may last once no fault and no lock delay is left.
 const PAUSED_US_MAX: u64 = 60 * SECOND;
 
 /// Whether the seed moves members.
@@ -84,7 +84,7 @@ pub(crate) fn check_idle() {
 
 /// Waits until no member is paused for a move, once all jobs have ended.
 pub(crate) fn await_settled() {
-    let deadline_us = now_us() + PAUSED_US_MAX;
+    let deadline_us = now_us().max(witness::delays_end_us()) + PAUSED_US_MAX;
     for (member, _) in MEMBERS {
         while settings::may_be(Key::Moving(member), 1, now_us()) {
             assert!(now_us() < deadline_us, "liveness: {member} stays paused after its move");

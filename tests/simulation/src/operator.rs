@@ -178,6 +178,17 @@ pub(crate) fn call(node: Node, request: Value) -> Option<Value> {
     Client::connect("operator", node).call(request)
 }
 
+/// Whether an entry of `unconfirmed` may be this daemon.
+fn may_stand_for(entry: &Value, node: Node) -> bool {
+    // A daemon without a keeper file is known only by its socket, which names no host
+    // (docs/operating/monitoring.md, `keeper_file`).
+    if entry["cause"] == "earlier_release" && !plan().is_nfs {
+        return entry["pid"].as_u64().is_some_and(|pid| node.has_had_process(pid));
+    }
+    // An empty name means that some daemons could not be asked.
+    entry["node"] == node.name() || entry["node"] == ""
+}
+
 /// If the request succeeds, returns from when the daemons follow it.
 fn submit(node: Node, request: Value) -> Option<Confirmation> {
     thread_local!(static UNDER_WAY: Cell<u32> = const { Cell::new(0) });
@@ -209,8 +220,7 @@ fn submit(node: Node, request: Value) -> Option<Confirmation> {
     let Some(unconfirmed) = reply["unconfirmed"].as_array().filter(|all| !all.is_empty()) else {
         return Some(now_us().into());
     };
-    // An empty name means that some daemons could not be asked.
-    let is_listed = |other: &Node| unconfirmed.iter().any(|it| it["node"] == other.name() || it["node"] == "");
+    let is_listed = |other: &Node| unconfirmed.iter().any(|entry| may_stand_for(entry, *other));
     let (listed, by_now): (Vec<Node>, Vec<Node>) = cluster::nodes().into_iter().partition(is_listed);
     let is_troubled = |other: &Node| other.is_troubled_since(sent_us);
     let is_unnamed = listed.len() == cluster::nodes().len();
