@@ -123,6 +123,12 @@ pub(crate) fn reservations(name: &'static str) -> [Key; 3] {
     USERS.map(|user| Key::Reserved(name, user))
 }
 
+/// All settings that decide whether a member may be granted.
+pub(crate) fn of_member(member: &'static str) -> impl Iterator<Item = Key> {
+    let keys = [Key::HasMember, Key::OnBench, Key::MemberPaused, Key::Failed, Key::Moving];
+    keys.map(|key| key(member)).into_iter().chain(reservations(member))
+}
+
 /// The values that some daemon may have followed at some time from then until now.
 pub(crate) fn possible(key: Key, since_us: u64) -> Vec<u64> {
     possible_for(None, key, since_us)

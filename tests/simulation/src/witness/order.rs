@@ -17,6 +17,9 @@ const PRIORITY_US: i64 = 600 * SECOND.cast_signed();
 /// For how long the place of a replaced waiter is passed on (docs/concepts/queue.md, "Limits").
 const INHERITED_US_MAX: u64 = 3 * SECOND;
 
+/// In a pool with more members, the order rests on equal settings (the same page).
+const SMALL_POOL_MAX: usize = 64;
+
 impl Record {
     /// Requests that come within this time of each other may swap places.
     fn swap_us_max(&self, other: &Self) -> u64 {
@@ -100,7 +103,7 @@ impl Record {
             if is_foreign_try || is_blind || is_new_owner || self.may_await_hung_daemon(other, all) {
                 continue;
             }
-            if self.may_have_given_back_before(other) {
+            if self.may_have_given_back_before(other) || self.may_be_in_other_blocks(other) {
                 continue;
             }
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
@@ -120,10 +123,23 @@ impl Record {
         }
         let kinds = self.part.kinds_of_members();
         let mut usable = MEMBERS.into_iter().filter(|(member, _)| kinds.iter().any(|kind| kind.can_use(member)));
-        usable.any(|(member, _)| {
-            let keys = [Key::HasMember, Key::OnBench, Key::MemberPaused, Key::Failed, Key::Moving];
-            keys.into_iter().any(|key| is_changed(key(member))) || reservations(member).into_iter().any(is_changed)
-        })
+        usable.any(|(member, _)| settings::of_member(member).any(is_changed))
+    }
+
+    /// Whether the pool is large, and the two daemons may have differed about its members when the
+    /// other request was granted (docs/concepts/queue.md, "Limits").
+    fn may_be_in_other_blocks(&self, other: &Self) -> bool {
+        let is_large = self.part.name == "rigs" && plan().spares + MEMBERS.len() > SMALL_POOL_MAX;
+        if !is_large || other.node == self.node || self.excludes(other) {
+            return false;
+        }
+        let since_us = other.decided_after_us.saturating_sub(self.swap_us_max(other));
+        let clocks_differ = [self.node, other.node].into_iter().any(|node| may_be(Key::ClockAhead(node), 1, since_us));
+        let may_differ = |key: Key| {
+            let may_end_early = clocks_differ && key.is_timed() && may_be(key, 1, since_us);
+            may_end_early || settings::may_change_between(key, since_us, other.granted_us)
+        };
+        MEMBERS.into_iter().any(|(member, _)| settings::of_member(member).any(may_differ))
     }
 
     /// Whether its daemon may still have waited for one that hangs, when that of the other request
