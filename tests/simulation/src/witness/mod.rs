@@ -174,9 +174,12 @@ impl Record {
     pub(crate) fn may_be_shown_since(&self, since_us: u64, lag_us: u64) -> bool {
         let shown_until_us = self.gone_us.saturating_add(lag_us);
         // The usual time counts from when a daemon that was in trouble works as usual again.
-        let caught_up_us = self.node.caught_up_us(shown_until_us);
-        let delayed_us = if caught_up_us > shown_until_us { caught_up_us.saturating_add(lag_us) } else { 0 };
-        self.asked_us != NEVER && shown_until_us.max(delayed_us) >= since_us
+        let delayed_us = |at_us: u64| {
+            let caught_up_us = self.node.caught_up_us(at_us);
+            if caught_up_us > at_us { caught_up_us.saturating_add(lag_us) } else { 0 }
+        };
+        let last_us = shown_until_us.max(delayed_us(self.gone_us)).max(delayed_us(shown_until_us));
+        self.asked_us != NEVER && last_us >= since_us
     }
 
     /// The other requests for its name that have reached their daemons.
