@@ -131,6 +131,7 @@ impl Cluster {
     /// Kills the metadata server that serves, and starts it again as the one that waits.
     fn fail_over(&self) {
         let name = self.active().expect("one serves");
+        let process = self.process_of_active();
         let mut servers = self.servers.lock().expect("nobody panics with it");
         let place = servers.iter().position(|(one, _)| *one == name).expect("it was started");
         let (_, mut server) = servers.swap_remove(place);
@@ -138,6 +139,17 @@ impl Cluster {
         server.kill().expect("it is our child");
         server.wait().expect("it is our child");
         self.serve(name);
+        // The monitor learns of the death when the new process reports under the same name. If that
+        // one is slow to start, it would wait for `mds_beacon_grace`, 15 s, and hosts would lose
+        // their locks. The command fails if the monitor knows already.
+        self.run(&format!("ceph mds fail {process} || true"));
+    }
+
+    /// The monitor's number for the process that serves, its "gid".
+    fn process_of_active(&self) -> u64 {
+        let state: serde_json::Value =
+            serde_json::from_str(&self.run("ceph fs get cephfs -f json")).expect("it is JSON");
+        state["mdsmap"]["up"]["mds_0"].as_u64().expect("one serves")
     }
 
     /// Ends the sessions of a client with this address, as an administrator does.
