@@ -142,6 +142,14 @@ mod tests {
         );
     }
 
+    /// Only what 0.4 has written gets its policies back. Otherwise none could ever be removed.
+    #[test]
+    fn the_writer_is_recognized() {
+        let text = text(&Names::new(), &Notes::default(), &Unknown::default());
+        assert!(!is_of_earlier_release(&Content { revision: 1, text }));
+        assert!(is_of_earlier_release(&Content { revision: 1, text: b"[]".to_vec() }));
+    }
+
     /// A later release has fields of its own everywhere. They are written back, except for those of
     /// a pool, a member or a pause that a change has removed.
     #[test]

@@ -442,3 +442,25 @@ impl Files {
         Ok(OtherKeeperFile { file, is_locked, bytes, written_ms, content })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A confirmation could not be written. It is written later, although nothing has changed.
+    #[test]
+    fn a_confirmation_that_failed_is_written_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let own = files.keeper_file(0);
+        files.create_keeper_file(&own).unwrap();
+        let confirmed = || files.daemons_with_keeper_files().unwrap()[0].settings_revision;
+        own.settings.store(7, Ordering::Relaxed);
+        own.write_later();
+        own.confirm_settings(7);
+        assert_eq!(confirmed(), 0);
+        own.retry_at_ms.store(now_ms(), Ordering::Relaxed);
+        own.confirm_settings(7);
+        assert_eq!(confirmed(), 7);
+    }
+}

@@ -111,3 +111,23 @@ impl KeptFile {
         Some(call(path.parent()?, path.file_name()?.to_str()?))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The file cannot get its new name at first, and gets it at a later try.
+    #[test]
+    fn a_failed_announcement_is_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        let old_path = directory.path().join(format!("{KEEPER_PREFIX}1"));
+        let new_path = directory.path().join(format!("{KEPT_PREFIX}1"));
+        let mut kept = KeptFile::new(File::create(&old_path).unwrap().into(), now_ms() + 1000, false);
+        fs::create_dir(&new_path).unwrap();
+        kept.announce(&[]);
+        assert!(old_path.exists());
+        fs::remove_dir(&new_path).unwrap();
+        kept.announce(&[]);
+        assert!(new_path.is_file() && !old_path.exists());
+    }
+}

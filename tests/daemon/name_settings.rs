@@ -652,11 +652,32 @@ fn damage() {
     assert_eq!(try_lock(&daemon, "a")["ok"], true);
 }
 
-/// Deleting both copies while no daemon runs is a reset, which the next daemon logs.
+/// A name has become a pool while a job has one of its slots. A request that replaces waits for
+/// that job, as any other does.
+#[test]
+fn a_replacing_waiter_for_a_pool_outlasts_slots() {
+    let site = Site::new(ALL);
+    let daemon = site.daemon();
+    let mut holder = session(&daemon);
+    assert_eq!(holder.request(json!({"op": "acquire", "lock": "x", "slots": 4}))["ok"], true);
+    change(&daemon, json!({"do": "set", "name": "x", "size": 2}));
+    let mut request = json!({"op": "acquire", "lock": "x", "mode": "pool", "replace": "waiting", "wait_ms": 200});
+    assert_eq!(session(&daemon).request(request.clone())["error"], "timeout");
+    holder.release("x");
+    request["wait_ms"] = Value::Null;
+    assert_eq!(session(&daemon).request(request)["ok"], true);
+}
+
+/// Deleting both copies while no daemon runs is a reset, which the next daemon logs. A directory
+/// that never had settings is none.
 #[test]
 fn deleted_settings_are_a_reset() {
     let site = Site::new(ALL);
-    change(&site.daemon(), pause("a"));
+    let first = site.daemon();
+    change(&first, pause("a"));
+    eventually("the change is logged", || first.said().contains("changed a"));
+    assert!(!first.said().contains("vanished"), "{}", first.said());
+    drop(first);
     ["settings", "settings.copy"].iter().for_each(|name| fs::remove_file(site.file(name)).expect("it is ours"));
     let daemon = site.daemon();
     assert_eq!(try_lock(&daemon, "a")["ok"], true);

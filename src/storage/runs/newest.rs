@@ -218,6 +218,16 @@ mod tests {
 
     use super::*;
 
+    /// The daemons of all releases take turns at writing a number by the same byte.
+    #[test]
+    fn a_writer_locks_the_agreed_byte() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        let _writer = files.lock_sequence(&LockName::parse(b"n").unwrap()).unwrap();
+        let other = SharedFile(fs::File::open(directory.path().join(".distrilock/sequences/n.seq")).unwrap());
+        assert!(other.is_locked((1 << 24, 1)).unwrap());
+    }
+
     /// Later releases have to read this text. Whatever is left of it when it is cut or changed is
     /// never taken for a lower number, and a reset repairs it.
     #[test]

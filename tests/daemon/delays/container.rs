@@ -99,6 +99,25 @@ fn only_the_names_in_use_wait() {
     assert_eq!(joiner.request(json!({"op": "verify", "lock": "rigs"}))["ok"], true, "only the delay has ended");
 }
 
+/// The daemon dies first, and its keeper is killed while it waits for the holder.
+#[test]
+fn a_keeper_that_is_killed_later_frees_nothing() {
+    let other = Administered::start();
+    let mut daemon = other.neighbour();
+    let keeper = keeper_of(&daemon);
+    let mut holder = Holder::new(&daemon.tcp(), "job", Route::Direct, LONG).session;
+    holder.acquire("kicked");
+    daemon.kill();
+    // Only a keeper that has begun to wait obeys a kick.
+    assert!(other.run("kick --after 0 --reason test kicked").status.success());
+    let mut rival = V1::connect(&other.socket);
+    eventually("the keeper obeys", || rival.gets("kicked"));
+    kill(keeper, Signal::SIGKILL).expect("it lives");
+    eventually("the keeper ends", || has_ended(keeper));
+    let reply = rival.request(json!({"op": "acquire", "lock": "job", "wait_ms": 200}));
+    assert_eq!(reply["error"], "timeout", "{reply}");
+}
+
 /// A daemon that has been alone tries on its fast paths while the newcomer dies. That one closes
 /// many files after the one in question, and must not look alive meanwhile.
 #[test]
