@@ -18,7 +18,7 @@ const PRIORITY_US: i64 = 600 * SECOND.cast_signed();
 const INHERITED_US_MAX: u64 = 3 * SECOND;
 
 /// In a pool with more members, the order rests on equal settings (the same page).
-const SMALL_POOL_MAX: usize = 64;
+const SMALL_POOL_MAX: u64 = 64;
 
 impl Record {
     /// Requests that come within this time of each other may swap places.
@@ -129,7 +129,7 @@ impl Record {
     /// Whether the pool is large, and the two daemons may have differed about its members when the
     /// other request was granted (docs/concepts/queue.md, "Limits").
     fn may_be_in_other_blocks(&self, other: &Self) -> bool {
-        let is_large = self.part.name == "rigs" && plan().spares + MEMBERS.len() > SMALL_POOL_MAX;
+        let is_large = self.part.name == "rigs" && plan().spares + MEMBERS.len() as u64 > SMALL_POOL_MAX;
         if !is_large || other.node == self.node || self.excludes(other) {
             return false;
         }
