@@ -42,8 +42,9 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
         assert!(kept || contended || yields || has_nothing(), "I7: {name} waits for nothing");
         let disturbed = contended && record.contention.is_disturbed();
         let revises = record.waiters.pool.as_ref().is_some_and(|pool| !pool.unchecked.is_empty());
+        let pool_yields = record.turn == Quantum::Yielding && record.waiters.pool.is_some();
         assert!(
-            disturbed || revises || !record.waiters.has(|class| !class.waits),
+            disturbed || revises || pool_yields || !record.waiters.has(|class| !class.waits),
             "I6: {name} at rest with an unanswered try"
         );
         let shares = |holder: &Claim| holder.extent == Extent::Shared;

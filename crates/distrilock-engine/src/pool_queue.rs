@@ -111,6 +111,11 @@ impl<F> Record<F> {
             }
             _ => {}
         }
+        // The waiters may be held back only by the end of this daemon's turn, and there may be room
+        // for a try behind them. The turn's timer settles the name again in a moment.
+        if gate.is_some_and(|gate| gate.yields) && self.waiters.has(|class| class.waits) {
+            return None;
+        }
         let holder = self.holders.front().cloned();
         self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(holder));
         None

@@ -141,6 +141,18 @@ fn a_take_does_not_count_if_the_pool_has_shrunk_meanwhile() {
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Answer { .. })), "{effects:?}");
 }
 
+/// A waiter leaves the pool to other daemons for a moment. A try behind it is not refused for that,
+/// since there is room for both.
+#[test]
+fn a_try_outwaits_the_end_of_a_turn() {
+    let mut pool = Pooled::new(Pool::Size(4));
+    assert_eq!([pool.wait(1, 1, ""), pool.wait(2, 1, ""), pool.wait(3, 2, "")], ["1:0+1", "2:1+1", "3:2+2"]);
+    assert_eq!([pool.wait(4, 1, ""), pool.wait(5, 1, ""), pool.release(2)], ["", "", "4:1+1"]);
+    assert_eq!([pool.input(Input::Elapsed(turn())), pool.release(3)], ["", ""]);
+    assert_eq!(pool.ask(6, 1, "", false), "");
+    assert_eq!(pool.input(Input::Elapsed(turn())), "5:2+1 6:3+1");
+}
+
 /// Small requests do not pass a large one, which is then granted from scattered slots.
 #[test]
 fn a_large_request_gets_its_turn() {
