@@ -5,7 +5,6 @@ use kernel::thread::{NEVER, now_us};
 use serde_json::Value;
 
 use super::Record;
-use crate::account::BOARD_LAG_US;
 use crate::cluster::{self, REPLY_US_MAX};
 use crate::excuses;
 use crate::members;
@@ -54,12 +53,8 @@ impl Record {
         }
         let name = self.part.name;
         // docs/reference/protocol.md: a pause admits a session that joins the hold of an enclosing
-        // one. Other daemons learn of that hold's end from its daemon's board.
-        let is_elsewhere =
-            |outer: &Self| outer.node != self.node && outer.may_be_shown_since(self.asked_us, BOARD_LAG_US);
-        let joins_its_job =
-            self.enclosing_hold(all, self.asked_us).is_some() || self.enclosing_hold(all, 0).is_some_and(is_elsewhere);
-        if !joins_its_job {
+        // one.
+        if !self.may_join_its_job(all) {
             self.check_not_passed(Key::Paused(name));
             self.check_not_passed(Key::Paused("*"));
             self.check_reservations(name);

@@ -85,20 +85,29 @@ impl Record {
     }
 
     fn is_shown_by(&self, event: &Value) -> bool {
-        let is_near = |field: &str, true_us: u64| time_us(&event[field]).abs_diff(true_us) <= REPLY_US_MAX;
-        let has_its_times = is_near("granted_at_ms", self.granted_us) && is_near("ended_at_ms", self.released_us);
+        let has_its_end = time_us(&event["ended_at_ms"]).abs_diff(self.released_us) <= REPLY_US_MAX;
+        let has_its_times = self.may_have_begun_at(time_us(&event["granted_at_ms"])) && has_its_end;
         let members = event["members"].as_array().map_or(&[][..], Vec::as_slice);
         let has_its_members = self.rigs().all(|rig| members.iter().any(|member| member == rig));
         let has_its_status = self.is_its_status(event["status"].as_u64());
         self.is_named_by(event) && has_its_members && has_its_status && (has_its_times || !self.has_exact_times())
     }
 
+    fn may_have_begun_at(&self, shown_us: u64) -> bool {
+        // docs/reference/protocol.md, "history": the hold includes the check under the lock. That
+        // check is quick unless it has to wait for another daemon.
+        let may_be_delayed = self.is_verified() && !excuses::is_calm_since(self.asked_us);
+        let earliest_us = if may_be_delayed { self.asked_us } else { self.granted_us };
+        earliest_us.saturating_sub(REPLY_US_MAX) <= shown_us && shown_us <= self.granted_us + REPLY_US_MAX
+    }
+
     fn is_its_status(&self, shown: Option<u64>) -> bool {
-        let Some((status, reported_us)) = self.reported else { return shown.is_none() };
+        let Some(report) = self.report else { return shown.is_none() };
         let is_restarted = |episode: &Episode| episode.began_us <= self.released_us;
-        let may_be_missing =
-            reported_us < self.granted_us + MS || self.node.troubles_since(reported_us).iter().any(is_restarted);
-        shown == Some(status) || (shown.is_none() && may_be_missing)
+        let may_be_missing = !report.is_confirmed
+            || report.sent_us < self.granted_us + MS
+            || self.node.troubles_since(report.sent_us).iter().any(is_restarted);
+        shown == Some(report.status) || (shown.is_none() && may_be_missing)
     }
 
     fn may_be_meant_by(&self, event: &Value) -> bool {

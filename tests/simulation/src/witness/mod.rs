@@ -27,6 +27,7 @@ use std::fmt;
 use kernel::thread::{NEVER, now_us};
 use serde_json::Value;
 
+use crate::account::BOARD_LAG_US;
 use crate::client::Client;
 use crate::cluster::Node;
 use crate::members::MEMBERS;
@@ -67,8 +68,16 @@ pub(crate) struct Record {
     /// Its slots or members.
     units: Vec<Value>,
     fence: Option<u64>,
-    /// The status that the daemon has confirmed, and when it was reported.
-    reported: Option<(u64, u64)>,
+    report: Option<Report>,
+}
+
+/// The exit status that a holder has sent to its daemon.
+#[derive(Clone, Copy)]
+struct Report {
+    status: u64,
+    sent_us: u64,
+    /// The daemon confirms it only when a resulting pause is in force.
+    is_confirmed: bool,
 }
 
 /// A request: the place of its first record.
@@ -105,7 +114,7 @@ pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<&str>) 
         gone_us: NEVER,
         units: Vec::new(),
         fence: None,
-        reported: None,
+        report: None,
     };
     RECORDS.with_borrow_mut(|records| records.extend(request.parts.iter().map(record)));
     id
@@ -191,6 +200,19 @@ impl Record {
     fn enclosing_hold<'a>(&'a self, all: &'a [Self], since_us: u64) -> Option<&'a Self> {
         let outer = self.outer.as_ref()?;
         self.others(all).filter(|it| it.job == *outer && it.is_granted() && it.may_be_there_since(since_us)).last()
+    }
+
+    /// Whether its daemon may have believed that the job around it had its name. Other daemons learn
+    /// of that hold's end from its daemon's board, a few seconds later (docs/reference/protocol.md).
+    fn may_join_its_job(&self, all: &[Self]) -> bool {
+        let is_still_shown =
+            |outer: &Self| outer.node != self.node && outer.may_be_shown_since(self.asked_us, BOARD_LAG_US);
+        self.enclosing_hold(all, self.asked_us).is_some() || self.enclosing_hold(all, 0).is_some_and(is_still_shown)
+    }
+
+    /// Whether the lock directory has to confirm that it is the newest, after its name is taken.
+    fn is_verified(&self) -> bool {
+        self.request.sequence.is_some() || self.request.replace.is_some()
     }
 
     fn rigs(&self) -> impl Iterator<Item = &'static str> {

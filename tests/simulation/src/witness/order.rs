@@ -63,15 +63,14 @@ impl Record {
         let arrived_us = if waiter.is_first_name() { waiter.node.caught_up_us(waiter.asked_us) } else { now_us() };
         let latest_rank_us = waiter.rank_us(arrived_us) + self.swap_us_max(waiter).cast_signed();
         self.rank_us(self.earliest_place_us(all)) <= latest_rank_us
-            || self.enclosing_hold(all, self.asked_us).is_some()
+            || self.may_join_its_job(all)
             || waiter.may_stand_back(all)
     }
 
     /// Whether a setting may have taken it out of the queue for a while.
     fn may_stand_back(&self, all: &[Self]) -> bool {
         let since_us = self.asked_us;
-        let is_verified = self.request.sequence.is_some() || self.request.replace.is_some();
-        if self.request.parts.len() > 1 || is_verified {
+        if self.request.parts.len() > 1 || self.is_verified() {
             // It gives back what it has reserved if a name is paused, or a pool has changed.
             let is_open = |part: &Self| !part.may_be_paused(since_us) && !part.may_be_held_back(since_us);
             if !self.id.parts(all).all(is_open) {

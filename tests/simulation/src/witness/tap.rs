@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kernel::thread::{MS, NEVER, now_us};
 use serde_json::Value;
 
-use super::{RECORDS, Record, RecordId, records, refusals};
+use super::{RECORDS, Record, RecordId, Report, records, refusals};
 use crate::cluster::Node;
 use crate::plan::plan;
 use crate::trace::count;
@@ -74,6 +74,12 @@ impl Tap {
         match request["op"].as_str() {
             Some("acquire") => self.acquire_with_id(&request["id"]).update(|record| record.asked_us = now_us()),
             Some("cancel") => self.acquire_with_id(&request["request"]).update(|record| record.is_cancelled = true),
+            Some("report") => self.update_remaining(|record| {
+                if request["lock"] == record.part.name {
+                    let status = request["status"].as_u64().expect("a report has a status");
+                    record.report = Some(Report { status, sent_us: now_us(), is_confirmed: false });
+                }
+            }),
             Some("bye") => self.has_said_bye = true,
             _ => {}
         }
@@ -106,8 +112,10 @@ impl Tap {
         match request["op"].as_str() {
             Some("timing") => self.is_direct = reply["direct"] == true,
             Some("report") if is_ok => self.update_remaining(|record| {
-                if request["lock"] == record.part.name {
-                    record.reported = request["status"].as_u64().map(|status| (status, asked_us));
+                if request["lock"] == record.part.name
+                    && let Some(report) = &mut record.report
+                {
+                    report.is_confirmed = true;
                 }
             }),
             Some("release") if reply["error"] != "not_held" => self.update_remaining(|record| {
