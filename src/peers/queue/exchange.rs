@@ -83,6 +83,8 @@ pub(super) struct Exchange<H, F> {
     page_ms: u64,
     /// Whether it has something to say, and no page.
     pub(super) lacks_page: bool,
+    /// Whether this round has found that a daemon ahead of the waiters here is gone.
+    has_passed_over: bool,
 }
 
 impl<H: Host, F: PageFile> Exchange<H, F> {
@@ -109,6 +111,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             took_ms: 0,
             page_ms: 0,
             lacks_page: false,
+            has_passed_over: false,
         };
         exchange.set_heads(heads);
         exchange
@@ -132,6 +135,12 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             self.wake_next(freed, &mut woken);
         }
         self.write(begun_ms)?;
+        // Waiters behind another daemon's are not announced to all (`concerns_all`). A daemon that
+        // has passed over the same one earlier would go on believing that nobody waits.
+        let has_passed_over = std::mem::take(&mut self.has_passed_over);
+        if has_passed_over && self.table.file.is_local() {
+            self.host.wake(None, &[WakeUp::Look]);
+        }
         let idle_ms = Some(self.read_ms + IDLE_MS).filter(|idle_ms| *idle_ms > begun_ms);
         Ok([self.reading_ms(), self.beat_ms(), idle_ms].into_iter().flatten().min())
     }
@@ -225,6 +234,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             if !self.others.judge(&next, self.read_ms, is_owned) {
                 break;
             }
+            self.has_passed_over = true;
         }
         if has_moved {
             tracing::trace!("in the queue of all daemons: {:?}", self.standing);
@@ -385,5 +395,86 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     fn wake(&self, page: usize, wake_ups: &[WakeUp]) {
         self.others.page(page).into_iter().for_each(|page| self.host.wake(Some(page), wake_ups));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::storage::Files;
+    use crate::storage::queue_file::QueueFile;
+
+    /// A daemon that only notes whether it has woken all others.
+    #[derive(Default)]
+    struct FakeDaemon {
+        now_ms: Cell<u64>,
+        has_woken_all: Cell<bool>,
+    }
+
+    impl Host for &FakeDaemon {
+        fn now_ms(&self) -> u64 {
+            self.now_ms.get()
+        }
+
+        fn ahead_ms(&self) -> io::Result<i64> {
+            Ok(0)
+        }
+
+        fn learn(&self, _: Reading) {}
+
+        fn hear(&self, _: &QueuePage, _: i64) {}
+
+        fn news(&self) -> io::Result<Vec<News>> {
+            Ok(Vec::new())
+        }
+
+        fn is_replaceable(&self) -> bool {
+            false
+        }
+
+        fn grants(&self) -> bool {
+            true
+        }
+
+        fn is_responsive(&self) -> bool {
+            true
+        }
+
+        fn wake(&self, page: Option<&QueuePage>, _: &[WakeUp]) {
+            if page.is_none() {
+                self.has_woken_all.set(true);
+            }
+        }
+    }
+
+    fn round_with_waiter(rank: i64) -> Round {
+        let head = QueueHead { ranks: Ranks { first: rank, unshared: Some(rank) }, shares: false, since_ms: 0 };
+        Round { heads: vec![(7, Some(head))], is_asked: true, freed: HashSet::new() }
+    }
+
+    /// A waiter queues behind that of a daemon that hangs. When it moves up, all daemons hear of
+    /// it: those that no longer believe the hung one would otherwise overtake it for good.
+    #[test]
+    fn passing_over_a_hung_daemon_wakes_all() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let hung = FakeDaemon::default();
+        let later = FakeDaemon::default();
+        let exchange_of = |host, id| {
+            Exchange::new(host, QueueFile::open(&files).unwrap(), QueuePage { id, ..QueuePage::default() }, &[])
+        };
+        let mut at_hung = exchange_of(&hung, 1);
+        let mut at_later = exchange_of(&later, 2);
+
+        at_hung.round(&round_with_waiter(1)).unwrap();
+        at_later.round(&round_with_waiter(2)).unwrap();
+        assert!(!later.has_woken_all.get());
+
+        later.now_ms.set(2000);
+        at_later.round(&Round { heads: Vec::new(), is_asked: false, freed: HashSet::new() }).unwrap();
+        assert!(at_later.standing.is_next);
+        assert!(later.has_woken_all.get());
     }
 }
