@@ -202,8 +202,9 @@ impl Record {
         self.others(all).filter(|it| it.job == *outer && it.is_granted() && it.may_be_there_since(since_us)).last()
     }
 
-    /// Whether its daemon may have believed that the job around it had its name. Other daemons learn
-    /// of that hold's end from its daemon's board, a few seconds later (docs/reference/protocol.md).
+    /// Whether its daemon may have believed that the job around it had its name. Other daemons
+    /// learn of that hold's end from its daemon's board, a few seconds later
+    /// (docs/reference/protocol.md).
     fn may_join_its_job(&self, all: &[Self]) -> bool {
         let is_still_shown =
             |outer: &Self| outer.node != self.node && outer.may_be_shown_since(self.asked_us, BOARD_LAG_US);
