@@ -132,6 +132,7 @@ fn names_beside_a_large_daemon() {
     for names in [&["shared"][..], &["mine", "unseen"]] {
         eventually("ls fails for that reason", || {
             let run = ls(names);
+            println!("ls {names:?} ends with {}: {}", run.code(), run.err);
             run.code() == 71 && run.err.contains("more locks than they show")
         });
     }
