@@ -123,8 +123,15 @@ impl Node {
             if troubles.iter().any(|other| other.fault == Fault::FailingCalls && other.meets(restart)) {
                 until_us = until_us.max(restart.recovered_us().saturating_add(cluster::delay_option_us_max()));
             }
-            // It has to assume delegations too, and then waits for a lease if it loses its own.
-            if plan().is_nfs && troubles.iter().any(|other| !other.is_restart() && other.meets(restart)) {
+            // It tests for delegations just after its start. If that fails it has to assume them,
+            // and then waits for a lease if it loses its own (docs/operating/nfs.md,
+            // "Delegations").
+            let spoils_the_test = |other: &Episode| {
+                !other.is_restart()
+                    && other.began_us <= restart.recovered_us()
+                    && other.recovered_us() >= restart.began_us
+            };
+            if plan().is_nfs && troubles.iter().any(spoils_the_test) {
                 for outage in
                     troubles.iter().filter(|it| it.fault == Fault::Outage && it.ended_us() > it.began_us + LEASE_US)
                 {

@@ -1,7 +1,7 @@
 //! No waiter is overtaken, except as docs/concepts/queue.md allows. The times are those of
 //! docs/internals/mechanisms.md, "The order of the queue".
 
-use kernel::thread::{MS, SECOND, now_us};
+use kernel::thread::{MS, NEVER, SECOND, now_us};
 
 use super::{Record, waits};
 use crate::cluster::{self, REPLY_US_MAX};
@@ -91,9 +91,8 @@ impl Record {
         }
         for other in self.others(all).filter(|other| other.is_granted() && self.has_waited_beyond(other)) {
             // docs/concepts/queue.md: `run -n` can overtake waiters at other daemons, except in
-            // a pool. There it can if it runs inside a job of another daemon.
-            let is_outer_elsewhere = |it: &Self| other.outer.as_ref() == Some(&it.job) && it.node != other.node;
-            let asks_queue = other.part.mode == Mode::Pool && !all.iter().any(is_outer_elsewhere);
+            // a pool. There it can if its daemon does not know the job around it.
+            let asks_queue = other.part.mode == Mode::Pool && !other.may_have_unknown_outer(all);
             let is_foreign_try = other.is_try() && other.node != self.node && !asks_queue;
             // A daemon that cannot read the queue lets its waiters compete.
             let is_blind = other.node != self.node && other.node.is_troubled_since(self.asked_us);
@@ -108,6 +107,13 @@ impl Record {
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
             assert!(other.may_be_ahead_of(self, all), "order: {other} overtook {self}");
         }
+    }
+
+    /// Whether the job around it is at another daemon, or had ended when this request came.
+    fn may_have_unknown_outer(&self, all: &[Self]) -> bool {
+        let Some(outer) = &self.outer else { return false };
+        let mut of_outer = all.iter().filter(|record| record.job == *outer);
+        of_outer.all(|record| record.node != self.node || record.asked_us == NEVER || record.gone_us <= self.asked_us)
     }
 
     /// Whether it wants several names, and its part of a pool may have changed under it before
