@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use nix::sys::stat::{Mode, umask};
 
+use crate::daemon::storage::directory::{Directory, DirectoryError};
+use crate::daemon::storage::mount::Mount;
+use crate::daemon::storage::{Collected, User};
 use crate::settings::Settings;
-use crate::storage::directory::{Directory, DirectoryError};
-use crate::storage::mount::Mount;
-use crate::storage::{Collected, User};
 use distrilock_engine::fault::Fault;
 use distrilock_protocol::name::LockName;
 

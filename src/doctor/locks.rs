@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::finding::Finding;
-use crate::storage::directory::Directory;
-use crate::storage::{Files, OpenFile, daemon_dir, trial_lock};
+use crate::daemon::storage::directory::Directory;
+use crate::daemon::storage::{Files, OpenFile, daemon_dir, trial_lock};
 use distrilock_client::names;
 use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;

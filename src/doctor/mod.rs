@@ -16,10 +16,10 @@ use std::process::{Command, ExitCode, Stdio};
 use nix::sys::resource::{Resource, getrlimit};
 
 use crate::access::{Access, DEFAULT_FILE};
+use crate::daemon::storage::directory::{Directory, DirectoryError, default_path};
+use crate::daemon::storage::run_as_unlink_helper;
 use crate::limits::DESCRIPTORS_LOW;
 use crate::settings::{Address, Settings};
-use crate::storage::directory::{Directory, DirectoryError, default_path};
-use crate::storage::run_as_unlink_helper;
 use crate::tls::{self, Tls};
 
 pub(crate) use collector::{CollectError, collect};

@@ -1,8 +1,8 @@
 //! Whether the settings of names can be read.
 
 use super::finding::Finding;
-use crate::storage::directory::Directory;
-use crate::storage::settings_file::{Copies, SettingsFiles};
+use crate::daemon::pools::settings_file::{Copies, SettingsFiles};
+use crate::daemon::storage::directory::Directory;
 
 /// Examines both copies, if the directory has settings.
 pub(super) fn examine(directory: &Directory) -> Option<Finding> {

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use super::finding::Finding;
 use crate::base::shortage::is_shortage;
-use crate::storage::daemon_dir::DaemonDir;
-use crate::storage::directory::{Directory, RESTARTS_HIDDEN, STATE_LEASE, STOP_RECOVERING};
-use crate::storage::mount::{Doubt, Mount, Nfs4};
-use crate::storage::network::delegations;
-use crate::storage::network::presence::{DaemonInfo, others};
-use crate::storage::trial_lock;
+use crate::daemon::storage::daemon_dir::DaemonDir;
+use crate::daemon::storage::directory::{Directory, RESTARTS_HIDDEN, STATE_LEASE, STOP_RECOVERING};
+use crate::daemon::storage::mount::{Doubt, Mount, Nfs4};
+use crate::daemon::storage::network::delegations;
+use crate::daemon::storage::network::presence::{DaemonInfo, others};
+use crate::daemon::storage::trial_lock;
 use distrilock_client::shell;
 
 /// How many lock files are looked at.

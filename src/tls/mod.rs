@@ -1,5 +1,5 @@
 //! The daemon's certificate: where it is, whether it can be used, and what TLS connections are made
-//! with. The connections themselves are those of [`server`](crate::server).
+//! with. The connections themselves are those of the daemon's `server`.
 //!
 //! Certificates are read at start and whenever the daemon is told to reload. One that cannot be
 //! used never replaces one that can.

@@ -9,7 +9,7 @@ mod of_ba8b48c;
 mod of_c904673;
 #[path = "ff3406f/ranges.rs"]
 mod of_ff3406f;
-#[path = "../../src/storage/ranges.rs"]
+#[path = "../../src/daemon/storage/ranges.rs"]
 mod today;
 
 /// Each range of a module: as it is, as it is on CephFS, and as it is understood when found there.

@@ -3,56 +3,83 @@
 use crate::graph::Graph;
 use crate::sources::{Source, mentions, none, sources, text};
 
-/// The modules of the daemon from the bottom. One may use those below, and on the lowest rung also
-/// its neighbours.
-const RUNGS: [&[&str]; 13] = [
+/// The modules of `src` and `src/daemon` from the bottom. One may use those below, and on the
+/// lowest rung also its neighbours.
+const RUNGS: [&[&str]; 18] = [
     &["account", "base", "limits", "settings"],
-    &["systemd"],
+    &["stop_time", "systemd"],
     &["storage"],
-    &["access", "tls"],
+    &[FORMATS, "server_clock"],
+    &["access", "membership", "tls"],
     &["telemetry"],
+    &[SETTINGS_TABLE],
     &["locks"],
     &["views"],
-    &["monitors", "name_settings", "peers"],
+    &["queue"],
+    &["scheduled", "sequence"],
+    &["boards"],
+    &["history", "monitors", "pools"],
     &["shared"],
     &["health"],
     &["session"],
     &["server"],
-    &["daemon"],
+    &["process"],
+];
+
+/// The files that features keep in the lock directory.
+const FORMATS: &str = "the formats";
+
+/// The settings of names, as `locks` reads them.
+const SETTINGS_TABLE: &str = "the table of settings";
+
+/// The parts of features that stand lower than their folder, each with the module that it counts
+/// as.
+const LOWER_PARTS: [(&str, &str); 11] = [
+    ("src/daemon/boards/board_file", FORMATS),
+    ("src/daemon/history/recorder", "telemetry"),
+    ("src/daemon/history/segment_file", FORMATS),
+    ("src/daemon/pools/current_settings", SETTINGS_TABLE),
+    ("src/daemon/pools/settings_file", FORMATS),
+    ("src/daemon/pools/settings_table", SETTINGS_TABLE),
+    ("src/daemon/queue/queue_file", FORMATS),
+    ("src/daemon/queue/wake/peer_sockets", FORMATS),
+    ("src/daemon/scheduled/records", "storage"),
+    ("src/daemon/scheduled/runs_read", "views"),
+    ("src/daemon/sequence/records", FORMATS),
 ];
 
 /// The modules that stand beside the daemon, and what they may use besides the lowest rung.
 const BESIDE: [(&str, &[&str]); 2] = [
     // The doctor examines a directory without a daemon.
-    ("doctor", &["access", "storage", "tls"]),
+    ("doctor", &["access", "storage", FORMATS, "tls"]),
     // The command knows daemons only through distrilock-client, and their events by the ids.
     ("cli", &["access", "doctor", "systemd", "tls"]),
 ];
 
-/// Where no file may use another one that uses it, directly or not.
-const WITHOUT_CIRCLES: [&str; 14] = [
-    "crates/distrilock-protocol/src",
-    "src/session",
-    "crates/distrilock-engine/src",
-    "crates/distrilock-client/src",
-    "src/cli",
-    "src/storage",
-    "src/server",
-    "src/locks",
-    "src/views",
-    "src/systemd",
-    "src/telemetry",
-    "src/monitors",
-    "src/name_settings",
-    "src/peers",
+/// The features that only advise who tries a lock and when, or show what happened.
+pub(crate) const ADVISORY_FEATURES: [&str; 6] = [
+    "src/daemon/boards",
+    "src/daemon/history",
+    "src/daemon/membership",
+    "src/daemon/queue",
+    "src/daemon/scheduled",
+    "src/daemon/sequence",
 ];
+
+/// What these must not mention.
+const NOT_FOR_ADVISERS: [&str; 7] =
+    ["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_and_look"];
+
+/// Where no file may use another one that uses it, directly or not.
+const WITHOUT_CIRCLES: [&str; 4] =
+    ["crates/distrilock-protocol/src", "crates/distrilock-engine/src", "crates/distrilock-client/src", "src"];
 
 /// Files that define a type whose methods or variants are spread over their children. They use
 /// those children and are used by them; the children must not form circles among themselves.
-const HUBS: [&str; 2] = ["src/session/mod.rs", "crates/distrilock-protocol/src/v1/op/mod.rs"];
+const HUBS: [&str; 2] = ["src/daemon/session/mod.rs", "crates/distrilock-protocol/src/v1/op/mod.rs"];
 
 /// What a place must not mention, and why. A place is a file or a folder of the project.
-const FORBIDDEN: [(&str, &[&str], &str); 17] = [
+const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     (
         "crates/distrilock-engine/src",
         &[
@@ -98,47 +125,50 @@ const FORBIDDEN: [(&str, &[&str], &str); 17] = [
         "a client's session decides, without a socket or a clock",
     ),
     (
-        "src/session",
+        "src/daemon/session",
         &["crate::systemd", "std::net", "std::os", "tokio", "hyper", "nix::sys", "TcpStream"],
         "a session knows no socket: it takes messages and notices, and appends to a buffer",
     ),
     (
-        "src/session/acquire/machine",
+        "src/daemon/session/acquire/machine",
         &["Session", "Shared", "Locks", "Instant", "clock", "Mutex", "rand"],
         "an acquire's state machine decides, without I/O or a clock",
     ),
     (
-        "src/storage",
+        "src/daemon/storage",
         &["std::net", "tokio", "Codec", "distrilock_protocol::v0", "distrilock_protocol::v1"],
         "storage makes calls, and does not know for whom",
     ),
-    ("src/views", &["submit", "Input", "Notice::Answer", "at_once", "crate::storage::Files"], "views only read locks"),
     (
-        "src/telemetry",
-        &["submit", "Input", "Notice", "crate::locks", "crate::storage"],
+        "src/daemon/views",
+        &["submit", "Input", "Notice::Answer", "at_once", "daemon::storage::Files"],
+        "views only read locks",
+    ),
+    (
+        "src/daemon/telemetry",
+        &["submit", "Input", "Notice", "daemon::locks", "daemon::storage"],
         "telemetry only logs and counts",
     ),
     (
-        "src/monitors",
+        "src/daemon/monitors",
         &["Notice", "at_once", "set_draining", "hand_over", "take_over"],
         "monitors only submit ADVISORY_INPUTS, and ask sessions to end",
     ),
     (
-        "src/peers",
-        &["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_and_look"],
-        "peers are advisory: they only submit ADVISORY_INPUTS, and touch no lock file",
+        "src/daemon/history/recorder",
+        &["submit", "Input", "Notice", "daemon::locks", "daemon::storage"],
+        "the recorder only keeps what it is told",
     ),
     (
-        "src/name_settings",
+        "src/daemon/pools",
         &["submit", "Input", "Notice", "at_once", "set_draining", "take_over", "perform"],
         "settings take effect only through the table that they give to locks",
     ),
-    ("src/peers/board", &["submit", "Input"], "boards only show locks"),
-    ("src/peers/queue", &["Notice", "hand_over"], "the queue reaches sessions only through locks"),
-    ("src/peers/wake", &["Notice", "hand_over"], "wake-ups reach sessions only through locks"),
+    ("src/daemon/boards", &["submit", "Input"], "boards only show locks"),
+    ("src/daemon/queue", &["Notice", "hand_over"], "the queue and its wake-ups reach sessions only through locks"),
     (
-        "src/locks",
-        &["crate::peers", "PeerState", "UdpSocket", "UnixStream"],
+        "src/daemon/locks",
+        &["daemon::queue", "PeerState", "UdpSocket", "UnixStream"],
         "locks knows other daemons only through the trait Peers",
     ),
     ("src/cli", &["distrilock_engine"], "the command knows daemons only through distrilock-client"),
@@ -149,8 +179,8 @@ const FORBIDDEN: [(&str, &[&str], &str); 17] = [
     ),
 ];
 
-/// What `monitors` and `peers` may submit: each makes the engine try a lock sooner or later, move a
-/// request up in its queue or refuse it.
+/// What `monitors` and the features may submit: each makes the engine try a lock sooner or later,
+/// move a request up in its queue or refuse it.
 pub(crate) const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
 
 /// Words of those who carry out the engine's file operations, and so can grant a lock twice.
@@ -158,7 +188,8 @@ const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput:
 
 /// Where these belong, apart from the engine and the modules called `hand_over`. The doctor tries
 /// locks for itself.
-const GRANT_PLACES: [&str; 4] = ["crates/distrilock-engine/src", "src/storage", "src/locks", "src/doctor"];
+const GRANT_PLACES: [&str; 4] =
+    ["crates/distrilock-engine/src", "src/daemon/storage", "src/daemon/locks", "src/doctor"];
 
 /// What a crate must not depend on, and why. Cargo keeps everything else.
 const DEPENDENCIES_FORBIDDEN: [(&str, &[&str], &str); 2] = [
@@ -197,11 +228,12 @@ const DEPENDENCIES_FORBIDDEN: [(&str, &[&str], &str); 2] = [
 /// All that the engine may depend on.
 const DEPENDENCIES_OF_ENGINE: [&str; 1] = ["distrilock-protocol"];
 
-/// Words of file operations, which belong to `storage` and to the engine's steps of such
-/// operations.
+/// Words of file operations, which belong to `storage`, to the formats of features, and to the
+/// engine's steps of such operations.
 const FILE_WORDS: [&str; 8] = ["ofd_lock", "fcntl", "F_OFD", "unlink", "remove_file", "openat", "flock", "OpenOptions"];
 /// The keeper asks fcntl(2) which descriptors are open.
-const FILE_PLACES: [&str; 3] = ["src/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
+const FILE_PLACES: [&str; 3] =
+    ["src/daemon/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
 
 /// What uses such a word elsewhere, by the file's end, and why.
 const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 15] = [
@@ -217,9 +249,9 @@ const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 15] = [
     ("cli/verbs/run/job.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("systemd/notify.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("systemd/sockets.rs", "fcntl", "names the call in an error of a socket"),
-    ("daemon/mod.rs", "fcntl", "duplicates a descriptor to a high number, so that the table has room"),
-    ("daemon/listen.rs", "flock", "locks the folder in which it binds a Unix socket"),
-    ("daemon/listen.rs", "remove_file", "removes the Unix socket that a dead daemon left"),
+    ("daemon/process/mod.rs", "fcntl", "duplicates a descriptor to a high number, so that the table has room"),
+    ("daemon/process/listen.rs", "flock", "locks the folder in which it binds a Unix socket"),
+    ("daemon/process/listen.rs", "remove_file", "removes the Unix socket that a dead daemon left"),
 ];
 
 /// A module takes something from one that stands above or beside it.
@@ -241,8 +273,26 @@ fn modules_point_down() {
 }
 
 fn module_of(path: &str) -> &str {
-    let below = path.strip_prefix("src/").expect("it is the daemon's");
+    if let Some((_, module)) = lower_part(path) {
+        return module;
+    }
+    let below = path.strip_prefix("src/daemon/").or(path.strip_prefix("src/")).expect("it is in the package");
     below.split('/').next().expect("there is a first").trim_end_matches(".rs")
+}
+
+fn lower_part(path: &str) -> Option<(&'static str, &'static str)> {
+    let contains = |place: &str| path == format!("{place}.rs") || path.starts_with(&format!("{place}/"));
+    LOWER_PARTS.into_iter().find(|(place, _)| contains(place))
+}
+
+fn is_advisory(source: &Source) -> bool {
+    ADVISORY_FEATURES.iter().any(|place| source.is_in(place))
+}
+
+/// Whether it is a feature's format, which makes the calls on that feature's own files.
+fn is_format(source: &Source) -> bool {
+    let is_lower_part = lower_part(&source.path).is_some_and(|(_, module)| module == FORMATS || module == "storage");
+    is_lower_part || source.is_in("src/daemon/membership")
 }
 
 fn may_use(user: &str, used: &str) -> bool {
@@ -286,10 +336,16 @@ fn modules_know_what_they_may() {
                 offences.extend(mentioned.map(|word| format!("{}:{n}: {word}: {why}", source.path)));
             }
         }
+        for (n, line) in source.code().filter(|_| is_advisory(&source)) {
+            let mentioned = NOT_FOR_ADVISERS.iter().filter(|word| mentions(line, word));
+            offences.extend(mentioned.map(|word| format!("{}:{n}: {word}: it only advises", source.path)));
+        }
     }
     none(&offences, "what a module must not know");
     let moved = |place: &&str| !sources().iter().any(|source| source.is_in(place));
-    let moved: Vec<&str> = FORBIDDEN.iter().map(|(place, ..)| *place).filter(moved).collect();
+    let lower_parts = LOWER_PARTS.iter().map(|(place, _)| *place);
+    let places = FORBIDDEN.iter().map(|(place, ..)| *place).chain(lower_parts).chain(ADVISORY_FEATURES);
+    let moved: Vec<&str> = places.filter(moved).collect();
     assert_eq!(moved, [""; 0], "places that are not there any more");
 }
 
@@ -303,7 +359,7 @@ fn few_places_can_grant() {
         for (n, line) in source.code() {
             let words = GRANT_WORDS.iter().filter(|word| !may_grant && mentions(line, word));
             offences.extend(words.map(|word| format!("{}:{n}: {word}", source.path)));
-            if source.is_in("src/monitors") || source.is_in("src/peers") {
+            if source.is_in("src/daemon/monitors") || is_advisory(&source) {
                 let inputs = line.split("Input::").skip(1);
                 let names = inputs.map(|rest| rest.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default());
                 let others = names.filter(|name| !ADVISORY_INPUTS.contains(name));
@@ -317,7 +373,7 @@ fn few_places_can_grant() {
 /// The trait through which `locks` sees other daemons grows into a second home for them.
 #[test]
 fn the_trait_of_peers_stays_small() {
-    let methods = text("src/locks/peers.rs").lines().filter(|line| line.starts_with("    fn ")).count();
+    let methods = text("src/daemon/locks/peers.rs").lines().filter(|line| line.starts_with("    fn ")).count();
     assert!((1..=7).contains(&methods), "Peers has {methods} methods");
 }
 
@@ -360,10 +416,10 @@ fn dependencies(name: &str) -> Vec<String> {
 fn only_storage_makes_file_calls() {
     let mut offences = Vec::new();
     let mut unused: Vec<_> = FILE_WORDS_ELSEWHERE.iter().map(|(path, word, _)| (*path, *word)).collect();
-    let elsewhere = |source: &Source| !FILE_PLACES.iter().any(|place| source.is_in(place));
+    let elsewhere = |source: &Source| !FILE_PLACES.iter().any(|place| source.is_in(place)) && !is_format(source);
     for source in sources().iter().filter(|source| elsewhere(source)) {
         for (n, line) in source.code() {
-            let more = ["std::fs", "fs::read", "FileExt"].into_iter().filter(|_| source.is_in("src/peers"));
+            let more = ["std::fs", "fs::read", "FileExt"].into_iter().filter(|_| is_advisory(source));
             for word in FILE_WORDS.into_iter().chain(more).filter(|word| mentions(line, word)) {
                 let known = |(path, known): &(&str, &str)| source.path == format!("src/{path}") && *known == word;
                 unused.retain(|exception| !known(exception));

@@ -40,7 +40,7 @@ impl Source {
     }
 
     /// Its module below the crate's root: `["storage", "network"]` for
-    /// `src/storage/network/mod.rs`.
+    /// `src/daemon/storage/network/mod.rs`.
     pub(crate) fn module(&self) -> Vec<String> {
         let below = self.path[self.root.len() + 1..].strip_suffix(".rs").expect("sources end in .rs");
         let mut module: Vec<String> = below.split('/').map(str::to_owned).collect();

@@ -1,12 +1,14 @@
-//! `peers`, `views` and `monitors` must not revoke, resize or free a lock, not even through
-//! functions of `locks`. This follows calls by their names, not by types.
+//! `views`, `monitors` and the advisory features must not revoke, resize or free a lock, not even
+//! through functions of `locks`. This follows calls by their names, not by types.
 
 use std::collections::BTreeSet;
 
-use crate::direction::ADVISORY_INPUTS;
+use crate::direction::{ADVISORY_FEATURES, ADVISORY_INPUTS};
 use crate::sources::{Source, none, sources, without_visibility};
 
-const RESTRICTED: [&str; 3] = ["src/monitors", "src/peers", "src/views"];
+fn restricted() -> impl Iterator<Item = &'static str> {
+    ["src/daemon/monitors", "src/daemon/views"].into_iter().chain(ADVISORY_FEATURES)
+}
 
 /// Notices that take nothing from a holder. Any other one counts as able to.
 const HARMLESS_NOTICES: [&str; 4] = ["Checked", "Inherited", "NewSnapshot", "Ready"];
@@ -25,7 +27,8 @@ const COMMON_NAMES: [&str; 2] = ["drain", "open"];
 const RECEIVERS: [&str; 2] = ["locks.", "mailboxes."];
 
 /// The calls that are meant to end a hold. CONTRIBUTING.md lists their files for review.
-const REVIEWED: [&str; 2] = ["src/monitors/hold_limits.rs: revoke", "src/peers/queue/supersede.rs: replace_older"];
+const REVIEWED: [&str; 2] =
+    ["src/daemon/monitors/hold_limits.rs: revoke", "src/daemon/queue/supersede.rs: replace_older"];
 
 struct Function<'a> {
     name: &'a str,
@@ -80,7 +83,8 @@ fn hazard<'a>(line: &'a str, functions: &BTreeSet<&'a str>) -> Option<&'a str> {
 
 /// The hazards in restricted modules, as `FILE: NAME`.
 fn hazards(sources: &[Source]) -> Vec<String> {
-    let mut rest: Vec<_> = sources.iter().filter(|source| source.is_in("src/locks")).flat_map(functions).collect();
+    let mut rest: Vec<_> =
+        sources.iter().filter(|source| source.is_in("src/daemon/locks")).flat_map(functions).collect();
     rest.retain(|function| !SUBMITTERS.contains(&function.name));
     let (mut all, mut exported) = (BTreeSet::from(ENGINE_METHODS), BTreeSet::from(ENGINE_METHODS));
     while let Some(at) = rest.iter().position(|it| it.body.iter().any(|line| hazard(line, &all).is_some())) {
@@ -89,7 +93,7 @@ fn hazards(sources: &[Source]) -> Vec<String> {
         exported.extend(is_exported.then_some(name));
     }
     let mut found = Vec::new();
-    for source in sources.iter().filter(|source| RESTRICTED.iter().any(|place| source.is_in(place))) {
+    for source in sources.iter().filter(|source| restricted().any(|place| source.is_in(place))) {
         let names = source.code().filter_map(|(_, line)| hazard(line, &exported));
         found.extend(names.map(|name| format!("{}: {name}", source.path)));
     }
@@ -124,9 +128,9 @@ fn calls_through_wrappers_are_found() {
         locks.mailboxes.post(session, Notice::Revoked(why));";
     let names = ["set_name_settings", "set_pools", "release_at_once", "drain", "tidy_up", "Revoked"];
     let mut sources = sources();
-    sources.retain(|source| source.is_in("src/locks"));
-    sources.push(file("src/locks/new.rs".into(), wrappers));
-    sources.extend(RESTRICTED.map(|place| file(format!("{place}/new.rs"), caller)));
-    let expected = RESTRICTED.map(|place| names.map(|name| format!("{place}/new.rs: {name}")));
-    assert_eq!(hazards(&sources), expected.concat());
+    sources.retain(|source| source.is_in("src/daemon/locks"));
+    sources.push(file("src/daemon/locks/new.rs".into(), wrappers));
+    sources.extend(restricted().map(|place| file(format!("{place}/new.rs"), caller)));
+    let expected = restricted().flat_map(|place| names.map(|name| format!("{place}/new.rs: {name}")));
+    assert_eq!(hazards(&sources), expected.collect::<Vec<_>>());
 }

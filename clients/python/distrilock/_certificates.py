@@ -4,7 +4,7 @@ As in OpenSSL, a block is switched off by anything that stands before its BEGIN 
 crypto/pem/pem_lib.c). Every other block counts, or the file is refused. What nobody does on purpose
 switches nothing off: a byte order mark, UTF-16, a missing newline between blocks, or the
 indentation of a whole text. The other clients and the daemon read files in the same way
-(crates/distrilock-client/src/pem.rs), and share the tests.
+(crates/distrilock-client/src/tls/pem.rs), and share the tests.
 """
 
 from __future__ import annotations

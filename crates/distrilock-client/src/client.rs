@@ -8,14 +8,14 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use crate::acquire::Acquire;
-use crate::address::Server;
+use crate::acquire::job::OwnKey;
+use crate::acquire::wanted::Wanted;
+use crate::connect::address::Server;
+use crate::connect::redial::Redial;
+use crate::driver::shared::{Handle, Shared};
 use crate::error::{DisconnectedError, RequestError};
-use crate::job::OwnKey;
-use crate::kick::KickOutcome;
-use crate::redial::Redial;
-use crate::shared::{Handle, Shared};
-use crate::wanted::Wanted;
-use crate::watch::Watch;
+use crate::ops::kick::KickOutcome;
+use crate::ops::watch::Watch;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, Drained, Introduction, Kicked, Op, Peeked, RequestObject, Text, Welcome};
 
@@ -127,7 +127,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn knows_outer_runs(&self) -> bool {
-        self.handle.knows_jobs && !crate::outer_run::lacks_key()
+        self.handle.knows_jobs && !crate::acquire::outer_run::lacks_key()
     }
 
     fn shared(&self) -> &Arc<Shared> {

@@ -4,8 +4,8 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use crate::address::Server;
-use crate::timing::TooSlow;
+use crate::connect::address::Server;
+use crate::time::timing::TooSlow;
 use distrilock_protocol::name::{LockName, NameError};
 use distrilock_protocol::v1::{ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
 

@@ -31,79 +31,33 @@
 //! and with both `wss://HOST`) the feature `tls`.
 
 mod acquire;
-mod address;
-mod alarm;
-#[cfg(feature = "tls")]
-mod binary;
-mod block_on;
 pub mod blocking;
-mod boottime;
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub mod certificate;
 mod client;
 mod config;
 mod connect;
-mod cycle;
-mod delays;
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub mod der;
 mod driver;
-mod encoding;
 mod error;
-mod first_acquire;
-mod grant;
-mod health;
-mod held;
-mod history;
-#[doc(hidden)]
-pub mod host_names;
-#[doc(hidden)]
-pub mod job;
-mod job_runs;
-mod kick;
 mod link;
-mod list;
-mod name_settings;
 #[doc(hidden)]
 pub mod names;
-mod outer_run;
-#[cfg(feature = "tls")]
-mod own_authority;
-mod own_delay;
-#[doc(hidden)]
-pub mod own_socket;
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub mod pem;
-#[cfg(feature = "tls")]
-mod pem_comments;
-mod plain;
+mod ops;
 #[doc(hidden)]
 pub mod readiness;
-mod redial;
-mod run_record;
-mod sequence;
 mod session;
-mod shared;
-#[doc(hidden)]
-pub mod shell;
 #[doc(hidden)]
 pub mod text;
-mod timers;
-mod timing;
+mod time;
 #[cfg(feature = "tls")]
 mod tls;
-mod wait_limit;
-mod wanted;
-mod watch;
 
 pub use acquire::Acquire;
-pub use address::{ParseServerError, Server};
-pub use boottime::BootTime;
+pub use acquire::grant::HeldLock;
+pub use acquire::held::Held;
+pub use acquire::wanted::Wanted;
 pub use client::Client;
 pub use config::ConfigError;
+pub use connect::address::{ParseServerError, Server};
+pub use connect::first_acquire::FirstAcquire;
 pub use connect::{Builder, introduction_of_this_process};
 pub use distrilock_protocol::name::{LockName, NameError};
 pub use distrilock_protocol::pool::{Labels, Member, PoolUse, Share};
@@ -117,16 +71,24 @@ pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, Recor
 pub use distrilock_protocol::v1::{
     HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser,
 };
-#[doc(hidden)]
-pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
-pub use encoding::{name_of_text, shown_name};
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
-pub use first_acquire::FirstAcquire;
-pub use grant::HeldLock;
-pub use held::Held;
-pub use job_runs::{JobRuns, JobState};
-pub use kick::KickOutcome;
-pub use run_record::RunRecord;
+pub use ops::job_runs::{JobRuns, JobState};
+pub use ops::kick::KickOutcome;
+pub use ops::run_record::RunRecord;
+pub use ops::watch::Watch;
 pub use session::Standing;
-pub use wanted::Wanted;
-pub use watch::Watch;
+#[doc(hidden)]
+pub use text::encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
+pub use text::encoding::{name_of_text, shown_name};
+pub use time::boottime::BootTime;
+
+// The command and the daemon use these. They are no interface for other programs.
+#[doc(hidden)]
+pub use acquire::job;
+#[doc(hidden)]
+pub use connect::{host_names, own_socket};
+#[doc(hidden)]
+pub use text::shell;
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub use tls::{certificate, der, pem};

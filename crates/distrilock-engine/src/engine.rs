@@ -17,10 +17,10 @@ use crate::context::Context;
 use crate::deadlock::{Holder, Queue};
 use crate::fault::Fault;
 use crate::limits::{LINGER_TICKS, POOL_QUEUE_MAX, QUEUE_MAX, RETIRED_PER_TICK_MAX};
-use crate::member_states::MemberStates;
 use crate::message::{
     Answer, Asker, Effect, FileOp, HoldEnd, Input, Outcome, RemoteWaiter, Timer, WaitEnd, Withdrawal,
 };
+use crate::pool::member_states::MemberStates;
 use crate::pool::{Pool, Pools};
 use crate::record::{File, Question, Record, Release};
 use crate::state::{Contention, Leftover};

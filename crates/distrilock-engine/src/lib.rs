@@ -52,18 +52,11 @@ pub mod fault;
 pub mod fence;
 mod hand_over;
 pub mod limits;
-mod member_order;
-mod member_queue;
-mod member_states;
 mod message;
 #[cfg(test)]
 mod model;
 mod next;
 pub mod pool;
-mod pool_inputs;
-mod pool_queue;
-mod pool_settings;
-mod pool_state;
 mod queue_order;
 mod record;
 mod spans;

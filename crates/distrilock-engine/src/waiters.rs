@@ -6,7 +6,7 @@ use std::ops::Range;
 use distrilock_protocol::ids::SessionId;
 
 use crate::message::Asker;
-use crate::pool_state::PoolState;
+use crate::pool::state::PoolState;
 use crate::wait_list::WaitList;
 use crate::waiter::{Class, Waiter};
 

@@ -20,7 +20,7 @@ macro_rules! not_simulated {
     )*};
 }
 
-mod server;
+mod daemon;
 mod systemd;
 
 mod tls {
@@ -47,38 +47,16 @@ mod access;
 mod account;
 #[path = "../../../src/base/mod.rs"]
 mod base;
-#[path = "../../../src/daemon/mod.rs"]
-mod daemon;
-#[path = "../../../src/health.rs"]
-mod health;
 #[path = "../../../src/limits.rs"]
 mod limits;
-#[path = "../../../src/locks/mod.rs"]
-mod locks;
-#[path = "../../../src/monitors/mod.rs"]
-mod monitors;
-#[path = "../../../src/name_settings/mod.rs"]
-mod name_settings;
-#[path = "../../../src/peers/mod.rs"]
-mod peers;
-#[path = "../../../src/session/mod.rs"]
-mod session;
 #[path = "../../../src/settings.rs"]
 mod settings;
-#[path = "../../../src/shared.rs"]
-mod shared;
-#[path = "../../../src/storage/mod.rs"]
-mod storage;
-#[path = "../../../src/telemetry/mod.rs"]
-mod telemetry;
-#[path = "../../../src/views/mod.rs"]
-mod views;
 
 /// The main function of `distrilockd`.
 pub fn main() -> u8 {
-    if let Some(status) = storage::network::unlink_helper::run_as_unlink_helper() {
+    if let Some(status) = daemon::storage::network::unlink_helper::run_as_unlink_helper() {
         return status.0;
     }
-    let ran = daemon::run(clap::Parser::parse_from(std::env::args_os()));
+    let ran = daemon::process::run(clap::Parser::parse_from(std::env::args_os()));
     ran.inspect_err(|error| tracing::error!("{error}")).is_err().into()
 }

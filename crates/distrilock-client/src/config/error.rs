@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::address::ParseServerError;
+use crate::connect::address::ParseServerError;
 
 /// Why a connection setting in the environment or in a `client.toml` cannot be used. It is not
 /// ignored: without it, a program might ask a daemon whose locks mean nothing to the others. See

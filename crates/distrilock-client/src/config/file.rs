@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use toml::de::{DeTable, DeValue, Error};
 
-use crate::address::{ParseServerError, Server};
+use crate::connect::address::{ParseServerError, Server};
 use crate::error::shown;
 use crate::text::unquoted;
 

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::address::Server;
+use crate::connect::address::Server;
 use crate::names;
 use crate::text::{decoded, unquoted};
 use distrilock_protocol::v1::Token;

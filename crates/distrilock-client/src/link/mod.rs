@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
-use crate::address::Server;
+use crate::connect::address::Server;
 use crate::error::{DisconnectedError, ServerError};
 use crate::names;
 #[cfg(feature = "tls")]

@@ -13,7 +13,7 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use super::socket::Socket;
 use super::state::{LinkState, MESSAGE_BYTES_MAX, READ_BYTES_MAX};
-use crate::address::Server;
+use crate::connect::address::Server;
 use crate::error::{DisconnectedError, Excerpt, ServerError, shown};
 
 /// The address without the zone of an IPv6 address, which means something on this host only and has

@@ -17,7 +17,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::address::host_and_port_of;
+use crate::connect::address::host_and_port_of;
 pub use entries::{Group, User};
 
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use crate::boottime::BootTime;
 use crate::error::LostError;
+use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 
 /// Whether a lock is held.

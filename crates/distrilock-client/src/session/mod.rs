@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::boottime::BootTime;
+use crate::acquire::grant::{GrantGuard, HeldLock};
+use crate::acquire::wanted::Asked;
+use crate::driver::plain;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
-use crate::grant::{GrantGuard, HeldLock};
-use crate::plain;
-use crate::timing::Timing;
-use crate::wanted::Asked;
+use crate::time::boottime::BootTime;
+use crate::time::timing::Timing;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ChangesWithDelays, Id, KeyedTimingReply, Op, RequestObject};

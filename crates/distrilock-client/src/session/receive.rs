@@ -11,10 +11,11 @@ use tokio::sync::{oneshot, watch};
 use super::held::{HeldGrant, Standing};
 use super::watched::Watched;
 use super::{ClientSession, Effect, GrantSender, Kind, LockDelay, Pending, ReplyResult, Revocation};
-use crate::boottime::BootTime;
+use crate::acquire::grant;
+use crate::acquire::wanted::Asked;
+use crate::driver::plain;
 use crate::error::{AcquireError, DisconnectedError, Excerpt, LostError, Refused, RequestError, shown};
-use crate::wanted::Asked;
-use crate::{grant, plain};
+use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
     ChangesWithDelays, ErrorWord, Event, Head, HelloReply, Id, JOB_WAITS_FOR_ITSELF, Op, Refusal, RequestObject,

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::tests::{at, session};
 use super::*;
-use crate::grant::Release;
-use crate::wanted::Wanted;
+use crate::acquire::grant::Release;
+use crate::acquire::wanted::Wanted;
 
 const SCRIPTS: &str = include_str!("../../../../clients/conformance/sessions.json");
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::grant::GrantGuard;
-use crate::timing::{DaemonTimes, StopTime};
-use crate::wanted::Wanted;
+use crate::acquire::grant::GrantGuard;
+use crate::acquire::wanted::Wanted;
+use crate::time::timing::{DaemonTimes, StopTime};
 use distrilock_protocol::v1::Wait;
 
 pub(super) fn at(ms: u64) -> BootTime {
@@ -238,7 +238,7 @@ fn a_second_watch_begins_anew() {
 #[test]
 fn a_grant_that_nobody_takes() {
     let no_connection = std::fs::File::open("/dev/null").unwrap();
-    let shared = Arc::new(crate::shared::Shared::new(Timing::default(), None, no_connection.into()));
+    let shared = Arc::new(crate::driver::shared::Shared::new(Timing::default(), None, no_connection.into()));
     let asked = Asked::of(&[Wanted::new("a")], true).unwrap();
     for late in [false, true] {
         let (to, answer) = oneshot::channel();

@@ -6,22 +6,30 @@
 //! grants only places that it has locked, so that each has one holder (I1). The settings only say
 //! which places it tries.
 //!
-//! This module has what the settings say, and the [`Plan`] of one take. The state is beside it:
+//! This module has what the settings say, and the [`Plan`] of one take. The other files have the
+//! state:
 //!
 //! | file | job |
 //! |---|---|
-//! | `pool_inputs` | the engine's inputs about pools |
-//! | `pool_settings` | checks requests against the settings, also when those change |
-//! | `pool_queue` | which take comes next, and who is granted what it has taken |
-//! | `pool_state` | what a name keeps for that, with the next three |
+//! | `inputs` | the engine's inputs about pools |
+//! | `settings` | checks requests against the settings, also when those change |
+//! | `queue` | which take comes next, and who is granted what it has taken |
+//! | `state` | what a name keeps for that, with the next three |
 //! | `member_queue` | who is first here for each member |
 //! | `member_order` | who is first at other daemons |
 //! | `member_states` | which members may be free, and which has rested longest |
 
+mod inputs;
 mod matching;
+mod member_order;
+mod member_queue;
+pub(crate) mod member_states;
 mod members;
 mod places;
 mod plan;
+mod queue;
+mod settings;
+pub(crate) mod state;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,0 +1,461 @@
+//! Acquiring: the builder of an acquire, and the future that asks.
+
+mod cycle;
+pub(crate) mod grant;
+pub(crate) mod held;
+#[doc(hidden)]
+pub mod job;
+pub(crate) mod outer_run;
+mod wait_limit;
+pub(crate) mod wanted;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::driver::shared::{Handle, Pipelined, Shared};
+use crate::error::{AcquireError, DisconnectedError};
+use crate::session::StartError;
+use crate::time::boottime::BootTime;
+use cycle::Cycle;
+use grant::GrantGuard;
+use held::Held;
+use wanted::{Asked, Wanted, wait_of};
+
+use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
+use distrilock_protocol::v1::{Replace, Replacing, Wait, is_about_job, is_held_around};
+
+/// By how much a pipelined wait may outlast its limit. The daemon counts from when it reads the
+/// request, which is late if it was starting or stalled.
+const OVERRUN_MAX: Duration = Duration::from_millis(300);
+
+/// The builder of an acquire. [`Client::lock`](crate::Client::lock) begins one for a name,
+/// [`Client::locks`](crate::Client::locks) one for several.
+///
+/// ```
+/// use std::time::Duration;
+/// use distrilock_client::Client;
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let daemon = distrilock_testing::InProcess::start();
+/// # let servers = daemon.servers();
+/// let client = Client::connect(&servers).await?;
+/// let held = client.lock("config").shared().wait_at_most(Duration::from_secs(60)).acquire().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing is requested before `acquire`"]
+pub struct Acquire {
+    handle: Arc<Handle>,
+    wanted: Vec<Wanted>,
+    wait: Wait,
+    fence: bool,
+    priority: i8,
+    replace: Option<Replace>,
+    sequence: Option<u64>,
+    is_independent: bool,
+}
+
+impl Acquire {
+    pub(crate) fn new(handle: Arc<Handle>, wanted: Vec<Wanted>) -> Self {
+        Self {
+            handle,
+            wanted,
+            wait: Wait::No,
+            fence: false,
+            priority: 0,
+            replace: None,
+            sequence: None,
+            is_independent: false,
+        }
+    }
+
+    /// Shares the lock with other shared holders. See [`Acquire`] for an example.
+    pub fn shared(mut self) -> Self {
+        self.wanted.iter_mut().for_each(|wanted| wanted.shared = true);
+        self
+    }
+
+    /// Waits without limit until the lock is granted. Without this or
+    /// [`wait_at_most`](Self::wait_at_most), the lock is tried once.
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("nightly").wait().acquire().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn wait(mut self) -> Self {
+        self.wait = Wait::NoLimit;
+        self
+    }
+
+    /// Waits at most this long, then fails with [`AcquireError::Timeout`]. See [`Acquire`] for an
+    /// example.
+    pub fn wait_at_most(mut self, time: Duration) -> Self {
+        self.wait = wait_of(time);
+        self
+    }
+
+    /// Acquires one slot of a lock that has this many. All holders have to name the same number.
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let scripted = distrilock_testing::scripted(r#"{"id":2,"ok":true,"lock":"gpu","slot":2,"taken":[2,3]}"#);
+    /// # let servers = scripted.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("gpu").slots(4).take(2).acquire().await?;
+    /// assert_eq!(held.slots(), [2, 3]);
+    /// # Ok(()) }
+    /// ```
+    pub fn slots(mut self, slots: u16) -> Self {
+        self.wanted.iter_mut().for_each(|wanted| wanted.slots = Some(slots));
+        self
+    }
+
+    /// Acquires this many of the slots. See [`slots`](Self::slots) for an example.
+    pub fn take(mut self, take: u16) -> Self {
+        self.wanted.iter_mut().for_each(|wanted| wanted.take = Some(take));
+        self
+    }
+
+    /// Acquires this many slots or members of a pool, all at once. The settings of the name say how
+    /// many it has. A name that is not a pool, or a request that it could never grant, fails with
+    /// [`AcquireError::Mismatch`]; at a daemon up to 0.3, it fails with [`AcquireError::TooOld`].
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let scripted = distrilock_testing::scripted(concat!(
+    /// #     r#"{"id":2,"ok":true,"lock":"rig","mode":"pool","take":1,"members":"#,
+    /// #     r#"[{"name":"rig2","labels":{"board":"rpi4","tty":"/dev/ttyUSB1"}}]}"#));
+    /// # let servers = scripted.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("rig").pool(1).matching("board", "rpi4").wait().acquire().await?;
+    /// assert_eq!(held.members()[0].labels["tty"], "/dev/ttyUSB1");
+    /// # Ok(()) }
+    /// ```
+    pub fn pool(mut self, take: u32) -> Self {
+        self.wanted.iter_mut().for_each(|wanted| wanted.pool = Some(take));
+        self
+    }
+
+    /// Acquires only members that have this label with this value; call it once for each label. See
+    /// [`pool`](Self::pool) for an example.
+    pub fn matching(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        let (key, value) = (key.into(), value.into());
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.matching(&key, &value)).collect();
+        self
+    }
+
+    /// Acquires only members with one of these names; further calls add names. At a daemon of 0.4,
+    /// this, [`except`](Self::except) and [`plus`](Self::plus) fail with [`AcquireError::TooOld`].
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let scripted = distrilock_testing::scripted(
+    /// # r#"{"id":2,"ok":true,"lock":"rig","mode":"pool","members":[{"name":"b"},{"name":"d"}]}"#);
+    /// # let servers = scripted.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let request = client.lock("rig").pool(1).among(["a", "b"]).plus(1).except(["c"]);
+    /// let held = request.acquire().await?;
+    /// assert_eq!(held.members()[0].name, "b");
+    /// # Ok(()) }
+    /// ```
+    pub fn among(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.among(&names)).collect();
+        self
+    }
+
+    /// Acquires no member with one of these names. See [`among`](Self::among) for an example.
+    pub fn except(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.except(&names)).collect();
+        self
+    }
+
+    /// Acquires this many further members of the pool, to which the following conditions apply: a
+    /// board and a probe, say. The grant lists the members in that order. An acquire can have 8
+    /// such kinds. See [`among`](Self::among) for an example.
+    pub fn plus(mut self, take: u32) -> Self {
+        self.wanted = self.wanted.into_iter().map(|wanted| wanted.plus(take)).collect();
+        self
+    }
+
+    /// Asks for a fence with the grant: a per-name number that only increases (a fencing token).
+    /// The guarded resource can refuse lower ones.
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let scripted = distrilock_testing::scripted(r#"{"id":2,"ok":true,"lock":"ledger","fence":91}"#);
+    /// # let servers = scripted.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("ledger").fence().acquire().await?;
+    /// assert_eq!(held.fence(), Some(91));
+    /// # Ok(()) }
+    /// ```
+    pub fn fence(mut self) -> Self {
+        self.fence = true;
+        self
+    }
+
+    /// Sets the priority of the wait, from -100 to 100; the default is 0. Each step counts as ten
+    /// minutes of waiting, so a higher one is served first. It never takes a lock from a holder.
+    /// See [`replace`](Self::replace) for an example.
+    pub fn priority(mut self, priority: i8) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Replaces older acquires of the lock, and lets newer ones replace this one. Only acquires of
+    /// the same identity that called this method replace each other. The acquire has to wait.
+    ///
+    /// A replaced wait fails with [`AcquireError::Replaced`]. A replaced holder loses all locks of
+    /// its client with [`LostError::Replaced`](crate::LostError::Replaced), and has
+    /// [`stop_within`](crate::Builder::stop_within) to stop its work.
+    ///
+    /// ```
+    /// use distrilock_client::{Client, Replace};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let held = client.lock("deploy").priority(10).replace(Replace::Waiting).wait().acquire().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn replace(mut self, whom: Replace) -> Self {
+        self.replace = Some(whom);
+        self
+    }
+
+    /// Says how new the work is, for example by its build number, up to 2^53-1. Once the lock has
+    /// been granted with a higher number, through any daemon, the acquire fails with
+    /// [`AcquireError::Replaced`]. With [`replace`](Self::replace), the number decides which
+    /// acquire is older.
+    ///
+    /// ```
+    /// use distrilock_client::{AcquireError, Client};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// client.lock("deploy").sequence(42).acquire().await?.release().await?;
+    /// let late = client.lock("deploy").sequence(41).acquire().await;
+    /// assert!(matches!(late, Err(AcquireError::Replaced { .. })));
+    /// assert_eq!(client.sequence("deploy").await?.sequence, Some(42));
+    /// client.reset_sequence("deploy").await?;
+    /// client.lock("deploy").sequence(1).acquire().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn sequence(mut self, number: u64) -> Self {
+        self.sequence = Some(number);
+        self
+    }
+
+    /// Says that the client's other locks belong to other tasks, which go on while this one waits.
+    /// The daemon takes a client for one thread of work, so it sees cycles among such tasks. This
+    /// acquire then fails with [`AcquireError::Deadlock`] only if the cycle lasts 10 s. It has no
+    /// effect together with [`replace`](Self::replace).
+    ///
+    /// ```
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let client = Client::connect(&servers).await?;
+    /// let task = tokio::spawn(client.lock("order-1234").independent().wait().acquire());
+    /// task.await??.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn independent(mut self) -> Self {
+        self.is_independent = true;
+        self
+    }
+
+    /// Acquires the locks, all or none.
+    ///
+    /// # Errors
+    /// Why the locks were not acquired. After [`AcquireError::Disconnected`], connect again: the
+    /// client never does so on its own, since a new connection holds nothing.
+    ///
+    /// If the daemon is frozen, a limited wait fails with [`AcquireError::Timeout`] within two
+    /// seconds of its limit. That does not end the connection or its other locks. A try waits for
+    /// the daemon's answer as long as the connection lasts. A wait without limit for a lock that a
+    /// `distrilock run` around this program holds fails with [`AcquireError::Deadlock`], and a
+    /// limited one with [`AcquireError::Timeout`], without waiting for its limit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future ends the wait, and releases a grant that is on its way: no lock is left
+    /// behind. Until the daemon has confirmed that, another acquire of the same name on this client
+    /// waits for it.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use distrilock_client::Client;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// let (one, other) = (Client::connect(&servers).await?, Client::connect(&servers).await?);
+    /// let held = one.lock("nightly").acquire().await?;
+    /// tokio::select! {
+    ///     held = other.lock("nightly").wait().acquire() => println!("held: {held:?}"),
+    ///     () = tokio::time::sleep(Duration::from_millis(10)) => println!("something else came first"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn acquire(self) -> Result<Held, AcquireError> {
+        let shared = &self.handle.shared;
+        let replacing = self.replace.filter(|_| !self.would_replace_own_job()).map(|whom| {
+            let stop_ms = shared.with(|session, _| session.stop_within()).as_millis();
+            Replacing { whom, stop_ms: u32::try_from(stop_ms).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX) }
+        });
+        let asked = Asked::new(&self.wanted, self.wait, self.fence)?
+            .queued(self.priority, replacing)?
+            .numbered(self.sequence)?;
+        let given_up = async {
+            match self.wait {
+                Wait::No => std::future::pending().await,
+                Wait::Millis(millis) => wait_limit::exceeded(shared, Duration::from_millis(millis)).await,
+                Wait::NoLimit if self.handle.knows_jobs && !outer_run::lacks_key() => std::future::pending().await,
+                Wait::NoLimit => outer_run::in_the_way(shared, &asked).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.obtain(&asked) => answer.map_err(|error| self.as_documented(asked.explain(error))),
+            error = given_up, if self.handle.checks_waits => Err(error),
+        }
+    }
+
+    /// The daemon knows that only if the run is one of its own sessions.
+    fn would_replace_own_job(&self) -> bool {
+        let names = self.wanted.iter().map(|wanted| wanted.name.as_str());
+        self.handle.checks_waits && self.handle.is_enclosed && outer_run::holds_any(names)
+    }
+
+    /// A limited wait for the lock of a run around this program ends as it does at any daemon,
+    /// only sooner.
+    fn as_documented(&self, error: AcquireError) -> AcquireError {
+        let is_limited = self.handle.checks_waits && matches!(self.wait, Wait::Millis(_));
+        match error {
+            AcquireError::Deadlock { message, lock } if is_limited && is_held_around(&message) => {
+                AcquireError::Timeout { message, lock }
+            }
+            error => error,
+        }
+    }
+
+    async fn obtain(&self, asked: &Asked) -> Result<Held, AcquireError> {
+        let began = BootTime::now();
+        let rest = || asked.after(BootTime::now().saturating_since(began));
+        let mut answer = match self.handle.take_pipelined() {
+            None => self.request(asked).await,
+            Some(pipelined) => match Box::pin(self.adopt(asked, pipelined)).await {
+                Some(answer) => answer,
+                None => self.request(&rest()).await,
+            },
+        };
+        let (shared, mut cycle) = (&self.handle.shared, None);
+        // A repeated request with `replace` might replace a newer one.
+        while let Err(AcquireError::Deadlock { message, lock }) = &answer
+            && self.is_independent
+            && self.replace.is_none()
+            && !is_about_job(message)
+        {
+            let cycle = cycle.get_or_insert_with(|| Cycle::new(shared));
+            if Box::pin(cycle.has_lasted(&self.handle)).await {
+                break;
+            }
+            let left = self.limit().map(|limit| limit.saturating_sub(BootTime::now().saturating_since(began)));
+            if left == Some(Duration::ZERO) {
+                let message = format!("the lock was not granted in time: {message}");
+                return Err(AcquireError::Timeout { message, lock: lock.clone() });
+            }
+            cycle.pause(shared, left).await;
+            answer = self.request(&rest()).await;
+        }
+        answer
+    }
+
+    fn limit(&self) -> Option<Duration> {
+        if let Wait::Millis(millis) = self.wait { Some(Duration::from_millis(millis)) } else { None }
+    }
+
+    /// Waits for the acquire that went out with the hello. `None`: it has to be sent again.
+    async fn adopt(&self, asked: &Asked, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
+        let shared = &self.handle.shared;
+        let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
+        if !pipelined.asked.is_like(asked) {
+            return None;
+        }
+        let own_limit = self.limit().filter(|_| BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX);
+        tokio::select! {
+            biased;
+            answer = self.held(asked, pipelined.answer) => {
+                Some(answer).filter(|answer| !matches!(answer, Err(AcquireError::BadRequest { .. })))
+            }
+            () = shared.sleep(own_limit.unwrap_or_default().max(OVERRUN_MAX)), if own_limit.is_some() => None,
+        }
+    }
+
+    async fn held(
+        &self,
+        asked: &Asked,
+        answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
+    ) -> Result<Held, AcquireError> {
+        let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
+        // `distrilock hold` marks its resources with stamps too.
+        let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
+        Held::new(grant, Arc::clone(&self.handle), resources)
+    }
+
+    async fn request(&self, asked: &Asked) -> Result<Held, AcquireError> {
+        let shared = &self.handle.shared;
+        loop {
+            let freed = shared.freed.notified();
+            let mut freed = std::pin::pin!(freed);
+            // From here on, no change is missed.
+            freed.as_mut().enable();
+            let (to, answer) = oneshot::channel();
+            match shared.with(|session, now| session.acquire(now, asked, to)) {
+                Ok(id) => {
+                    let _waiting = Waiting { shared: Arc::clone(shared), id };
+                    return self.held(asked, answer).await;
+                }
+                Err(StartError::Refused(error)) => return Err(error),
+                Err(StartError::Leaving) => freed.await,
+            }
+        }
+    }
+}
+
+/// An acquire that waits for its reply. Dropping it abandons the acquire; after the reply, that
+/// does nothing.
+struct Waiting {
+    shared: Arc<Shared>,
+    id: u64,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.shared.with(|session, now| session.abandon(now, self.id));
+    }
+}

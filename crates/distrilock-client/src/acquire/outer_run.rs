@@ -1,0 +1,134 @@
+//! Refuses a wait without limit for a lock that a `distrilock run` around this program holds: that
+//! run waits for the program to end. The daemon does that by itself, unless it or the run is of a
+//! release without the op `job`.
+//!
+//! The environment names the run's locks and session. But processes that the run does not wait for
+//! inherit it too, and the same name may be another lock at another daemon. So the daemon has to
+//! confirm that this session holds the lock, and that its process is an ancestor of this one.
+
+use std::env;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::job::{self, is_above};
+use super::wanted::{Asked, Wanted};
+use crate::driver::shared::Shared;
+use crate::error::{AcquireError, RequestError};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{ErrorWord, ModeWord, Op, Peeked, RequestObject, SessionInfo};
+
+/// What is free is granted within this time, and nothing has to be found out.
+const GRANTED_WITHIN: Duration = Duration::from_millis(50);
+
+/// How often the daemon is asked.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// By then, every daemon of the lock directory shows a lock that is held at another one.
+const ASKS_MAX: usize = 16;
+
+/// Whether, according to the environment, a run around this program holds one of these names.
+pub(crate) fn holds_any<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
+    names.any(|name| !sessions_holding(name, own_variable).is_empty())
+}
+
+/// Whether a run around this program has no key, so that no daemon knows that it encloses others.
+pub(crate) fn lacks_key() -> bool {
+    let runs = usize::from(own_variable("DISTRILOCK_HELD") == "1");
+    let runs = runs + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
+    runs > 0 && job::runs_with_key() < runs
+}
+
+fn own_variable(name: &str) -> String {
+    env::var(name).unwrap_or_default()
+}
+
+/// Ends when it is certain that a run around this program is in the way, and otherwise never.
+pub(crate) async fn in_the_way(shared: &Arc<Shared>, asked: &Asked) -> AcquireError {
+    shared.sleep(GRANTED_WITHIN).await;
+    for (name, wanted) in asked.locks() {
+        let sessions = sessions_holding(name.as_str(), own_variable);
+        if !sessions.is_empty() && stays_in_the_way(shared, name, wanted, &sessions).await {
+            let message = format!(
+                "the distrilock run around this program holds the lock {name}, and waits for this program to end; \
+                 acquire it only once, here or there"
+            );
+            return AcquireError::Deadlock { message, lock: Some(name.clone()) };
+        }
+    }
+    std::future::pending().await
+}
+
+/// The sessions of the runs that hold a name, according to the environment.
+fn sessions_holding(name: &str, variable: impl Fn(&str) -> String) -> Vec<String> {
+    let (names, session, outer) =
+        (variable("DISTRILOCK_LOCK"), variable("DISTRILOCK_SESSION"), variable("DISTRILOCK_OUTER"));
+    let innermost = (variable("DISTRILOCK_HELD") == "1").then_some((&*names, &*session));
+    // Each is NAMES/SESSION/GUARD.
+    let others = outer.split(' ').filter_map(|run| run.split('/').next().zip(run.split('/').nth(1)));
+    let runs = innermost.into_iter().chain(others);
+    runs.filter(|(names, _)| names.split(',').any(|held| held == name)).map(|(_, session)| session.to_owned()).collect()
+}
+
+/// A run may be about to release its lock (`run --close`), so it has to be seen twice.
+async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted, sessions: &[String]) -> bool {
+    let is_run =
+        |holder: &SessionInfo| sessions.contains(&holder.session) && holder.introduction.pid.is_some_and(is_above);
+    let mut was_seen = false;
+    for _ in 0..ASKS_MAX {
+        let mut holders = holders_of(shared, name).await.unwrap_or_default();
+        holders.retain(is_run);
+        let is_seen = exclude(&holders, wanted);
+        if is_seen && was_seen {
+            return true;
+        }
+        was_seen = is_seen;
+        shared.sleep(ASK_INTERVAL).await;
+    }
+    false
+}
+
+/// The holders at all daemons, or at this one if it is too old to know the others.
+async fn holders_of(shared: &Arc<Shared>, name: &LockName) -> Option<Vec<SessionInfo>> {
+    let peek =
+        |all| shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::Peek { lock: name.clone(), all })));
+    let reply = match peek(true).await.ok()? {
+        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => peek(false).await.ok()?,
+        reply => reply,
+    };
+    Some(serde_json::from_slice::<Peeked>(&reply.ok()?).ok()?.holders)
+}
+
+/// Whether these holders alone leave no room for what is wanted.
+fn exclude(holders: &[SessionInfo], wanted: &Wanted) -> bool {
+    if wanted.pool.is_some() {
+        // The daemon knows what else the pool has.
+        return holders.iter().any(|holder| holder.mode != ModeWord::POOL);
+    }
+    let Some(slots) = wanted.slots else {
+        return holders.iter().any(|holder| !wanted.shared || holder.mode != ModeWord::Shared);
+    };
+    let taken: usize = holders.iter().map(|holder| holder.taken.len()).sum();
+    taken > 0 && taken + usize::from(wanted.take.unwrap_or(1)) > usize::from(slots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs further out count as well, and the innermost one only while it holds its locks.
+    #[test]
+    fn the_runs_of_an_environment() {
+        let sessions = |name, held: &str| {
+            sessions_holding(name, |variable| match variable {
+                "DISTRILOCK_HELD" => held.into(),
+                "DISTRILOCK_LOCK" => "a,b".into(),
+                "DISTRILOCK_SESSION" => "s1".into(),
+                _ => "b,c/s2/@guard d/s3/ nonsense".into(),
+            })
+        };
+        assert_eq!(sessions("b", "1"), ["s1", "s2"]);
+        assert_eq!(sessions("b", "0"), ["s2"]);
+        assert_eq!(sessions("d", "1"), ["s3"]);
+        assert!(sessions("nonsense", "1").is_empty());
+    }
+}

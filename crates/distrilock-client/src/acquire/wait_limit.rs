@@ -1,0 +1,34 @@
+//! Ends a limited wait at a daemon that is frozen. The daemon's own answer is better than ours, and
+//! may be late because its file server is slow. So only a daemon that does not answer a heartbeat
+//! either is given up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::driver::shared::Shared;
+use crate::error::AcquireError;
+
+/// The silence is counted in steps, so that a pause of this program is not blamed on the daemon.
+const STEP: Duration = Duration::from_millis(350);
+
+/// Together they allow for one lost packet (a second, RFC 6298), and end less than two seconds
+/// after the limit.
+const SILENT_STEPS_MAX: u32 = 4;
+
+/// Ends when `limit` is over and the daemon is silent.
+pub(crate) async fn exceeded(shared: &Arc<Shared>, limit: Duration) -> AcquireError {
+    shared.sleep(limit.saturating_add(STEP)).await;
+    let probe = || shared.with(|session, now| session.probe(now));
+    let (mut replies, mut silent_steps) = (probe(), 0);
+    while silent_steps < SILENT_STEPS_MAX {
+        shared.sleep(STEP).await;
+        let before = std::mem::replace(&mut replies, probe());
+        silent_steps = if replies == before { silent_steps + 1 } else { 0 };
+    }
+    let message = format!(
+        "the lock was not granted within {} ms, and the daemon does not answer; look at it (systemctl status \
+         distrilock) and at the network",
+        limit.as_millis()
+    );
+    AcquireError::Timeout { message, lock: None }
+}

@@ -1,0 +1,439 @@
+//! What an acquire asks for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::driver::plain;
+use crate::error::AcquireError;
+use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX, SEQUENCE_MAX};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Labels;
+use distrilock_protocol::selector::{KINDS_MAX, Selector};
+use distrilock_protocol::v1::{LockObject, ModeWord, Replacing, RequestObject, Wait};
+
+/// One of several locks, if it differs from the others. See
+/// [`Client::locks`](crate::Client::locks).
+///
+/// ```
+/// use distrilock_client::{Client, Wanted};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let scripted = distrilock_testing::scripted(
+/// #     r#"{"id":2,"ok":true,"locks":[{"lock":"config","mode":"shared"},{"lock":"gpu","slot":2}]}"#);
+/// # let servers = scripted.servers();
+/// let client = Client::connect(&servers).await?;
+/// let held = client.locks([Wanted::new("config").shared(), Wanted::new("gpu").slots(4)]).acquire().await?;
+/// assert_eq!(held.locks()[1].slots, [2]);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    pub(crate) name: String,
+    pub(crate) shared: bool,
+    pub(crate) slots: Option<u16>,
+    pub(crate) take: Option<u16>,
+    /// How much of it, if it is a pool.
+    pub(crate) pool: Option<u32>,
+    /// The kinds of member, if it has any condition. `pool` says how many of the first.
+    kinds: Vec<Selector>,
+    no_wait: bool,
+    is_resource: bool,
+}
+
+impl Wanted {
+    /// The lock of this name, exclusively. See [`Wanted`] for an example.
+    #[must_use]
+    pub fn new(name: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            shared: false,
+            slots: None,
+            take: None,
+            pool: None,
+            kinds: Vec::new(),
+            no_wait: false,
+            is_resource: false,
+        }
+    }
+
+    /// Shares the lock with other shared holders. See [`Wanted`] for an example.
+    #[must_use]
+    pub fn shared(mut self) -> Self {
+        self.shared = true;
+        self
+    }
+
+    /// One slot of this many. See [`Wanted`] for an example.
+    #[must_use]
+    pub fn slots(mut self, slots: u16) -> Self {
+        self.slots = Some(slots);
+        self
+    }
+
+    /// This many of the slots.
+    ///
+    /// ```
+    /// let wanted = distrilock_client::Wanted::new("gpu").slots(4).take(2);
+    /// ```
+    #[must_use]
+    pub fn take(mut self, take: u16) -> Self {
+        self.take = Some(take);
+        self
+    }
+
+    /// This many slots or members of a pool; see [`Acquire::pool`](crate::Acquire::pool).
+    ///
+    /// ```
+    /// let wanted = distrilock_client::Wanted::new("rig").pool(1).matching("board", "rpi4");
+    /// ```
+    #[must_use]
+    pub fn pool(mut self, take: u32) -> Self {
+        self.pool = Some(take);
+        self
+    }
+
+    /// Only members that have this label with this value. See [`pool`](Self::pool) for an example.
+    #[must_use]
+    pub fn matching(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.last_kind().labels.insert(key.into(), value.into());
+        self
+    }
+
+    /// Only members with one of these names; see [`Acquire::among`](crate::Acquire::among) for an
+    /// example.
+    #[must_use]
+    pub fn among(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let members = &mut self.last_kind().members;
+        members.extend(names.into_iter().map(Into::into));
+        // An empty list would allow every member; an empty name is refused.
+        members.resize(members.len().max(1), String::new());
+        self
+    }
+
+    /// No member with one of these names; see [`Acquire::among`](crate::Acquire::among) for an
+    /// example.
+    #[must_use]
+    pub fn except(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.last_kind().except.extend(names.into_iter().map(Into::into));
+        self
+    }
+
+    /// This many further members, to which the following conditions apply; see
+    /// [`Acquire::among`](crate::Acquire::among) for an example.
+    #[must_use]
+    pub fn plus(mut self, take: u32) -> Self {
+        self.last_kind();
+        self.kinds.push(Selector::new(take));
+        self
+    }
+
+    fn last_kind(&mut self) -> &mut Selector {
+        let last = self.kinds.len().saturating_sub(1);
+        self.kinds.resize(last + 1, Selector::new(1));
+        &mut self.kinds[last]
+    }
+
+    /// The `take` and the `where` of the request, if it is for a pool.
+    pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
+        let (take, mut kinds) = (self.pool?, self.kinds.clone());
+        kinds.resize(kinds.len().max(1), Selector::new(take));
+        kinds[0].take = take;
+        let (take, conditions) = Selector::encode(&kinds);
+        // Kinds without conditions are one kind, which a pool with a size can serve too.
+        Some((take, if kinds.iter().all(Selector::is_any) { Labels::new() } else { conditions }))
+    }
+
+    /// Checks that the conditions can be written without changing their meaning.
+    fn check_kinds(&self) -> Result<(), String> {
+        let mut names = self.kinds.iter().flat_map(|kind| kind.members.iter().chain(&kind.except));
+        if self.pool.is_none() && !self.kinds.is_empty() {
+            Err("`matching` picks members of a pool, as `among`, `except` and `plus` do: add `pool`".into())
+        } else if self.kinds.len() > KINDS_MAX {
+            Err(format!("an acquire can take at most {KINDS_MAX} kinds of member of one pool"))
+        } else if names.any(|name| name.is_empty() || name.contains(',')) {
+            Err("`among` needs at least one name, and no name of a member is empty or has a comma".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Tries this lock before the others, and fails with [`AcquireError::Busy`] if it is taken,
+    /// even if the acquire waits for the others. To rule out deadlocks, use it for a name that
+    /// sorts before the others, or that nobody waits for. Daemons up to 0.3 refuse it.
+    ///
+    /// ```
+    /// let wanted = distrilock_client::Wanted::new("build").no_wait();
+    /// ```
+    #[must_use]
+    pub fn no_wait(mut self) -> Self {
+        self.no_wait = true;
+        self
+    }
+
+    /// Marks a lock that the work only uses, such as a pool of machines:
+    /// [`replace`](crate::Acquire::replace) and [`sequence`](crate::Acquire::sequence) apply to the
+    /// other locks of the acquire, and not to this one. So do the records of runs.
+    ///
+    /// ```
+    /// let wanted = distrilock_client::Wanted::new("gpu").slots(4).resource();
+    /// ```
+    #[must_use]
+    pub fn resource(mut self) -> Self {
+        self.is_resource = true;
+        self
+    }
+
+    /// How it is written in a request.
+    fn object<'a>(&self, name: &'a LockName) -> LockObject<'a> {
+        let (of_pool, labels) = self.selection().unzip();
+        LockObject {
+            lock: name.as_str().into(),
+            mode: self.pool.map(|_| ModeWord::POOL.into()).or(self.shared.then(|| "shared".into())),
+            slots: self.slots.map(u64::from),
+            take: of_pool.map(u64::from).or(self.take.map(u64::from)),
+            labels: labels.filter(|labels| !labels.is_empty()),
+            wait: self.no_wait.then_some(false),
+            resource: None,
+        }
+    }
+}
+
+/// A wait with this limit. It is rounded up, so that a fraction of a millisecond still is a wait.
+pub(crate) fn wait_of(limit: Duration) -> Wait {
+    match u64::try_from(limit.as_nanos().div_ceil(1_000_000)) {
+        Ok(0) => Wait::No,
+        Ok(millis) => Wait::Millis(millis),
+        Err(_) => Wait::NoLimit,
+    }
+}
+
+impl<T: Into<String>> From<T> for Wanted {
+    fn from(name: T) -> Self {
+        Self::new(name)
+    }
+}
+
+/// A valid acquire.
+#[derive(Clone, Debug)]
+pub(crate) struct Asked {
+    locks: Arc<[(LockName, Wanted)]>,
+    wait: Wait,
+    fence: bool,
+    priority: i8,
+    replacing: Option<Replacing>,
+    sequence: Option<u64>,
+    /// It is sent before the reply to the hello.
+    pub(crate) is_pipelined: bool,
+}
+
+impl Asked {
+    pub(crate) fn new(wanted: &[Wanted], wait: Wait, fence: bool) -> Result<Self, AcquireError> {
+        let bad = |message: String, lock| AcquireError::BadRequest { message, lock };
+        if !(1..=LOCKS_PER_REQUEST_MAX).contains(&wanted.len()) {
+            return Err(bad(
+                format!("an acquire has 1 to {LOCKS_PER_REQUEST_MAX} names; this one has {}", wanted.len()),
+                None,
+            ));
+        }
+        let mut locks: Vec<(LockName, Wanted)> = Vec::new();
+        for wanted in wanted {
+            let name = LockName::parse(wanted.name.as_bytes())?;
+            if locks.iter().any(|(other, _)| *other == name) {
+                return Err(bad(format!("the lock {name} is named twice"), Some(name)));
+            }
+            if wanted.pool.is_some() && (wanted.shared || wanted.slots.or(wanted.take).is_some()) {
+                return Err(bad(
+                    "`pool` says how much to take, and does not go with `shared`, `slots` or `take`".into(),
+                    Some(name),
+                ));
+            }
+            wanted.check_kinds().map_err(|message| bad(message, Some(name.clone())))?;
+            locks.push((name, wanted.clone()));
+        }
+        let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
+        Ok(Self { locks: locks.into(), wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
+    }
+
+    /// Adds what it asks of the queue.
+    pub(crate) fn queued(self, priority: i8, replacing: Option<Replacing>) -> Result<Self, AcquireError> {
+        let bad = |message: String| Err(AcquireError::BadRequest { message, lock: None });
+        if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
+            return bad(format!("the priority is {priority}; it can be -{PRIORITY_MAX} to {PRIORITY_MAX}"));
+        }
+        if replacing.is_some() && !self.waits() {
+            return bad("an acquire that replaces others has to wait: add `wait` or `wait_at_most`".into());
+        }
+        Ok(Self { priority, replacing, ..self })
+    }
+
+    /// Adds its sequence number.
+    pub(crate) fn numbered(self, sequence: Option<u64>) -> Result<Self, AcquireError> {
+        let bad = |message: String| Err(AcquireError::BadRequest { message, lock: None });
+        if let Some(number) = sequence.filter(|number| *number > SEQUENCE_MAX) {
+            return bad(format!("the sequence number is {number}; it can be 0 to {SEQUENCE_MAX}"));
+        }
+        if (sequence.is_some() || self.replacing.is_some()) && self.locks.iter().all(|(_, wanted)| wanted.is_resource) {
+            return bad("`replace` and `sequence` need a lock that is not a resource".into());
+        }
+        Ok(Self { sequence, ..self })
+    }
+
+    /// Whether it marks a lock as a resource. Older daemons refuse the member, so it is left out
+    /// where it changes nothing.
+    fn marks(&self, wanted: &Wanted) -> bool {
+        wanted.is_resource && (self.replacing.is_some() || self.sequence.is_some())
+    }
+
+    /// Older daemons do not say which member of an entry of `locks` they do not know.
+    pub(crate) fn explain(&self, error: AcquireError) -> AcquireError {
+        let signs = ["untagged enum Entry", "unknown field `where`", r#""mode" is "pool""#];
+        // Release 0.4 takes these keys of `where` for labels, and quotes them.
+        let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
+        if let AcquireError::Mismatch { message, .. } = &error
+            && let Some((_, option)) = keys.into_iter().find(|(key, _)| message.contains(key))
+        {
+            return AcquireError::TooOld { option };
+        }
+        match error {
+            AcquireError::BadRequest { message, .. }
+                if signs.iter().any(|sign| message.contains(sign))
+                    && self.locks.iter().any(|(_, it)| it.pool.is_some()) =>
+            {
+                AcquireError::TooOld { option: "pool" }
+            }
+            AcquireError::BadRequest { message, .. }
+                if message.contains("untagged enum Entry") && self.locks.iter().any(|(_, it)| it.no_wait) =>
+            {
+                AcquireError::TooOld { option: "no_wait" }
+            }
+            AcquireError::BadRequest { message, .. }
+                if message.contains("untagged enum Entry") && self.locks.iter().any(|(_, it)| self.marks(it)) =>
+            {
+                AcquireError::TooOld { option: if self.sequence.is_some() { "sequence" } else { "resource" } }
+            }
+            error => error,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(wanted: &[Wanted], waits: bool) -> Result<Self, AcquireError> {
+        Self::new(wanted, if waits { Wait::NoLimit } else { Wait::No }, false)
+    }
+
+    pub(crate) fn names(&self) -> Vec<LockName> {
+        self.locks.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The names that are resources, unless all of them are.
+    pub(crate) fn resources(&self) -> Vec<LockName> {
+        let has_own = self.locks.iter().any(|(_, wanted)| !wanted.is_resource);
+        self.locks.iter().filter(|(_, wanted)| has_own && wanted.is_resource).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn locks(&self) -> &[(LockName, Wanted)] {
+        &self.locks
+    }
+
+    pub(crate) fn fence(&self) -> bool {
+        self.fence
+    }
+
+    pub(crate) fn waits(&self) -> bool {
+        self.wait != Wait::No
+    }
+
+    /// The same request when this much of its wait is over. A wait stays a wait.
+    pub(crate) fn after(&self, elapsed: Duration) -> Self {
+        let Wait::Millis(limit) = self.wait else { return self.clone() };
+        let left = limit.saturating_sub(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+        Self { wait: Wait::Millis(left.max(1)), ..self.clone() }
+    }
+
+    /// Whether both ask for the same, apart from the length of a limited wait.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|asked| Self { is_pipelined: false, ..asked.after(Duration::MAX) });
+        one.request() == other.request()
+    }
+
+    /// Returns the name if this asks for one exclusive lock without a fence.
+    pub(crate) fn plain_lock(&self) -> Option<&LockName> {
+        match &self.locks[..] {
+            [(name, Wanted { shared: false, slots: None, take: None, pool: None, .. })] if !self.fence => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Appends the line of [`request`](Self::request).
+    pub(crate) fn append_line(&self, id: u64, out: &mut Vec<u8>) {
+        let Self { locks: _, fence: _, wait, priority, replacing, sequence, is_pipelined } = self;
+        let has_options = *priority != 0 || replacing.is_some() || sequence.is_some() || *is_pipelined;
+        match (self.plain_lock().filter(|_| !has_options), wait) {
+            (Some(lock), Wait::No) => plain::append_request(out, id, "acquire", lock, ""),
+            (Some(lock), Wait::NoLimit) => plain::append_request(out, id, "acquire", lock, r#","wait_ms":null"#),
+            _ => self.request().append_line(id, out),
+        }
+    }
+
+    pub(crate) fn request(&self) -> RequestObject<'_> {
+        let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
+        let request =
+            RequestObject { sequence: self.sequence, if_agreed: self.is_pipelined.then_some(true), ..request };
+        match &self.locks[..] {
+            [(name, wanted)] => {
+                let LockObject { lock, mode, slots, take, labels, .. } = wanted.object(name);
+                RequestObject { lock: Some(lock), mode, slots, take, labels, ..request }
+            }
+            several => {
+                let entries = several.iter().map(|(name, wanted)| {
+                    LockObject { resource: self.marks(wanted).then_some(true), ..wanted.object(name) }.entry()
+                });
+                RequestObject { locks: Some(entries.collect()), ..request }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A condition that would be sent as a wider one is refused.
+    #[test]
+    fn no_selection_is_widened() {
+        let rig = || Wanted::new("rig").pool(1);
+        for wanted in [rig().among([""; 0]), rig().among(["a,b"]), rig().except([""]), Wanted::new("rig").plus(1)] {
+            assert!(matches!(Asked::of(&[wanted], false), Err(AcquireError::BadRequest { .. })));
+        }
+        assert_eq!(rig().except([""; 0]).plus(2).selection(), Some((3, Labels::new())));
+    }
+
+    /// With each option, the line is that which serde writes.
+    #[test]
+    fn no_option_is_left_out_of_a_line() {
+        let one = || Wanted::new("a");
+        let modes = [
+            one(),
+            Wanted { shared: true, ..one() },
+            Wanted { slots: Some(2), ..one() },
+            Wanted { pool: Some(1), ..one() },
+        ];
+        for (wanted, wait) in
+            modes.iter().flat_map(|wanted| [Wait::No, Wait::NoLimit, Wait::Millis(5)].map(|wait| (wanted, wait)))
+        {
+            let base = || Asked::new(std::slice::from_ref(wanted), wait, false).unwrap();
+            let replacing = Some(Replacing { whom: distrilock_protocol::v1::Replace::All, stop_ms: 1 });
+            for asked in [
+                base(),
+                Asked { fence: true, ..base() },
+                Asked { priority: 1, ..base() },
+                Asked { replacing, ..base() },
+                Asked { sequence: Some(1), ..base() },
+                Asked { is_pipelined: true, ..base() },
+            ] {
+                let mut line = Vec::new();
+                asked.append_line(7, &mut line);
+                assert_eq!(line, asked.request().line(7));
+            }
+        }
+    }
+}

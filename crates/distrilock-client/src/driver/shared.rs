@@ -1,0 +1,205 @@
+//! What a client's handles and the task that drives its connection share: the session in a mutex,
+//! and what wakes its users.
+
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::panic::AssertUnwindSafe;
+use std::process::id;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nix::sys::socket::{MsgFlags, Shutdown, recv, shutdown};
+use tokio::sync::{Notify, oneshot};
+
+use crate::acquire::grant::{GrantGuard, Release};
+use crate::acquire::wanted::Asked;
+use crate::error::{AcquireError, DisconnectedError};
+use crate::link::Link;
+use crate::session::{ClientSession, Effect};
+use crate::time::boottime::BootTime;
+use crate::time::timers::{TimerKey, Timers};
+use crate::time::timing::Timing;
+
+/// How much is read and discarded at the end of a connection: more than a few late replies.
+const UNREAD_BYTES_MAX: usize = 16 * 1024;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    session: Mutex<ClientSession>,
+    /// `None` once the connection is closed. It is never locked together with the session.
+    link: Mutex<Option<Link>>,
+    /// Duplicates the link's descriptor. When the session has ended, whatever the cause, the
+    /// program may still be stopping its work. The daemon must not see the connection end, and
+    /// grant the locks to others, before the program has stopped relying on them. After that it
+    /// must see the end, or it would keep the locks for a session that nobody uses.
+    pub(crate) connection: OwnedFd,
+    /// The process that has connected.
+    process: u32,
+    timers: Mutex<Timers>,
+    /// There is something to send, or the session has ended.
+    pub(crate) wake: Notify,
+    /// A name can be asked for again, or the session has ended.
+    pub(crate) freed: Notify,
+    /// What is watched has changed, or the session has ended.
+    pub(crate) changed: Notify,
+}
+
+impl Shared {
+    pub(crate) fn new(timing: Timing, link: Option<Link>, connection: OwnedFd) -> Self {
+        let session = Mutex::new(ClientSession::new(timing, BootTime::now()));
+        Self {
+            session,
+            link: Mutex::new(link),
+            connection,
+            process: id(),
+            timers: Mutex::default(),
+            wake: Notify::new(),
+            freed: Notify::new(),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Looks at the session or changes it. What is over ends first. The effects are carried out
+    /// last, with nothing locked.
+    pub(crate) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut ClientSession, BootTime) -> T) -> T {
+        let mut session = locked(&self.session);
+        let (was_ended, was_over) = (session.ended().is_some(), session.is_over());
+        // The clock is read while the session is locked: its moments never go back.
+        let now = BootTime::now();
+        session.check(now);
+        let result = act(&mut session, now);
+        let effects = std::mem::take(&mut session.effects);
+        let wake = !session.outbox.is_empty() || (session.ended().is_some() && !was_ended);
+        let is_over_now = session.is_over() && !was_over;
+        let last_words = is_over_now.then(|| session.last_words());
+        drop(session);
+        // A child that was forked off shares the connection, which is its parent's.
+        if let Some(last_words) = last_words
+            && self.process == id()
+        {
+            self.close(last_words);
+        }
+        if wake || is_over_now {
+            self.wake.notify_one();
+        }
+        effects.into_iter().for_each(|effect| self.run_effect(effect));
+        result
+    }
+
+    /// Uses the link, unless the connection is closed.
+    pub(crate) fn with_link<T>(&self, act: impl FnOnce(&mut Link) -> T) -> Option<T> {
+        locked(&self.link).as_mut().map(act)
+    }
+
+    /// Ends the connection for all who have a copy of it. Errors mean that the daemon has.
+    pub(crate) fn close(&self, last_words: Option<Vec<u8>>) {
+        let (link, socket) = (locked(&self.link).take(), self.connection.as_raw_fd());
+        let (Some(link), Some(line)) = (link, last_words) else {
+            let _ = shutdown(socket, Shutdown::Both);
+            return;
+        };
+        link.end_with(line);
+        // Bytes that are unread at close(2), or that come after SHUT_RD, cause a reset (RFC 2525,
+        // section 2.17), and a proxy may then drop what it has not passed on.
+        let _ = shutdown(socket, Shutdown::Write);
+        let _ = recv(socket, &mut [0; UNREAD_BYTES_MAX], MsgFlags::MSG_DONTWAIT);
+    }
+
+    /// Waits this long, or forever once the connection has ended.
+    pub(crate) async fn sleep(&self, time: Duration) {
+        let (to, rung) = oneshot::channel();
+        let (key, is_first) = locked(&self.timers).set(BootTime::now() + time, to);
+        let _timer = Timer { timers: &self.timers, key };
+        if is_first {
+            self.wake.notify_one();
+        }
+        let _ = rung.await;
+    }
+
+    /// Ends the sleeps that are over, and says when to do that again.
+    pub(crate) fn ring_timers(&self, now: BootTime) -> Option<BootTime> {
+        let (due, next) = locked(&self.timers).take_due(now);
+        for to in due {
+            let _ = to.send(());
+        }
+        next
+    }
+
+    /// A receiver that has gone away does not take what is sent. A grant that is not taken releases
+    /// itself.
+    fn run_effect(self: &Arc<Self>, effect: Effect) {
+        match effect {
+            Effect::Granted { to, key, locks } => {
+                let releaser: Arc<Self> = Arc::clone(self);
+                drop(to.send(Ok(GrantGuard::new(releaser, key, locks))));
+            }
+            Effect::NotGranted { to, error } => drop(to.send(Err(error))),
+            Effect::Replied { to, reply } => drop(to.send(reply)),
+            Effect::Freed => self.freed.notify_waiters(),
+            Effect::Changed => self.changed.notify_waiters(),
+        }
+    }
+}
+
+/// Cancels the timer of a sleep that is dropped.
+struct Timer<'a> {
+    timers: &'a Mutex<Timers>,
+    key: TimerKey,
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        locked(self.timers).cancel(self.key);
+    }
+}
+
+impl Release for Shared {
+    fn release(self: Arc<Self>, key: u64) {
+        self.with(|session, now| session.release(now, key, None));
+    }
+}
+
+/// What keeps a connection open: every [`Client`](crate::Client) and [`Held`](crate::Held) has a
+/// share. Dropping the last one ends it.
+#[derive(Debug)]
+pub(crate) struct Handle {
+    pub(crate) shared: Arc<Shared>,
+    /// Whether the library ends waits at a frozen daemon, and for the lock of an outer run.
+    pub(crate) checks_waits: bool,
+    /// Whether the daemon knows the op `job`.
+    pub(crate) knows_jobs: bool,
+    /// Whether it was told of runs around this program.
+    pub(crate) is_enclosed: bool,
+    /// Whether any name had settings when the session began.
+    pub(crate) has_settings: bool,
+    /// A change in several parts has this alone: the daemon would mix it with any other.
+    pub(crate) configuring: AssertUnwindSafe<tokio::sync::RwLock<()>>,
+    /// The acquire that went out with the hello, until the program asks for it.
+    pub(crate) pipelined: Mutex<Option<Pipelined>>,
+}
+
+/// An acquire that went out with the hello.
+#[derive(Debug)]
+pub(crate) struct Pipelined {
+    pub(crate) asked: Asked,
+    pub(crate) id: u64,
+    pub(crate) sent: BootTime,
+    pub(crate) answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
+}
+
+impl Handle {
+    pub(crate) fn take_pipelined(&self) -> Option<Pipelined> {
+        locked(&self.pipelined).take()
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shared.with(|session, _| session.end(&DisconnectedError::Dropped));
+    }
+}
+
+/// Locks a mutex, poisoned or not: a session is whole between any two of its methods.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,147 @@
+//! The runs of one job, which other jobs' runs under the same names do not count for.
+
+use std::time::Duration;
+
+use super::run_record::RunRecord;
+use crate::client::Client;
+use crate::error::RequestError;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{ErrorWord, Listing, ModeWord, Op, PeekedStamp, RequestObject, RunsListed};
+use distrilock_protocol::want::{Run, may_have_begun};
+
+/// The recorded runs of a job. A job is a set of names: `db-shop` with `tape` is another one than
+/// `db-crm` with `tape`, or than `tape` alone. Runs that do not say whose they are, as those of
+/// [`Held::record`](crate::Held::record) and of releases up to 0.3, count for a job if they are
+/// recorded under all of its names.
+///
+/// ```
+/// use std::time::Duration;
+/// use distrilock_client::{Client, JobRuns, RunRecord};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let daemon = distrilock_testing::InProcess::start();
+/// # let servers = daemon.servers();
+/// let client = Client::connect(&servers).await?;
+/// for database in ["db-shop", "db-crm"] {
+///     let held = client.locks([database, "tape"]).wait().acquire().await?;
+///     let runs = JobRuns::new(&client, held.names().cloned());
+///     assert_eq!(runs.last().await?, None);
+///     runs.record(RunRecord::begun(Duration::ZERO)).await?;
+///     assert!(runs.peek().await?.is_running);
+///     held.release().await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct JobRuns {
+    client: Client,
+    names: Vec<LockName>,
+}
+
+/// What [`JobRuns::peek`] finds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobState {
+    /// How long ago the last run that counts began.
+    pub last_run: Option<Duration>,
+    /// Whether a run is under way. One at another daemon may take some seconds to show.
+    pub is_running: bool,
+    /// How long ago the latest run ended, and its exit status.
+    pub ended: Option<(Duration, u8)>,
+}
+
+impl JobRuns {
+    /// The job with these names, in any order. See [`JobRuns`] for an example.
+    #[must_use]
+    pub fn new(client: &Client, names: impl IntoIterator<Item = LockName>) -> Self {
+        Self { client: client.clone(), names: names.into_iter().collect() }
+    }
+
+    /// How long ago its last run began; `None` if there was none. The client has to hold all of its
+    /// names. See [`JobRuns`] for an example.
+    ///
+    /// # Errors
+    /// Those of [`Held::last_run`](crate::Held::last_run).
+    pub async fn last(&self) -> Result<Option<Duration>, RequestError> {
+        Ok(oldest(&self.stamp(None).await?))
+    }
+
+    /// Records that a run has begun, or how it ended. The client has to hold all of the job's
+    /// names. See [`JobRuns`] for an example.
+    ///
+    /// # Errors
+    /// Those of [`Held::last_run`](crate::Held::last_run).
+    pub async fn record(&self, record: RunRecord) -> Result<(), RequestError> {
+        match (self.stamp(Some(record.run())).await, record.plain()) {
+            (Err(error), Some(plain)) if is_too_new(&error) => self.stamp(Some(plain)).await.map(drop),
+            (Err(error), None) if is_too_new(&error) => Ok(()),
+            (recorded, _) => recorded.map(drop),
+        }
+    }
+
+    /// What is known of the job without its locks: enough to see that waiting for them is needless,
+    /// but no licence to run it. See [`JobRuns`] for an example.
+    ///
+    /// # Errors
+    /// If the daemon refuses, or the connection has ended.
+    pub async fn peek(&self) -> Result<JobState, RequestError> {
+        let mut all = Vec::new();
+        for lock in &self.names {
+            all.push(match self.ask(&Op::PeekStamp { lock: lock.clone(), names: self.names.clone() }).await {
+                Err(error) if is_too_new(&error) => self.peek_at_older_daemon(lock).await?,
+                peeked => peeked?,
+            });
+        }
+        let ended = all.iter().filter_map(|one| Some((Duration::from_millis(one.ended_ms?), one.status?))).min();
+        Ok(JobState { last_run: oldest(&all), is_running: all.iter().all(|one| one.running), ended })
+    }
+
+    /// Daemons up to 0.3 know of a run only its host, and not its job.
+    async fn peek_at_older_daemon(&self, name: &LockName) -> Result<PeekedStamp, RequestError> {
+        let list = Op::List { after: name.predecessor(), all: true, runs: RunsListed::Also };
+        let listing: Listing = self.client.ask(&RequestObject::from(&list)).await?;
+        let Some(lock) = listing.locks.first().filter(|lock| lock.lock == name.as_str()) else {
+            return Ok(PeekedStamp::default());
+        };
+        let holder = lock.holders.first().filter(|holder| holder.mode == ModeWord::Exclusive && lock.delay.is_none());
+        let open = lock.attempt.as_ref().filter(|run| run.status.is_none());
+        let ended = lock.attempt.as_ref().filter(|_| self.names.len() == 1);
+        Ok(PeekedStamp {
+            lock: name.to_string(),
+            age_ms: lock.run.map(|run| run.age_ms),
+            running: open
+                .zip(holder)
+                .is_some_and(|(run, holder)| run.host == holder.host && may_have_begun(holder.since_ms, run.age_ms)),
+            ended_ms: ended.and_then(|run| Some(run.age_ms.saturating_sub(run.took_ms?))),
+            status: ended.and_then(|run| run.status),
+        })
+    }
+
+    /// Asks for the stamp of each name, or writes it.
+    async fn stamp(&self, run: Option<Run>) -> Result<Vec<PeekedStamp>, RequestError> {
+        let mut all = Vec::new();
+        for lock in &self.names {
+            all.push(match self.ask(&Op::StampOfJob { lock: lock.clone(), names: self.names.clone(), run }).await {
+                Err(error) if is_too_new(&error) => self.ask(&Op::Stamp { lock: lock.clone(), run }).await?,
+                stamped => stamped?,
+            });
+        }
+        Ok(all)
+    }
+
+    async fn ask(&self, op: &Op) -> Result<PeekedStamp, RequestError> {
+        self.client.ask(&RequestObject::from(op)).await
+    }
+}
+
+/// A run is recorded under each name of its job, so a younger record under only some is another's.
+fn oldest(all: &[PeekedStamp]) -> Option<Duration> {
+    let ages: Option<Vec<u64>> = all.iter().map(|one| one.age_ms).collect();
+    ages?.into_iter().max().map(Duration::from_millis)
+}
+
+/// Whether the daemon does not know a member of the request.
+fn is_too_new(error: &RequestError) -> bool {
+    matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
+}

@@ -1,0 +1,12 @@
+//! The requests that take no lock: they look at locks, change settings, or record runs.
+
+mod delays;
+mod health;
+mod history;
+pub(crate) mod job_runs;
+pub(crate) mod kick;
+mod list;
+mod name_settings;
+pub(crate) mod run_record;
+mod sequence;
+pub(crate) mod watch;

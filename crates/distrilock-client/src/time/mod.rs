@@ -1,0 +1,6 @@
+//! The clock of a client, its timers, and for how long it relies on its locks.
+
+pub(crate) mod alarm;
+pub(crate) mod boottime;
+pub(crate) mod timers;
+pub(crate) mod timing;

@@ -1,0 +1,57 @@
+//! Certificates and keys that are not text: what a file is, by its structure.
+
+use super::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
+
+const INTEGER: u8 = 0x02;
+const BIT_STRING: u8 = 0x03;
+const TIMES: [u8; 2] = [0x17, 0x18];
+
+/// What a file has that is no text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// What a block in PEM form with this label has.
+    Der(&'static str),
+    /// Something else. The text says what it is, and how to make something useful of it.
+    Other(&'static str),
+}
+
+/// What a file begins with; `None` if it is text.
+pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
+    const JAVA: &str = "a key store of Java; keytool -importkeystore -srckeystore FILE -destkeystore NEW -deststoretype \
+                        pkcs12 makes a PKCS #12 file of it, and openssl pkcs12 -in NEW -nodes -out PEM a text";
+    const PKCS_12: &str = "certificates and keys in PKCS #12 form (.pfx, .p12); openssl pkcs12 -in FILE -nodes -out NEW \
+                           writes them in PEM form";
+    const PKCS_7: &str = "certificates in PKCS #7 form (.p7b); openssl pkcs7 -inform DER -print_certs -in FILE -out NEW \
+                          writes them in PEM form";
+    match file {
+        [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => return Some(Form::Other(JAVA)),
+        // In BER, a length may be left open (X.690, section 8.1.3.6).
+        [SEQUENCE, 0x80, INTEGER, ..] => return Some(Form::Other(PKCS_12)),
+        [SEQUENCE, 0x80, ..] => return Some(Form::Other(PKCS_7)),
+        // No text goes on like this after a zero, which is this byte in ASCII.
+        [SEQUENCE, 0x81..=0xff, ..] | [SEQUENCE, _, INTEGER, ..] => {}
+        _ => return None,
+    }
+    let unknown = Some(Form::Other("binary data that is damaged, or neither a certificate nor a key"));
+    let Some(whole) = Elements(file).next() else { return unknown };
+    let mut parts = whole.elements();
+    let (first, second, third) = (parts.next(), parts.next(), parts.next());
+    let tag = |part: Option<Element<'_>>| part.map(|part| part.tag);
+    Some(match (tag(first), tag(second), tag(third)) {
+        (Some(SEQUENCE), Some(SEQUENCE), Some(BIT_STRING)) => {
+            let fields = first?.elements().filter(|field| ![VERSION, INTEGER].contains(&field.tag));
+            match fields.map(|field| field.tag).nth(2) {
+                Some(SEQUENCE) => Form::Der("CERTIFICATE"),
+                Some(tag) if TIMES.contains(&tag) => Form::Der("X509 CRL"),
+                _ => Form::Der("CERTIFICATE REQUEST"),
+            }
+        }
+        (Some(INTEGER), Some(SEQUENCE), _) if first?.content == [3] => Form::Other(PKCS_12),
+        (Some(INTEGER), Some(SEQUENCE), Some(OCTET_STRING)) => Form::Der("PRIVATE KEY"),
+        (Some(INTEGER), Some(OCTET_STRING), _) => Form::Der("EC PRIVATE KEY"),
+        (Some(INTEGER), Some(INTEGER), Some(INTEGER)) => Form::Der("RSA PRIVATE KEY"),
+        (Some(SEQUENCE), Some(OCTET_STRING), None) => Form::Der("ENCRYPTED PRIVATE KEY"),
+        (Some(OBJECT_IDENTIFIER), ..) => Form::Other(PKCS_7),
+        _ => return unknown,
+    })
+}

@@ -1,0 +1,188 @@
+//! TLS of a client: whom it trusts, who it is, and what goes wrong between it and a server.
+
+mod binary;
+#[doc(hidden)]
+pub mod certificate;
+#[doc(hidden)]
+pub mod der;
+mod own_authority;
+#[doc(hidden)]
+pub mod pem;
+mod pem_comments;
+
+use std::env;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::connect::address::host_and_port_of;
+
+use crate::error::{DisconnectedError, ServerError, shown};
+use own_authority::Verifier;
+use pem::PemError;
+
+/// The files that say whom a client trusts, and who it is.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TlsFiles {
+    /// The authorities of servers; without it, those that the system knows.
+    pub(crate) authorities: Option<PathBuf>,
+    /// This client's certificate, and its key.
+    pub(crate) own: Option<(PathBuf, PathBuf)>,
+}
+
+impl TlsFiles {
+    /// Does the handshake with the server at `HOST:PORT`. `protocol` is what is spoken afterwards
+    /// (RFC 7301).
+    pub(crate) async fn shake_hands(
+        &self,
+        socket: TcpStream,
+        host: &str,
+        protocol: &str,
+    ) -> Result<Box<TlsStream<TcpStream>>, ServerError> {
+        let config = self.config(protocol)?;
+        let name = host_and_port_of(host).map_or(host, |(name, _)| name);
+        // The zone of an IPv6 address means something on this host only.
+        let name = name.split('%').next().unwrap_or(name).to_owned();
+        let name = ServerName::try_from(name).map_err(|error| failed(error.to_string()))?;
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        stream.map(Box::new).map_err(|error| match explain(&error) {
+            Some(what) => failed(what),
+            None => ServerError::Io(error),
+        })
+    }
+
+    fn config(&self, protocol: &str) -> Result<ClientConfig, ServerError> {
+        let unusable = |error: String| failed(format!("cannot use the authorities: {error}"));
+        let (provider, (roots, trusted)) = (Arc::new(provider()), self.roots()?);
+        let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
+        let verifier = Verifier { inner: inner.map_err(|error| unusable(error.to_string()))?, trusted };
+        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = config.map_err(|error| failed(error.to_string()))?;
+        let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match &self.own {
+            None => config.with_no_client_auth(),
+            Some((certificate, path)) => {
+                let (chain, key) = (certificates(certificate)?, from_file(path, pem::key)?);
+                let der = key.secret_der().to_vec();
+                config.with_client_auth_cert(chain, key).map_err(|error| {
+                    failed(format!("cannot use the key {}: {}", path.display(), certificate::about_key(&der, &error)))
+                })?
+            }
+        };
+        config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
+        Ok(config)
+    }
+
+    /// The authorities of servers, and those of them that the client was given.
+    fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), ServerError> {
+        let mut roots = RootCertStore::empty();
+        // A file that is named counts whole, whereas rustls-native-certs leaves out what it cannot
+        // read.
+        let by_variable = || env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file());
+        let named = self.authorities.clone().or_else(by_variable);
+        let trusted = named.as_ref().map_or(Ok(Vec::new()), |path| certificates(path))?;
+        match &self.authorities {
+            Some(path) => {
+                for authority in &trusted {
+                    let unusable = |error| failed(format!("{} has no usable authority: {error}", path.display()));
+                    roots.add(authority.clone()).map_err(unusable)?;
+                }
+            }
+            None => {
+                // Some of those that a system has are of no use to anybody.
+                roots.add_parsable_certificates(trusted.iter().cloned());
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            }
+        }
+        if roots.is_empty() {
+            let what = "this host knows no authorities: install ca-certificates, or name the server's own (`ca`)";
+            return Err(failed(what.into()));
+        }
+        Ok((roots, trusted))
+    }
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; the provider that has it needs CMake to build")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+fn failed(what: String) -> ServerError {
+    ServerError::Tls { what }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ServerError> {
+    from_file(path, pem::certificates)
+}
+
+fn from_file<T>(path: &Path, read: fn(&[u8]) -> Result<T, PemError>) -> Result<T, ServerError> {
+    let file = fs::read(path).map_err(|error| failed(format!("cannot read {}: {error}", path.display())))?;
+    read(&file).map_err(|error| failed(error.of(path)))
+}
+
+/// Why a connection with TLS ended.
+pub(crate) fn disconnected(error: io::Error) -> DisconnectedError {
+    match explain(&error) {
+        Some(message) => DisconnectedError::Broken { kind: io::ErrorKind::InvalidData, message },
+        None => error.into(),
+    }
+}
+
+/// What is wrong between client and server, and what to do, if it is about TLS.
+fn explain(error: &io::Error) -> Option<String> {
+    let error = error.get_ref()?.downcast_ref::<Error>()?;
+    Some(match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "its certificate is of an authority that this client does not know: name that authority (`ca`)".into()
+        }
+        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+            "its certificate has run out: renew it, or check the clock of this host".into()
+        }
+        Error::InvalidCertificate(
+            why @ (CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }),
+        ) => format!("its certificate is for other names: {}", shown(&why.to_string())),
+        Error::InvalidCertificate(why) => match certificate::about(why) {
+            Some(what) => format!("its certificate {what}"),
+            None => format!("its certificate cannot be trusted: {}", shown(&why.to_string())),
+        },
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "it serves only clients with a certificate: name yours (`cert` and `key`)".into()
+        }
+        Error::AlertReceived(
+            alert @ (AlertDescription::UnknownCA
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::DecryptError
+            | AlertDescription::AccessDenied),
+        ) => format!("it does not accept this client's certificate ({alert:?}): {}", remedy(*alert)),
+        Error::InvalidMessage(_) => {
+            "what listens there does not speak TLS: use tcp:// or ws://, or its port for TLS".into()
+        }
+        error => format!("TLS: {}", shown(&error.to_string())),
+    })
+}
+
+/// What to do about an alert that is about this client's certificate.
+fn remedy(alert: AlertDescription) -> &'static str {
+    match alert {
+        AlertDescription::UnknownCA => "name one of an authority that the daemon knows (its --tls-client-ca)",
+        AlertDescription::CertificateExpired => "renew it, or check the clocks of both hosts",
+        AlertDescription::CertificateRevoked => "make a new one",
+        AlertDescription::UnsupportedCertificate => {
+            "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client makes one that is"
+        }
+        _ => "the daemon's log says why",
+    }
+}

@@ -1,0 +1,393 @@
+//! Files in PEM form (RFC 7468) or in DER, as people save them: certificates, keys and revocation
+//! lists.
+//!
+//! A block that is commented out or indented is skipped, as by OpenSSL (`pem_comments`). Every
+//! other one counts, or the file is refused: a revocation list that is left out without a word lets
+//! somebody in, and an authority shuts somebody out. Markers therefore count after `cat` of a file
+//! without a newline at its end, and whatever an editor adds is skipped: byte order marks, the
+//! zeros of UTF-16, spaces, line ends of any kind, text around the blocks.
+
+use std::path::Path;
+
+use rustls::pki_types::pem::{PemObject, SectionKind};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+
+use super::binary::{Form, form_of};
+use super::der::Elements;
+use super::pem_comments::switched_on;
+use crate::text::shell;
+
+const BEGIN: &[u8] = b"-----BEGIN ";
+const END: &[u8] = b"-----END ";
+const DASHES: &[u8] = b"-----";
+
+/// Every certificate begins with these letters, since it is a sequence of more than 127 bytes, and
+/// so do most keys and lists.
+const BASE64_OF_DER: &[u8] = b"MI";
+
+/// A line of base64 is at least this long; a word of a text is shorter.
+const LINE_BYTES_MIN: usize = 24;
+
+const PASSPHRASE: &str = "a key with a passphrase, which nobody can type in here; openssl pkey -in FILE -out NEW writes \
+                          it without one";
+const REQUEST: &str = "a request for a certificate, which an authority has to sign";
+
+/// Why a file cannot be used. The text goes on after the file's name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PemError {
+    /// It has nothing of the kind.
+    #[error("has no {wanted} in PEM form (-----BEGIN ...-----){why}")]
+    Missing {
+        /// What was looked for.
+        wanted: &'static str,
+        /// What is there instead, after a comma or a colon.
+        why: String,
+    },
+    /// A part of it would not count.
+    #[error("cannot be used: line {line}: {why}")]
+    Part {
+        /// The line, from 1.
+        line: usize,
+        /// What is wrong there.
+        why: String,
+    },
+}
+
+impl PemError {
+    /// What is wrong with the file at this path. A command that helps names the file.
+    #[must_use]
+    pub fn of(&self, path: &Path) -> String {
+        let path = path.to_string_lossy();
+        let file = format!(" {} ", shell::word(&path));
+        format!("{path} {}", self.to_string().replace(" FILE ", &file))
+    }
+}
+
+/// What a file has, in its order.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// The certificates.
+    pub certificates: Vec<CertificateDer<'static>>,
+    /// The revocation lists.
+    pub revocation_lists: Vec<CertificateRevocationListDer<'static>>,
+    /// The keys that need no passphrase.
+    pub keys: Vec<PrivateKeyDer<'static>>,
+    /// What else there is, for messages.
+    others: Vec<&'static str>,
+}
+
+/// One block between BEGIN and END.
+struct Block<'a> {
+    /// In upper case, without spaces around it.
+    label: String,
+    body: &'a [u8],
+    /// Where the body begins.
+    at: usize,
+}
+
+/// The certificates in a file.
+///
+/// # Errors
+/// If there is none, or if a part of the file would not count.
+pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let contents = Contents::read(file, "certificate")?;
+    if contents.certificates.is_empty() {
+        return Err(contents.without("certificate", file));
+    }
+    Ok(contents.certificates)
+}
+
+/// The first key in a file.
+///
+/// # Errors
+/// If there is none, or if a part of the file would not count.
+pub fn key(file: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
+    let mut contents = Contents::read(file, "key")?;
+    if contents.keys.is_empty() {
+        return Err(contents.without("key", file));
+    }
+    Ok(contents.keys.swap_remove(0))
+}
+
+impl Contents {
+    /// Reads all that a file has. `wanted` is for the message if nothing in it can be read.
+    ///
+    /// # Errors
+    /// If a part of the file would not count.
+    pub fn read(file: &[u8], wanted: &'static str) -> Result<Self, PemError> {
+        if form_of(file).is_some() {
+            return Self::read_binary(file, wanted);
+        }
+        // PEM is ASCII, and UTF-16 puts a zero beside each of its characters.
+        let text: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
+        let text = switched_on(&text);
+        let mut contents = Self::default();
+        let mut at = 0;
+        let failed = |contents: &Self, (at, why): (usize, String)| {
+            let line = line_of(&text, at);
+            match contents.is_empty() {
+                true => PemError::Missing { wanted, why: format!(": line {line}: {why}") },
+                false => PemError::Part { line, why },
+            }
+        };
+        loop {
+            let block = next_block(&text, &mut at).map_err(|error| failed(&contents, error))?;
+            let Some(block) = block else { return Ok(contents) };
+            contents.take(&block).map_err(|error| failed(&contents, error))?;
+        }
+    }
+
+    /// Reads a file in DER, or several that were joined.
+    fn read_binary(file: &[u8], wanted: &'static str) -> Result<Self, PemError> {
+        let mut contents = Self::default();
+        let mut rest = Elements(file);
+        while let Some(form) = form_of(rest.0) {
+            let other = |what: &str| Err(PemError::Missing { wanted, why: format!(", but {what}") });
+            match (form, rest.next()) {
+                (Form::Other(what), _) => return other(what),
+                (_, None) => return other("damaged binary data"),
+                (Form::Der(label), Some(der)) => contents.add(label, der.whole.to_vec()),
+            }
+        }
+        if !rest.0.trim_ascii().is_empty() {
+            let why = "text and binary data were joined; openssl x509 -inform DER -in FILE -out NEW makes text of a \
+                       certificate";
+            return Err(PemError::Part { line: 1, why: why.into() });
+        }
+        Ok(contents)
+    }
+
+    /// Adds what a block with this label has.
+    fn add(&mut self, label: &str, der: Vec<u8>) {
+        match label {
+            "CERTIFICATE" => self.certificates.push(der.into()),
+            "X509 CRL" => self.revocation_lists.push(der.into()),
+            "PRIVATE KEY" => self.keys.extend(PrivateKeyDer::from_pem(SectionKind::PrivateKey, der)),
+            "RSA PRIVATE KEY" => self.keys.extend(PrivateKeyDer::from_pem(SectionKind::RsaPrivateKey, der)),
+            "EC PRIVATE KEY" => self.keys.extend(PrivateKeyDer::from_pem(SectionKind::EcPrivateKey, der)),
+            "ENCRYPTED PRIVATE KEY" => self.others.push(PASSPHRASE),
+            _ => self.others.push(REQUEST),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        let Self { certificates, revocation_lists, keys, others } = self;
+        certificates.is_empty() && revocation_lists.is_empty() && keys.is_empty() && others.is_empty()
+    }
+
+    /// The error if it has nothing of the wanted kind: it says what there is.
+    #[must_use]
+    pub fn without(&self, wanted: &'static str, file: &[u8]) -> PemError {
+        let why = match self {
+            _ if file.is_empty() => ": it is empty".to_owned(),
+            Self { others, .. } if !others.is_empty() => format!(", but {}", others[0]),
+            Self { certificates, .. } if !certificates.is_empty() => ", but a certificate".to_owned(),
+            Self { revocation_lists, .. } if !revocation_lists.is_empty() => ", but a revocation list".to_owned(),
+            Self { keys, .. } if !keys.is_empty() => ", but a key".to_owned(),
+            _ => String::new(),
+        };
+        PemError::Missing { wanted, why }
+    }
+
+    fn take(&mut self, block: &Block<'_>) -> Result<(), (usize, String)> {
+        let refused = |why: &str| Err((block.at, why.to_owned()));
+        match block.label.as_str() {
+            "CERTIFICATE" | "X509 CERTIFICATE" => self.add("CERTIFICATE", whole(block, SectionKind::Certificate)?),
+            "X509 CRL" => self.add("X509 CRL", whole(block, SectionKind::Crl)?),
+            // RFC 1421, section 4.6.1.1: how OpenSSL wrote keys with a passphrase for long.
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if find(block.body, b"ENCRYPTED").is_some() => {
+                self.others.push(PASSPHRASE);
+            }
+            label @ ("PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY") => {
+                self.add(label, decoded(block, SectionKind::PrivateKey)?);
+            }
+            "ENCRYPTED PRIVATE KEY" => self.others.push(PASSPHRASE),
+            "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => self.others.push(REQUEST),
+            "TRUSTED CERTIFICATE" => {
+                return refused(
+                    "a certificate with trust settings of OpenSSL, which do not count here; openssl x509 -in FILE \
+                     -out NEW writes it without them",
+                );
+            }
+            "PKCS7" | "CMS" => {
+                return refused(
+                    "certificates in PKCS #7 form; openssl pkcs7 -print_certs -in FILE -out NEW writes them in PEM form",
+                );
+            }
+            label if ["CERT", "CRL", "X509"].iter().any(|word| label.contains(word)) => {
+                let known = "CERTIFICATE and X509 CRL are known";
+                return refused(&format!("BEGIN {} says nothing that is known here; {known}", label.escape_debug()));
+            }
+            // Parameters, public keys and what other programs have there.
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// The next block from `at` on, which goes on behind it.
+fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, (usize, String)> {
+    let Some(begin) = find(&text[*at..], BEGIN).map(|found| *at + found) else {
+        return no_stray_line(text, *at, text.len()).map(|()| None);
+    };
+    no_stray_line(text, *at, begin)?;
+    let unended = |why: &str| (begin, format!("what begins here {why}; copy the file anew"));
+    let (label, body_at) =
+        label(text, begin + BEGIN.len()).ok_or_else(|| unended("has no ----- at the end of its line"))?;
+    let body_bytes = find(&text[body_at..], DASHES).ok_or_else(|| unended("has no -----END"))?;
+    let (body, end) = (&text[body_at..body_at + body_bytes], body_at + body_bytes);
+    if !text[end..].starts_with(END) {
+        return Err(unended("has no -----END"));
+    }
+    let ended = self::label(text, end + END.len()).filter(|(ended, _)| *ended == label);
+    *at = ended.ok_or_else(|| unended("has no -----END of its own"))?.1;
+    Ok(Some(Block { label, body, at: body_at }))
+}
+
+/// What a marker says, and where it ends.
+fn label(text: &[u8], at: usize) -> Option<(String, usize)> {
+    let bytes = find(&text[at..], DASHES)?;
+    let label = str::from_utf8(&text[at..at + bytes]).ok().filter(|label| !label.contains(['\r', '\n']))?;
+    Some((label.trim().to_ascii_uppercase(), at + bytes + DASHES.len()))
+}
+
+/// Text around blocks says nothing, unless its own markers are damaged.
+fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), (usize, String)> {
+    let mut at = from;
+    for line in text[from..to].split(|byte| matches!(byte, b'\r' | b'\n')) {
+        let bare = line.trim_ascii();
+        if bare.len() >= LINE_BYTES_MIN && bare.starts_with(BASE64_OF_DER) && bare.iter().all(|byte| is_base64(*byte)) {
+            let why =
+                "this line belongs to nothing, since no line before it is -----BEGIN ...----- with five dashes each";
+            return Err((at, why.to_owned()));
+        }
+        at += line.len() + 1;
+    }
+    Ok(())
+}
+
+/// What a block has, if that is one whole structure.
+fn whole(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, String)> {
+    let der = decoded(block, kind)?;
+    if Elements(&der).next().is_none_or(|whole| whole.whole.len() != der.len()) {
+        return Err((block.at, "what begins here is damaged: its length is wrong; copy the file anew".to_owned()));
+    }
+    Ok(der)
+}
+
+fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, String)> {
+    let mut body = Vec::with_capacity(block.body.len());
+    let mut rest = block.body;
+    while let [byte, after @ ..] = rest {
+        rest = after;
+        match byte {
+            // Variables and YAML have line ends written out.
+            b'\\' if matches!(after, [b'n' | b'r', ..]) => rest = &after[1..],
+            _ if is_base64(*byte) => body.push(*byte),
+            _ if byte.is_ascii_whitespace() => {}
+            _ => {
+                let at = block.at + block.body.len() - after.len() - 1;
+                let shown = char::from(*byte).escape_debug();
+                return Err((at, format!("\"{shown}\" is no character of base64; copy the file anew")));
+            }
+        }
+    }
+    // rustls decodes keys in constant time, which needs its own form.
+    let label: &[u8] = match kind {
+        SectionKind::Certificate => b"CERTIFICATE",
+        SectionKind::Crl => b"X509 CRL",
+        _ => b"PRIVATE KEY",
+    };
+    let clean = [BEGIN, label, DASHES, b"\n", &body, b"\n", END, label, DASHES, b"\n"].concat();
+    match <(SectionKind, Vec<u8>)>::from_pem_slice(&clean) {
+        Ok((_, der)) if !der.is_empty() => Ok(der),
+        _ => Err((block.at, "what begins here is incomplete or damaged; copy the file anew".to_owned())),
+    }
+}
+
+fn is_base64(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=')
+}
+
+fn find(text: &[u8], what: &[u8]) -> Option<usize> {
+    text.windows(what.len()).position(|window| window == what)
+}
+
+/// The line in which a byte is. CR, LF and both together end one.
+fn line_of(text: &[u8], at: usize) -> usize {
+    let before = &text[..at];
+    let ends = before.iter().filter(|byte| **byte == b'\n').count();
+    1 + ends + before.windows(2).filter(|pair| pair[0] == b'\r' && pair[1] != b'\n').count()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// What is between two blocks, or around them, after usual ways to join files.
+    const JOINTS: [&str; 9] = [
+        "\n",
+        "",
+        "\r\n",
+        "\r",
+        "\n\n \t\n",
+        "\u{feff}",
+        "\n\u{feff}",
+        "\nsubject=CN = somebody\n",
+        "\n# --- the next one ---\n",
+    ];
+
+    proptest! {
+        /// Any mix of blocks, joined in any usual way, gives all of them in their order, or a
+        /// refusal: never some of them.
+        #[test]
+        fn all_or_nothing(
+            blocks in prop::collection::vec((0..3_u8, any::<u8>(), 128..256_usize), 0..6),
+            joints in prop::collection::vec((0..JOINTS.len(), 0..20_u8), 7),
+            is_utf16: bool,
+            width in 24..80_usize,
+        ) {
+            let (mut text, mut expected, mut is_whole) = (String::new(), Vec::new(), true);
+            for (n, (kind, byte, length)) in blocks.iter().enumerate() {
+                let (joint, damage) = joints[n];
+                text += JOINTS[joint];
+                let length_byte = u8::try_from(*length).expect("it is below 256");
+                let der = [&[0x30, 0x81, length_byte][..], &vec![*byte; *length]].concat();
+                let label = ["CERTIFICATE", "X509 CRL", "PRIVATE KEY"][usize::from(*kind)];
+                // Now and then, a marker has lost a dash.
+                let (begin, end) = if damage == 0 { ("----", "-----") } else { ("-----", "-----") };
+                is_whole &= damage != 0;
+                let lines = encoded(&der).chunks(width).map(|line| line.iter().collect::<String>()).collect::<Vec<_>>();
+                text += &format!("{begin}BEGIN {label}-----\n{}\n{end}END {label}-----", lines.join("\n"));
+                expected.push((*kind, der));
+            }
+            text += JOINTS[joints[6].0];
+            let file = if is_utf16 { text.encode_utf16().flat_map(u16::to_le_bytes).collect() } else { text.into_bytes() };
+            match Contents::read(&file, "certificate") {
+                Ok(found) => {
+                    let of = |kind| expected.iter().filter(|(of, _)| *of == kind).map(|(_, der)| der.as_slice()).collect::<Vec<_>>();
+                    prop_assert_eq!(found.certificates.iter().map(|one| &one[..]).collect::<Vec<_>>(), of(0));
+                    prop_assert_eq!(found.revocation_lists.iter().map(|one| &one[..]).collect::<Vec<_>>(), of(1));
+                    prop_assert_eq!(found.keys.iter().map(PrivateKeyDer::secret_der).collect::<Vec<_>>(), of(2));
+                }
+                Err(error) => prop_assert!(!is_whole, "{}", error),
+            }
+        }
+    }
+
+    /// In base64 (RFC 4648, section 4).
+    fn encoded(data: &[u8]) -> Vec<char> {
+        const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+        let mut text = Vec::new();
+        for three in data.chunks(3) {
+            let bits = (0..3).fold(0, |bits, n| bits << 8 | usize::from(*three.get(n).unwrap_or(&0)));
+            for n in 0..4 {
+                let letter = char::from(LETTERS[bits >> (18 - 6 * n) & 63]);
+                text.push(if n <= three.len() { letter } else { '=' });
+            }
+        }
+        text
+    }
+}

@@ -1,0 +1,281 @@
+//! Merges the boards that were read into one view of the other daemons, [`RemoteLocks`].
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use super::board_file::FoundBoard;
+use super::content::Board;
+use crate::account::{Claimant, LockView};
+use crate::base::clock::now_ms;
+use crate::daemon::storage::keeper_file::KeptLocks;
+use crate::daemon::views::listing::{agreed, later, shortened, total_use};
+use crate::daemon::views::queue_position::{Part, Position, Queue};
+use crate::daemon::views::remote::RemoteLocks;
+use crate::daemon::views::waits::RemoteWaits;
+use crate::limits::LAST_KNOWN_MAX;
+use distrilock_protocol::limits::LIST_SESSIONS_MAX;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord};
+use distrilock_protocol::want::rank;
+
+impl RemoteLocks {
+    /// What the daemon on the host `node` has found. The ages of the boards are those at
+    /// `begun_ms`. The boards of daemons that run come before those of others, the latest first.
+    /// The queue's clock is `ahead_ms` ahead of this process's.
+    pub(super) fn of(boards: &[FoundBoard<Board>], node: &str, begun_ms: u64, ahead_ms: Option<i64>) -> Self {
+        let mut elsewhere = Self { read: Some(Instant::now()), ..Self::default() };
+        let reading = ReadContext {
+            node,
+            begun_ms,
+            ahead_ms,
+            competing: competing(boards),
+            took_ms: now_ms().saturating_sub(begun_ms),
+        };
+        elsewhere.waits = boards.iter().filter_map(|found| reading.waits(found)).collect();
+        let mut by_name: BTreeMap<LockName, Vec<OnBoard<'_>>> = BTreeMap::new();
+        for found in boards {
+            if found.runs {
+                elsewhere.unlisted = elsewhere.unlisted.saturating_add(found.board.unlisted);
+            }
+            for lock in &found.board.locks {
+                let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
+                let shown = by_name.entry(name).or_default();
+                // Only a forged board has a name twice.
+                if shown.last().is_none_or(|(last, _)| !std::ptr::eq(*last, found)) {
+                    shown.push((found, lock));
+                }
+            }
+        }
+        let is_full = |found: &FoundBoard<Board>| found.runs && found.board.unlisted > 0;
+        let full = boards.iter().filter(|found| is_full(found)).count();
+        for (name, shown) in by_name {
+            let mut lock = LockView::free(name.to_string());
+            reading.add_holders(&shown, &mut lock);
+            let queue = reading.add_waiters(&shown, &mut lock);
+            if shown.iter().filter(|(found, _)| is_full(found)).count() == full {
+                elsewhere.queues.insert(name.clone(), queue);
+            }
+            lock.alias_of = agreed(shown.iter().map(|(_, lock)| lock.alias_of.clone()));
+            lock.delay = reading.delay(&shown);
+            lock.pool = total_use(shown.iter().filter_map(|(found, lock)| lock.pool.as_deref().filter(|_| found.runs)));
+            elsewhere.locks.insert(name, lock);
+        }
+        elsewhere
+    }
+
+    /// Adds the locks that stay closed after their daemons have died.
+    pub(super) fn add_kept(&mut self, kept: Vec<KeptLocks>) {
+        for KeptLocks { locks, left_ms } in kept {
+            for name in locks {
+                let lock = self.locks.entry(name).or_insert_with_key(|name| LockView::free(name.to_string()));
+                lock.contender = true;
+                lock.delay = later(lock.delay.take(), Some(LockDelay::new(DelayWord::Crash, left_ms)));
+            }
+        }
+    }
+}
+
+/// A board, and what it shows of a lock.
+type OnBoard<'a> = (&'a FoundBoard<Board>, &'a LockView);
+
+/// The boards of daemons whose waiters may have no place in the queue. Release 0.3 has a place for
+/// as many names as fit on its page.
+fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
+    const PAGE_NAMES: usize = 90;
+    let names = |board: &Board| board.locks.iter().filter(|lock| !lock.waiters.is_empty()).count();
+    let competes = |board: &&Board| !board.queues || board.ahead_ms.is_none() && names(board) > PAGE_NAMES;
+    boards.iter().filter(|found| found.runs).map(|found| &*found.board).filter(competes).collect()
+}
+
+/// Where and when boards were read.
+struct ReadContext<'a> {
+    node: &'a str,
+    begun_ms: u64,
+    ahead_ms: Option<i64>,
+    competing: Vec<&'a Board>,
+    took_ms: u64,
+}
+
+impl ReadContext<'_> {
+    fn seen(&self, found: &FoundBoard<Board>, session: &Claimant) -> Claimant {
+        let age_ms = found.age_ms.saturating_add(self.took_ms);
+        // What a board shows goes on for as long as its daemon is known to have lived.
+        let lived_ms = if found.runs { age_ms } else { found.lived_ms };
+        let mut seen = session.clone();
+        (seen.node, seen.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
+        seen.node_server.clone_from(&found.board.server);
+        seen.since_ms = session.since_ms.saturating_add(lived_ms);
+        seen.seen_ms = match found.runs {
+            true => found.board.is_overdue(found.age_ms).then_some(age_ms),
+            false => Some(age_ms.saturating_sub(lived_ms)),
+        };
+        seen
+    }
+
+    fn waits(&self, found: &FoundBoard<Board>) -> Option<RemoteWaits> {
+        let Board { node, now_ms, waits, .. } = &*found.board;
+        let behind_ms = self.written_ms(found).saturating_sub_unsigned(*now_ms);
+        let shown = || RemoteWaits { node: node.clone(), written_ms: *now_ms, behind_ms, waits: waits.clone() };
+        (found.runs && !waits.is_empty()).then(shown)
+    }
+
+    /// The delay that ends last. One that a dead daemon has left on its board has ended with it.
+    fn delay(&self, shown: &[OnBoard<'_>]) -> Option<LockDelay> {
+        let now = |(found, lock): &OnBoard<'_>| {
+            let delay = lock.delay.clone().filter(|_| found.runs)?;
+            Some(shortened(delay, found.age_ms.saturating_add(self.took_ms)))
+        };
+        shown.iter().filter_map(now).max_by_key(|delay| delay.left_ms)
+    }
+
+    fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut LockView) {
+        for (found, lock) in shown {
+            let (list, most) =
+                if found.runs { (&mut all.holders, LIST_SESSIONS_MAX) } else { (&mut all.last_known, LAST_KNOWN_MAX) };
+            // A reservation ends with its daemon, and nobody has worked under it.
+            let holders = lock.holders.iter().filter(|holder| found.runs || holder.reserved.is_none());
+            list.extend(holders.take(most - list.len()).map(|holder| self.seen(found, holder)));
+        }
+        all.mode = all.holders.first().map(|holder| holder.mode.clone());
+        let of_pool = shown.iter().filter(|(found, lock)| found.runs && lock.pool.is_some());
+        let total = of_pool.map(|(_, lock)| lock.holder_count()).fold(0, usize::saturating_add);
+        all.holders_total = (all.mode == Some(ModeWord::POOL.into()) && total > all.holders.len()).then_some(total);
+    }
+
+    /// When a board was written, on this process's clock: as the queue converts times, so that both
+    /// have the same ranks; or else by the stamp of the file.
+    fn written_ms(&self, found: &FoundBoard<Board>) -> i64 {
+        match found.board.ahead_ms.zip(self.ahead_ms) {
+            Some((theirs, ours)) => theirs.saturating_sub(ours).saturating_add_unsigned(found.board.now_ms),
+            None => self.begun_ms.cast_signed().saturating_sub_unsigned(found.age_ms),
+        }
+    }
+
+    /// Lists the first waiters of all boards, and counts the others.
+    fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut LockView) -> Queue {
+        let (mut queue, mut waiters) = (Queue::EMPTY, Vec::new());
+        for (found, lock) in shown.iter().filter(|(found, lock)| found.runs && !lock.waiters.is_empty()) {
+            let total = lock.waiter_count();
+            all.waiters_total = Some(all.waiters_total.unwrap_or(0).saturating_add(total));
+            if found.board.node != self.node {
+                all.waiters_on_other_hosts = all.waiters_on_other_hosts.saturating_add(total);
+            }
+            let (mut ranks, written_ms) = (Vec::new(), self.written_ms(found));
+            let queues = !self.competing.iter().any(|board| std::ptr::eq(*board, &*found.board));
+            for (index, waiter) in lock.waiters.iter().enumerate() {
+                // It may have come before this host's clock began.
+                let rank = rank(0, waiter.priority).saturating_add(written_ms).saturating_sub_unsigned(waiter.since_ms);
+                ranks.extend(queues.then_some(rank));
+                waiters.push((rank, Position { part: queue.parts.len(), index }, found, waiter));
+            }
+            queue.parts.push(Part { ranks, total });
+        }
+        waiters.sort_by_key(|(rank, ..)| *rank);
+        for (_, position, found, waiter) in waiters.into_iter().take(LIST_SESSIONS_MAX) {
+            queue.listed.push(position);
+            all.waiters.push(self.seen(found, waiter));
+        }
+        queue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::daemon::boards::board_file::BoardContent;
+
+    /// A board with waiters that came at these times with these priorities, longer ago than this
+    /// host has been running.
+    fn board(node: &str, waiters: &[(u64, i8)]) -> Value {
+        let waiter =
+            |(since_ms, priority): &(u64, i8)| json!({"session": "s-1", "since_ms": since_ms, "priority": priority});
+        let lock = json!({"lock": "a", "waiters": waiters.iter().map(waiter).collect::<Vec<_>>()});
+        json!({"node": node, "pid": 1, "now_ms": 1_u64 << 50, "queues": true, "locks": [lock]})
+    }
+
+    fn name() -> LockName {
+        LockName::parse(b"a").unwrap()
+    }
+
+    /// What a daemon on the host `x` makes of boards.
+    fn read(boards: &[Value]) -> RemoteLocks {
+        let found = |board: &Value| {
+            let board = Arc::new(Board::read(board.to_string().as_bytes()).unwrap());
+            FoundBoard { board, runs: true, age_ms: 0, lived_ms: 0 }
+        };
+        RemoteLocks::of(&boards.iter().map(found).collect::<Vec<_>>(), "x", now_ms(), Some(0))
+    }
+
+    fn places(boards: &[Value]) -> String {
+        let elsewhere = read(boards);
+        let mut lock = elsewhere.lock(&name()).unwrap();
+        elsewhere.queue(&name()).unwrap().number(None, &mut lock);
+        let texts = lock.waiters.into_iter().map(|waiter| {
+            let worst = waiter.place_max.map(|worst| format!("-{worst}")).unwrap_or_default();
+            format!("{}{}{worst}", waiter.node.as_ref().unwrap(), waiter.place.unwrap())
+        });
+        texts.collect::<Vec<_>>().join(" ")
+    }
+
+    /// A priority goes before those who came up to ten minutes earlier, at whichever daemon.
+    #[test]
+    fn by_rank() {
+        let boards = [board("x", &[(0, 0), (200_000, 0), (200_000, 0)]), board("y", &[(700_000, 1), (0, -1)])];
+        assert_eq!(places(&boards), "x1 y2 x3 x4 y5");
+        assert_eq!(read(&boards).lock(&name()).unwrap().waiters_on_other_hosts, 2);
+    }
+
+    /// Twenty hosts have fifty waiters each: the first ones are listed, and all are counted.
+    #[test]
+    fn a_thousand_waiters() {
+        let of_host = |host: u64| board("y", &(0..50).map(|n: u64| ((n * 20 + host) * 1000, 0)).collect::<Vec<_>>());
+        let boards: Vec<Value> = (0..20).map(of_host).collect();
+        assert_eq!(places(&boards), (1..=64).map(|place| format!("y{place}")).collect::<Vec<_>>().join(" "));
+        let own = Part { ranks: vec![0], total: 1 };
+        assert_eq!(read(&boards).queue(&name()).unwrap().place_of_own(&own, 0), (Some(1001), None));
+    }
+
+    /// Places are ranges for waiters that came together, behind a list that is cut, and beside a
+    /// daemon of an earlier release.
+    #[test]
+    fn doubts() {
+        let x = || board("x", &[(1000, 0), (5000, 0)]);
+        assert_eq!(places(&[x(), board("y", &[(1010, 0)])]), "x1-2 y1-2 x3");
+        let mut cut = board("y", &[(3000, 0)]);
+        cut["locks"][0]["waiters_total"] = json!(11);
+        assert_eq!(places(&[x(), cut.clone()]), "x1 y2 x3-13");
+        cut["locks"][0]["waiters_total"] = json!(usize::MAX);
+        assert_eq!(places(&[x(), cut]), format!("x1 y2 x3-{}", usize::MAX));
+        let mut earlier = board("y", &[(3000, 0)]);
+        earlier.as_object_mut().unwrap().remove("queues");
+        assert_eq!(places(&[x(), earlier]), "x1-2 y1-3 x2-3");
+    }
+
+    /// Boards that say how the queue converts their times are ordered by that, whatever the stamps
+    /// of their files. Release 0.3 keeps no order for more names than its page holds.
+    #[test]
+    fn the_order_is_that_of_the_queue() {
+        let [mut x, mut y] = [board("x", &[(1000, 0)]), board("y", &[(3000, 0)])];
+        (x["ahead_ms"], y["ahead_ms"]) = (json!(0), json!(-2500));
+        let others = (0..90).map(|number| json!({"lock": format!("b{number}"), "waiters": y["locks"][0]["waiters"]}));
+        y["locks"] = others.chain([y["locks"][0].clone()]).collect();
+        assert_eq!(places(&[x.clone(), y.clone()]), "y1 x2");
+        y["ahead_ms"] = Value::Null;
+        assert_eq!(places(&[x, y]).matches("1-2").count(), 2);
+    }
+
+    /// There are no places before the boards are read, or if one may have left the lock out.
+    #[test]
+    fn unknown_queues() {
+        assert!(RemoteLocks::default().queue(&name()).is_none());
+        let mut full = board("y", &[(0, 0)]);
+        full["unlisted"] = json!(1);
+        assert_eq!(places(&[full.clone()]), "y1");
+        full["locks"][0]["lock"] = json!("b");
+        assert!(read(&[board("x", &[(0, 0)]), full]).queue(&name()).is_none());
+    }
+}

@@ -1,0 +1,218 @@
+//! [`Boards`]: what this daemon shows the other daemons of the directory of its locks, and what
+//! they show of theirs. A thread of its own does both (docs/internals/decisions/0024).
+//!
+//! No request waits for the disk here. The thread looks at the locks once a second, each shard
+//! in pieces and only if something has happened in it, and writes its board if that has changed. It
+//! reads the boards of others only while somebody asks for them. What it has read is kept, and
+//! sessions look into that. A request that wants to know more exactly waits, without its thread,
+//! for the next reading.
+//!
+//! A second thread shows all locks to those who watch (docs/internals/decisions/0026). It makes no
+//! file calls: when a file server hangs, they still see which locks are lost. `runs` reads how
+//! jobs last ran.
+
+pub(crate) mod board_file;
+mod content;
+pub(crate) mod cursors;
+pub(crate) mod daemons;
+mod merge;
+mod orphans;
+pub(crate) mod threads;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::base::cached::Cached;
+use crate::base::clock::now_ms;
+use crate::base::patience::stretched_ms;
+use crate::base::sync::locked;
+use crate::daemon::locks::Locks;
+use crate::daemon::queue::peer_state::PeerState;
+use crate::daemon::scheduled::runs::{Runs, RunsQuestion};
+use crate::daemon::storage::daemon_dir;
+use crate::daemon::telemetry::Telemetry;
+use crate::daemon::views::remote::RemoteLocks;
+use crate::daemon::views::watchers::Watchers;
+use crate::limits::{BOARD_ASKED_MS, BOARD_FRESH_MS, BOARD_WAIT_MS_MAX, DAEMONS_WAIT_MS_MAX};
+use crate::settings::Settings;
+use board_file::OwnBoard;
+use cursors::Cursors;
+use daemons::DaemonList;
+
+const FRESH: Duration = Duration::from_millis(BOARD_FRESH_MS);
+
+/// What sessions and the thread of the boards know of each other.
+#[derive(Debug)]
+pub(crate) struct Boards {
+    locks: Arc<Locks>,
+    telemetry: Arc<Telemetry>,
+    /// This host's name.
+    node: String,
+    /// Whether this daemon shows its locks to others.
+    writes: bool,
+    /// What other daemons show.
+    shown: Cached<Arc<RemoteLocks>>,
+    daemons: Cached<Arc<DaemonList>>,
+    pub(crate) runs: Arc<Runs>,
+    pub(crate) cursors: Cursors,
+    /// When somebody last asked for the boards of others; 0: never.
+    asked_ms: AtomicU64,
+    ended: AtomicBool,
+    /// Boards are read as long as somebody watches.
+    watchers: Arc<Watchers>,
+    /// How often this daemon has written its board, and how often that has failed.
+    written: AtomicU64,
+    failed: AtomicU64,
+    /// This daemon's board.
+    own: Mutex<Option<PathBuf>>,
+    /// The request for the board that goes with a hand-over.
+    last_board: Mutex<Option<LastBoard>>,
+    /// Where other hosts can reach this daemon, if they can.
+    pub(crate) server: OnceLock<String>,
+}
+
+/// A request for the board that goes with a hand-over.
+#[derive(Debug)]
+struct LastBoard {
+    /// When the locks are free if the next process does not take them over.
+    free_at_ms: u64,
+    to: oneshot::Sender<OwnBoard>,
+}
+
+impl Boards {
+    /// Nothing is shown yet, and nothing read. `node` is this host's name.
+    pub(crate) fn new(
+        locks: Arc<Locks>,
+        telemetry: Arc<Telemetry>,
+        watchers: Arc<Watchers>,
+        settings: &Settings,
+        node: String,
+        peers: Arc<PeerState>,
+    ) -> Self {
+        Self {
+            runs: Arc::new(Runs::new(Arc::clone(&locks), peers)),
+            locks,
+            telemetry,
+            node,
+            writes: !settings.no_board,
+            shown: Cached::default(),
+            daemons: Cached::default(),
+            cursors: Cursors::default(),
+            asked_ms: AtomicU64::new(0),
+            ended: AtomicBool::new(false),
+            watchers,
+            written: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            own: Mutex::default(),
+            last_board: Mutex::default(),
+            server: OnceLock::new(),
+        }
+    }
+
+    /// What other daemons show, as far as it has been read. From now on it is read again for a
+    /// while.
+    #[must_use]
+    pub(crate) fn elsewhere(&self) -> Arc<RemoteLocks> {
+        self.asked_ms.store(now_ms(), Ordering::Relaxed);
+        self.last_read()
+    }
+
+    /// The latest reading, without causing another one.
+    pub(crate) fn last_read(&self) -> Arc<RemoteLocks> {
+        self.shown.latest()
+    }
+
+    /// Returns the latest reading, and requests one more unless it is fresh.
+    pub(crate) fn read_again(&self) -> Arc<RemoteLocks> {
+        self.shown.refresh(Instant::now(), FRESH, || self.watchers.wake());
+        self.last_read()
+    }
+
+    /// What a session has to wait for, if anything, before it answers from the boards and `runs`.
+    pub(crate) fn reading(self: &Arc<Self>, runs: Option<RunsQuestion>) -> Option<impl Future<Output = ()> + use<>> {
+        if runs.is_none() && self.is_fresh() || self.has_ended() {
+            return None;
+        }
+        let boards = Arc::clone(self);
+        Some(async move {
+            let Some(runs) = runs else { return boards.read_unless_fresh().await };
+            // A fresh reading will not do: clients ask about a run right after it has started.
+            let generation = boards.shown.reread(|| boards.watchers.wake());
+            boards.runs.answer(runs, boards.shown.wait(generation)).await;
+        })
+    }
+
+    async fn read_unless_fresh(&self) {
+        if !self.has_ended() {
+            let limit = Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX));
+            self.shown.get(Instant::now(), FRESH, limit, || self.watchers.wake()).await;
+        }
+    }
+
+    /// Writes the board a last time, after [`end`](Self::end), with every lock that is held, and
+    /// returns it, still locked. `None` if there is nothing to show, or the storage is slow.
+    pub(crate) async fn hand_over(&self, free_at_ms: u64) -> Option<OwnBoard> {
+        let (to, board) = oneshot::channel();
+        *locked(&self.last_board) = Some(LastBoard { free_at_ms, to });
+        self.watchers.wake();
+        let board = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), board).await.ok()?.ok()?;
+        // The next process removes it.
+        *locked(&self.own) = None;
+        Some(board)
+    }
+
+    /// Stops reading, and leaves this daemon's board as it is: the daemon ends.
+    pub(crate) fn end(&self) {
+        self.ended.store(true, Ordering::SeqCst);
+        self.shown.finish(Instant::now(), None);
+        self.watchers.wake();
+    }
+
+    /// Removes this daemon's board.
+    pub(crate) fn leave(&self) {
+        if let Some(own) = locked(&self.own).take() {
+            daemon_dir::remove(&own);
+        }
+    }
+
+    /// How often this daemon has written its board, and how often that has failed.
+    #[must_use]
+    pub(crate) fn writings(&self) -> (u64, u64) {
+        (self.written.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
+    }
+
+    /// Waits until the boards of others are read, unless that was just now, or takes too long.
+    pub(crate) async fn read_soon(&self) {
+        self.asked_ms.store(now_ms(), Ordering::Relaxed);
+        self.read_unless_fresh().await;
+    }
+
+    /// The other daemons, which the thread of the boards looks for only on request.
+    pub(crate) async fn daemons(&self) -> Arc<DaemonList> {
+        self.asked_ms.store(now_ms(), Ordering::Relaxed);
+        let limit = Duration::from_millis(stretched_ms(DAEMONS_WAIT_MS_MAX));
+        self.daemons.get(Instant::now(), FRESH, limit, || drop(self.read_again())).await.unwrap_or_else(|| {
+            let incomplete = Some("the lock directory does not say in time which daemons use it".to_owned());
+            Arc::new(DaemonList { daemons: Vec::new(), incomplete })
+        })
+    }
+
+    fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::SeqCst)
+    }
+
+    fn is_asked(&self) -> bool {
+        let asked_ms = self.asked_ms.load(Ordering::Relaxed);
+        let recently = asked_ms > 0 && now_ms().saturating_sub(asked_ms) < BOARD_ASKED_MS;
+        recently || self.shown.is_wanted() || self.watchers.is_watched()
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.shown.fresh(Instant::now(), FRESH).is_some()
+    }
+}

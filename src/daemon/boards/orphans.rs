@@ -1,0 +1,51 @@
+//! Holds that ended with their daemon. A daemon that is killed logs nothing, but its board stays:
+//! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0042).
+
+use super::Boards;
+use super::board_file::OrphanedBoard;
+use super::content::Board;
+use crate::account::{Claimant, LockView, PoolShare};
+use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
+use crate::daemon::telemetry::description::Description;
+use distrilock_engine::{Claim, Extent, Mode, Taken};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::{Labels, Member, Share};
+
+/// Adds the holds of this host's dead daemons to the history, unless another daemon has done that.
+pub(super) fn report(boards: &Boards) {
+    let files = &boards.locks.storage.files;
+    // The host's name may be that of a container, and a local directory has only one host.
+    let is_of_this_host = |board: &Board| files.network().is_none() || board.node == boards.node;
+    for orphaned in files.claim_orphaned_boards(is_of_this_host) {
+        for lock in &orphaned.board.locks {
+            for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
+                boards.telemetry.history.record_orphan(hold);
+            }
+        }
+    }
+}
+
+fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<HistoryEvent> {
+    let (ago_ms, ended) = match orphaned.died_ago_ms {
+        Some(ago_ms) => (ago_ms, "its daemon died"),
+        None => (orphaned.age_ms, "its daemon died, at this time or later"),
+    };
+    let since_ms = orphaned.board.now_ms.saturating_sub(holder.since_ms);
+    let mut claim = Claim::new(holder.session.parse().ok()?, holder.lock_mode().into(), since_ms);
+    claim.slots = holder.taken.clone().into();
+    if let Some(PoolShare { take, members, .. }) = holder.share.as_deref() {
+        let mut share = Share::wanted(*take, Labels::new());
+        share.members = members.iter().map(|name| Member::new(name.clone(), Labels::new())).collect();
+        (claim.extent, claim.slots) = (Extent::new(Mode::POOL, *take), Taken::Pool(share.into()));
+    }
+    Some(HistoryEvent {
+        is_alias: lock.alias_of.is_some(),
+        orphan: Some(Orphan { node: Some(orphaned.board.node.clone()), ago_ms }),
+        introduction: Some(holder.introduction.clone().into()),
+        identity: holder.identity.clone(),
+        held_ms: Some(holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms))),
+        waited_ms: None,
+        ended: Some(ended.to_owned()),
+        ..HistoryEvent::ongoing(LockName::parse(lock.lock.as_bytes()).ok()?, claim, true, Description::default())
+    })
+}

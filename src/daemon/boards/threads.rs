@@ -1,0 +1,349 @@
+//! Two threads of the boards: one writes this daemon's board and reads those of others, the other
+//! takes the snapshots for those who watch.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use super::board_file::{OwnBoard, ReadBoards};
+use super::content::{Board, LockText};
+use super::daemons::DaemonList;
+use super::{Boards, LastBoard, orphans};
+use crate::account::LockView;
+use crate::base::clock::now_ms;
+use crate::base::sync::locked;
+use crate::daemon::queue::peer_state::PeerState;
+use crate::daemon::views::conditions::Conditions;
+use crate::daemon::views::remote::RemoteLocks;
+use crate::daemon::views::shard_cache::{CachedLock, ShownShards};
+use crate::daemon::views::snapshot::Snapshot;
+use crate::daemon::views::waits::{ShownWaits, Waits};
+use crate::limits::{
+    BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_RENEWED_MS, BOARD_REST_FACTOR, BOARD_REST_MS_MAX,
+    BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
+};
+use distrilock_protocol::v1::{DelayWord, LockDelay};
+
+/// Starts both threads and those of the runs, before there are sessions.
+///
+/// # Errors
+/// If the system refuses a thread.
+pub(crate) fn start(boards: &Arc<Boards>, state: &Arc<PeerState>) -> io::Result<()> {
+    let (exchange, watched) = (BoardThread::new(Arc::clone(boards), Arc::clone(state)), Arc::clone(boards));
+    let threads = [spawn("boards", move || exchange.run())?, spawn("snapshots", move || take_snapshots(&watched))?];
+    boards.watchers.threads.set(threads).expect("the daemon starts only once");
+    boards.runs.start()
+}
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
+    Ok(thread::Builder::new().name(name.into()).spawn(run)?.thread().clone())
+}
+
+/// Shows all locks to those who watch, as long as there are any.
+fn take_snapshots(boards: &Boards) {
+    let every = Duration::from_millis(BOARD_EVERY_MS);
+    let mut shards: ShownShards = ShownShards::new();
+    while !boards.has_ended() {
+        let are_old_ones_left = boards.watchers.drop_old_snapshots();
+        if !boards.watchers.is_watched() {
+            shards = ShownShards::new();
+            if are_old_ones_left {
+                thread::park_timeout(every)
+            } else {
+                thread::park()
+            }
+            continue;
+        }
+        // The first snapshot has the locks of other daemons as well, if the storage answers.
+        let patience = Instant::now() + Duration::from_millis(BOARD_WAIT_MS_MAX);
+        rest(boards, Instant::now(), patience, || !boards.watchers.has_new_watcher() || boards.is_fresh());
+        let begun = Instant::now();
+        shards.collect(&boards.locks, WATCH_LOCKS_PER_SHARD_MAX);
+        let elsewhere = boards.last_read();
+        let snapshot = Snapshot::new(
+            &boards.watchers.snapshot(),
+            shards.locks().cloned(),
+            shards.unlisted(),
+            &elsewhere,
+            &Conditions::now(&boards.locks),
+        );
+        // The other thread waits for this, to look again.
+        drop(elsewhere);
+        boards.watchers.show(snapshot, &boards.locks.mailboxes);
+        let earliest = Instant::now() + rest_after(begun.elapsed());
+        rest(boards, earliest, begun + every, || boards.watchers.has_new_watcher());
+    }
+}
+
+/// The thread that writes this daemon's board and reads the others.
+struct BoardThread {
+    boards: Arc<Boards>,
+    state: Arc<PeerState>,
+    shards: ShownShards<LockText>,
+    waits: ShownWaits,
+    own: Option<OwnBoard>,
+    /// What is shown has changed since it was written.
+    is_unwritten: bool,
+    /// Whether the board says that this daemon is drained.
+    draining: bool,
+    /// When it last changed, and when it is written again without a change, on this host's clock.
+    changed_ms: u64,
+    renew_at_ms: u64,
+    /// Writing failed the last time, which was logged.
+    fails: bool,
+    /// Whether the waiters here have no place in the queue of all daemons.
+    competes: bool,
+    read: ReadBoards<Board>,
+    /// How many boards of daemons that do not run were found the last time.
+    dead: usize,
+}
+
+impl BoardThread {
+    fn new(boards: Arc<Boards>, state: Arc<PeerState>) -> Self {
+        Self {
+            boards,
+            state,
+            shards: ShownShards::new(),
+            waits: ShownWaits::default(),
+            own: None,
+            is_unwritten: false,
+            draining: false,
+            changed_ms: 0,
+            renew_at_ms: 0,
+            fails: false,
+            competes: false,
+            read: ReadBoards::default(),
+            dead: 0,
+        }
+    }
+
+    fn run(mut self) {
+        let boards = Arc::clone(&self.boards);
+        let every = Duration::from_millis(BOARD_EVERY_MS);
+        let mut looked: Option<Instant> = None;
+        orphans::report(&boards);
+        while !boards.has_ended() {
+            let begun = Instant::now();
+            if boards.writes && looked.is_none_or(|looked| looked.elapsed() >= every) {
+                looked = Some(begun);
+                let differs = self.shards.collect(&boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
+                // What has lasted for long enough to be among the waits is among the locks, too.
+                if differs || self.shards.locks().next().is_some() {
+                    let page = self.state.queue_page();
+                    self.is_unwritten |= differs | self.waits.collect(&boards.locks, page, differs);
+                }
+                self.publish();
+            }
+            let reads = boards.is_asked();
+            if reads {
+                self.read_others();
+                // The first snapshot may wait for it.
+                boards.watchers.wake();
+            }
+            let earliest = Instant::now() + rest_after(begun.elapsed());
+            // A reading between two writings does not postpone the second one.
+            let due = earliest.max(looked.unwrap_or(begun) + every);
+            // Only a reading delays the next one: what is known may be of any age otherwise.
+            rest(&boards, if reads { earliest } else { begun }, due, || {
+                boards.shown.is_wanted() || boards.watchers.has_new_watcher() && !boards.is_fresh()
+            });
+        }
+        // The board stays locked until the process ends: an unlocked one is that of a dead daemon.
+        loop {
+            let request = locked(&boards.last_board).take();
+            match request {
+                Some(LastBoard { free_at_ms, to }) => drop(self.last_board(free_at_ms).map(|own| to.send(own))),
+                None => thread::park(),
+            }
+        }
+    }
+
+    /// Writes the board that goes with a hand-over: all locks that are held, and no waiters, since
+    /// these compete for nothing until the next process serves them.
+    fn last_board(&mut self, free_at_ms: u64) -> Option<OwnBoard> {
+        if !self.boards.writes {
+            return None;
+        }
+        let mut shards: ShownShards = ShownShards::new();
+        shards.include_young();
+        shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
+        let handed = |lock: &Arc<LockView>| {
+            let mut lock = LockView::clone(lock);
+            (lock.waiters, lock.waiters_total) = (Vec::new(), None);
+            lock.delay = Some(LockDelay::new(DelayWord::Restart, free_at_ms));
+            LockText::cached(lock, &[])
+        };
+        let locks: Vec<_> = shards.locks().filter(|lock| !lock.holders.is_empty()).map(handed).collect();
+        if locks.is_empty() {
+            return None;
+        }
+        let json = Board { handed_over: true, unlisted: shards.unlisted(), waits: Waits::default(), ..self.board() }
+            .json(&locks);
+        self.write(&json).ok()?;
+        self.own.take()
+    }
+
+    /// Writes this daemon's board, if that has changed.
+    fn publish(&mut self) {
+        if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.files)) {
+            self.own = None;
+            self.boards.leave();
+            self.is_unwritten = true;
+        }
+        let competes = self.state.queue.competes();
+        self.is_unwritten |= std::mem::replace(&mut self.competes, competes) != competes;
+        let (now_ms, is_empty) = (now_ms(), self.shards.locks().next().is_none());
+        let draining = self.boards.locks.is_draining();
+        self.is_unwritten |= std::mem::replace(&mut self.draining, draining) != draining;
+        let is_due = self.is_unwritten || !is_empty && now_ms >= self.renew_at_ms;
+        if !is_due || self.own.is_none() && is_empty && !draining {
+            return;
+        }
+        if self.is_unwritten {
+            self.changed_ms = now_ms;
+        }
+        self.renew_at_ms = now_ms + renewal_ms(now_ms - self.changed_ms);
+        let renew_ms = (!is_empty).then_some(self.renew_at_ms - now_ms);
+        let json = Board { renew_ms, ..self.board() }.json(self.shards.locks());
+        match self.write(&json) {
+            Ok(()) => {
+                self.boards.written.fetch_add(1, Ordering::Relaxed);
+                (self.is_unwritten, self.fails) = (false, false);
+            }
+            Err(error) => {
+                self.boards.failed.fetch_add(1, Ordering::Relaxed);
+                if !std::mem::replace(&mut self.fails, true) {
+                    tracing::warn!(
+                        "other daemons cannot see who holds the locks of this one: cannot write .distrilock/board-...: {error}"
+                    );
+                }
+                (self.own, self.is_unwritten) = (None, true);
+                self.boards.leave();
+            }
+        }
+    }
+
+    fn write(&mut self, json: &[u8]) -> io::Result<()> {
+        let own = match &self.own {
+            Some(own) => own,
+            None => {
+                let new = self.boards.locks.storage.files.create_board()?;
+                *locked(&self.boards.own) = Some(new.path().to_owned());
+                self.own.insert(new)
+            }
+        };
+        own.write(json)
+    }
+
+    fn board(&self) -> Board {
+        Board {
+            node: self.boards.node.clone(),
+            pid: std::process::id(),
+            history: true,
+            server: self.boards.server.get().cloned(),
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            draining: self.draining,
+            renew_ms: None,
+            now_ms: now_ms(),
+            queues: !self.competes,
+            ahead_ms: self.shards.locks().any(|lock| lock.has_waiters).then(|| self.queue_ahead_ms()).flatten(),
+            handed_over: false,
+            locks: Vec::new(),
+            unlisted: self.shards.unlisted(),
+            waits: self.waits.waits.clone(),
+        }
+    }
+
+    /// How far the clock by which the queue orders waiters is ahead of this process's.
+    fn queue_ahead_ms(&self) -> Option<i64> {
+        let files = &self.boards.locks.storage.files;
+        self.state.server_clock.common_ahead_ms(files, files.network().is_none()).ok()
+    }
+
+    /// Reads the boards of others.
+    fn read_others(&mut self) {
+        self.boards.shown.start();
+        let files = &self.boards.locks.storage.files;
+        let begun_ms = now_ms();
+        let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
+        let ahead_ms = self.state.server_clock.rough_ahead_ms(files).ok();
+        // Without a clock nothing is old.
+        let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
+        // While resources are short, what was read before is all that is known.
+        let Ok(found) = files.boards(self.own.as_ref(), now_ms, &mut self.read) else {
+            self.boards.shown.finish(Instant::now(), None);
+            return;
+        };
+        let dead = found.iter().filter(|found| !found.runs).count();
+        // A file server also drops the board's lock of a daemon that lives, with its lease.
+        if std::mem::replace(&mut self.dead, dead) < dead && files.network().is_none() {
+            orphans::report(&self.boards);
+        }
+        let has_waiters = found.iter().any(|found| found.runs && found.board.ahead_ms.is_some());
+        let queue_ahead_ms = has_waiters.then(|| self.queue_ahead_ms()).flatten();
+        let mut new = RemoteLocks::of(&found, &self.boards.node, begun_ms, queue_ahead_ms);
+        if self.competes {
+            new.queues.values_mut().flat_map(|queue| &mut queue.parts).for_each(|part| part.ranks.clear());
+        }
+        new.unread = self.read.unread;
+        new.add_kept(files.kept_locks());
+        let old = self.boards.shown.finish(Instant::now(), Some(Arc::new(new)));
+        // It may take long to drop, which neither those who look now nor those who still look into
+        // the old one should wait for.
+        while old.as_ref().is_some_and(|old| Arc::strong_count(old) > 1) {
+            thread::sleep(Duration::from_millis(1));
+        }
+        if self.boards.daemons.is_wanted() {
+            let own = (self.boards.node.as_str(), std::process::id());
+            let list = DaemonList::of(&found, self.read.unread, files.live_daemons(), own);
+            self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
+        }
+    }
+}
+
+/// After how long a board is written again that has been the same for this long.
+fn renewal_ms(unchanged_ms: u64) -> u64 {
+    (unchanged_ms / 4).clamp(*BOARD_RENEWED_MS.start(), *BOARD_RENEWED_MS.end())
+}
+
+/// How long a thread rests after a round that took this long.
+fn rest_after(took: Duration) -> Duration {
+    took.saturating_mul(BOARD_REST_FACTOR).min(Duration::from_millis(BOARD_REST_MS_MAX))
+}
+
+/// Rests until the next round is due or, if somebody waits for one, until the earliest time for it.
+fn rest(boards: &Boards, earliest: Instant, due: Instant, is_awaited: impl Fn() -> bool) {
+    while !boards.has_ended() {
+        let until = if is_awaited() { earliest } else { earliest.max(due) };
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return;
+        }
+        thread::park_timeout(left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::millis;
+
+    /// A lock is held for a day: its board is never much behind, and is seldom written.
+    #[test]
+    fn renewals() {
+        let times = std::iter::successors(Some(0), |at_ms| Some(at_ms + renewal_ms(*at_ms)));
+        let times: Vec<u64> = times.take_while(|at_ms| *at_ms < 86_400_000).collect();
+        assert_eq!(times[..7], [0, 10_000, 20_000, 30_000, 40_000, 50_000, 62_500]);
+        assert!((144..170).contains(&times.len()), "{}", times.len());
+    }
+
+    /// A round that was short is followed by a rest that is longer; one that waited long for the
+    /// storage is not.
+    #[test]
+    fn rests() {
+        let rests = |took_ms| millis(rest_after(Duration::from_millis(took_ms)));
+        assert_eq!([0, 20, 500, 501, 60_000, u64::MAX].map(rests), [0, 200, 5000, 5000, 5000, 5000]);
+    }
+}

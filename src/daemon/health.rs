@@ -1,0 +1,68 @@
+//! [`Diagnosis`]: the problems that a daemon has now. The op `health` (and so `distrilock status`
+//! and `doctor`), `/readyz`, the metrics, the page and systemd's `STATUS=` are all views of it.
+//!
+//! It only reads. Liveness (`/healthz`, `ping`, the watchdog) must never depend on it: a restart
+//! fixes few of these problems, and can end every holder.
+
+use crate::base::human_values::time_in_words;
+use crate::daemon::monitors::storage_health::Health;
+use crate::daemon::shared::Shared;
+use crate::daemon::telemetry::problem::Problem;
+use crate::limits::PROBLEM_DETAILS_CHARS_MAX;
+use distrilock_protocol::v1::{HealthReport, Impact, ProblemReport};
+
+/// The problems, the worst first, each with its details, which may be empty.
+#[derive(Debug)]
+pub(crate) struct Diagnosis(Vec<(Problem, String)>);
+
+impl Diagnosis {
+    /// Examines a daemon, given a `checkup` of its lock directory. This never waits for the
+    /// storage.
+    pub(crate) fn of(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
+        let (locks, recorded) = (&shared.locks, &shared.telemetry.problems);
+        let (settings, files) = (locks.name_settings.current(), &locks.storage.files);
+        let when = |applies: bool| applies.then(String::new);
+        let details = |problem| match problem {
+            Problem::Descriptors => when(lacks_descriptors),
+            Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
+            Problem::LeaseLost => when(locks.storage.server().is_some_and(|server| server.margin_ms == 0)),
+            Problem::SettingsDamaged => settings.fault().map(str::to_owned),
+            Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
+            Problem::Draining => when(locks.is_draining()),
+            Problem::CrashDelay => files.all_withheld_ms().map(|ms| format!("{} left", time_in_words(ms))),
+            Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
+            Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
+            Problem::Roster => files.roster_fault(),
+            Problem::EarlierDaemons => checkup.survey.earlier_daemons.clone().filter(|_| !settings.is_empty()),
+            Problem::SettingsLost => when(shared.settings_store.has_lost_pools()),
+            Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
+            Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
+            Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
+            Problem::StorageFull => when(checkup.survey.is_full),
+            Problem::SessionsFull => when(locks.mailboxes.count() >= shared.settings.sessions),
+            Problem::HostClash | Problem::NoKeeper | Problem::AccessRules | Problem::TlsReload | Problem::TlsOff => {
+                recorded.details(problem)
+            }
+        };
+        Self(Problem::ALL.iter().filter_map(|&problem| Some((problem, details(problem)?))).collect())
+    }
+
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        self.0.iter().map(|(problem, _)| *problem)
+    }
+
+    /// The report for a client. Details name hosts, users and rules, so a client that may not look
+    /// at all locks gets only those of failures, which a refusal shows as well.
+    pub(crate) fn report(&self, may_look: bool) -> HealthReport {
+        let report = |(problem, details): &(Problem, String)| {
+            let mut message = problem.summary().to_owned();
+            if !details.is_empty() && (may_look || problem.impact() == Impact::Failing) {
+                message += ": ";
+                let one_line = details.chars().map(|c| if c.is_control() { ' ' } else { c });
+                message.extend(one_line.take(PROBLEM_DETAILS_CHARS_MAX));
+            }
+            ProblemReport::new(problem.word(), problem.impact(), message, problem.remedy())
+        };
+        HealthReport::new(!self.problems().any(Problem::ends_readiness), self.0.iter().map(report).collect())
+    }
+}

@@ -1,0 +1,119 @@
+//! Converts events to the form in which the lock directory stores them.
+
+use sha2::{Digest, Sha256};
+
+use super::record::{Extension, pieces};
+use super::recorder::history_event::HistoryEvent;
+use super::recorder::settings_event::{Membership, SettingsEvent, pool_size};
+use crate::base::clock::now_ms;
+use crate::base::wall_clock::unix_ms;
+use crate::daemon::pools::settings_table::SettingsTable;
+use distrilock_engine::{Claim, Extent};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1;
+
+/// Returns the id of a hold or a wait. It is made of what a hand-over keeps and a board
+/// shows, so that a later process arrives at the same number.
+pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -> u64 {
+    let Claim { session, since_ms, .. } = claim;
+    id_of_text(&format!("{node} {name} {session} {since_ms} {is_held}"))
+}
+
+fn id_of_text(text: &str) -> u64 {
+    let digest = Sha256::digest(text);
+    // JSON tools keep 53 bits.
+    digest[..6].iter().fold(0, |id, byte| id << 8 | u64::from(*byte))
+}
+
+/// Adds what readers on other hosts need to an event: its host, a common clock, its pool's size.
+pub(super) struct Encoder<'a> {
+    pub(super) node: &'a str,
+    /// How far the clock that stamps files is ahead of this process's.
+    pub(super) ahead_ms: i64,
+    /// Has the sizes of the pools.
+    pub(super) settings: &'a SettingsTable,
+}
+
+impl Encoder<'_> {
+    /// A time of this process on the clock that stamps files.
+    pub(super) fn at(&self, here_ms: u64) -> u64 {
+        here_ms.saturating_add_signed(self.ahead_ms)
+    }
+
+    /// Returns how far the clock that stamps files is ahead of this host's wall clock.
+    pub(super) fn ahead_of_wall_ms(&self) -> i64 {
+        self.at(now_ms()).wrapping_sub(unix_ms()).cast_signed()
+    }
+
+    pub(super) fn encode(&self, event: &HistoryEvent) -> v1::HistoryEvent {
+        let HistoryEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
+        let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
+        let since_ms = match orphan {
+            Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
+            None => self.at(claim.since_ms),
+        };
+        let mut stored = v1::HistoryEvent::default();
+        (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
+        stored.node = orphan.as_ref().and_then(|orphan| orphan.node.as_deref()).unwrap_or(self.node).to_owned();
+        stored.introduction = event.introduction.as_deref().cloned().unwrap_or_default();
+        stored.identity = event.identity.clone();
+        (stored.peer, stored.ended) = (event.peer.as_deref().map(str::to_owned), event.ended.clone());
+        stored.asked_at_ms = since_ms.saturating_sub(claim.waited_ms);
+        stored.granted_at_ms = held_ms.map(|_| since_ms);
+        stored.ended_at_ms = event.ended.as_ref().map(|_| since_ms.saturating_add(took_ms));
+        stored.replaced = event.is_replaced;
+        extent_of(claim, &mut stored);
+        if let Some(pool) = self.settings.get(name.as_str()).filter(|_| stored.mode == "pool") {
+            stored.slots = Some(pool_size(pool)).filter(|size| *size > 0);
+        }
+        stored
+    }
+}
+
+/// Moves a change to a clock that is ahead of the wall clock. Returns it with its id, at which all
+/// daemons arrive for the same pause.
+pub(super) fn encode_change(mut change: v1::HistoryChange, ahead_ms: i64) -> (u64, v1::HistoryChange) {
+    let v1::HistoryChange { lock, what, at_ms, member, text, .. } = &change;
+    let id = id_of_text(&format!("{lock} {what} {at_ms} {} {text}", member.as_deref().unwrap_or_default()));
+    for at_ms in [Some(&mut change.at_ms), change.until_ms.as_mut(), change.ended_at_ms.as_mut()].into_iter().flatten()
+    {
+        *at_ms = at_ms.saturating_add_signed(ahead_ms);
+    }
+    (id, change)
+}
+
+/// Returns the records of an event, on a clock that is ahead of the wall clock.
+pub(super) fn encode_settings(event: SettingsEvent, ahead_ms: i64) -> Vec<Extension> {
+    match event {
+        SettingsEvent::Change(change) => {
+            let (id, change) = encode_change(*change, ahead_ms);
+            vec![Extension::Change(id, change)]
+        }
+        SettingsEvent::Membership(Membership { lock, at_ms, is_added, members }) => {
+            let at_ms = at_ms.saturating_add_signed(ahead_ms);
+            let record = |members| Extension::Membership(Membership { lock: lock.clone(), at_ms, is_added, members });
+            pieces(&members).map(record).collect()
+        }
+    }
+}
+
+/// Adds how much of the lock a claim has or wants.
+fn extent_of(claim: &Claim, event: &mut v1::HistoryEvent) {
+    event.mode = claim.mode().into();
+    match claim.extent {
+        Extent::Exclusive | Extent::Shared => {}
+        Extent::Slots { of, take } => {
+            event.slots = Some(of.into());
+            event.taken = claim.slots.iter().map(|slot| u32::from(*slot)).collect();
+            event.take = event.taken.is_empty().then_some(take.into());
+        }
+        Extent::Pool(take) => {
+            event.take = Some(take.count());
+            if let Some(share) = claim.slots.share() {
+                event.members = share.members.iter().map(|member| member.name.clone()).collect();
+                // A share can have a million slots, whose numbers mean nothing to people.
+                event.taken = share.slots().take_while(|_| share.take <= 256).collect();
+            }
+        }
+    }
+}

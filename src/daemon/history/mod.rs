@@ -1,0 +1,277 @@
+//! [`DirectoryHistory`]: who held which lock and who waited, through any daemon of the lock
+//! directory (docs/internals/decisions/0042). Nothing is granted or refused because of it.
+//!
+//! ```text
+//! engine -> backlog -> thread `history`: writer -> appender -> a segment of this process
+//!    '--- what lasts ------^                                         |
+//! session, HTTP <- thread `history-reader`: reading <- reader <- all segments
+//! ```
+//!
+//! Neither a session nor the main thread makes a file call for it. The second thread, and the
+//! memory of what it has read, exist only while somebody asks.
+
+mod appender;
+mod changes;
+mod earlier;
+mod event;
+mod prune;
+mod reader;
+mod reading;
+mod record;
+pub(crate) mod recorder;
+mod segment;
+pub(crate) mod segment_file;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod writer;
+
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::access::{Allowed, Demand, Right};
+use crate::base::clock::now_ms;
+use crate::base::patience::stretched_ms;
+use crate::base::sync::locked;
+use crate::base::worker::{Jobs, SubmitError, Worker};
+use crate::daemon::locks::Locks;
+use crate::daemon::queue::peer_state::PeerState;
+use crate::daemon::telemetry::Telemetry;
+use crate::limits::{
+    BOARD_REST_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_ANSWER_MS_MAX, HISTORY_BYTES, HISTORY_EVERY_MS,
+    HISTORY_QUESTIONS_MAX, HISTORY_READ_KEPT_MS, HISTORY_RETRY_MS,
+};
+use crate::settings::Settings;
+use changes::Changes;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{HistoryPage, HistoryQuery};
+use event::Encoder;
+use reader::{Reader, Scope};
+use reading::{Reading, since_ms};
+pub(crate) use record::Closing;
+use record::{Gap, GapCause};
+use writer::{Sources, Writer};
+
+/// Why a question about the history has no answer.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum HistoryError {
+    #[error("{HISTORY_QUESTIONS_MAX} questions about the history wait already, which is the limit; ask again later")]
+    TooMany,
+    #[error("the history was not read in time: the storage is slow, or the daemon restarts; ask again")]
+    Slow,
+    #[error("cannot read .distrilock/history in the lock directory: {0}; run distrilock doctor")]
+    Failed(Arc<io::Error>),
+}
+
+pub(crate) type HistoryAnswer = Result<HistoryPage, HistoryError>;
+
+/// A question about the history.
+#[derive(Debug)]
+pub(crate) struct HistoryQuestion {
+    pub(crate) query: HistoryQuery,
+    /// What the asker may see; `None`: everything.
+    pub(crate) allowed: Option<Allowed>,
+    /// How large its page may be.
+    pub(crate) bytes: usize,
+}
+
+/// What sessions and the two threads know of each other.
+#[derive(Debug)]
+pub(crate) struct DirectoryHistory {
+    locks: Arc<Locks>,
+    peers: Arc<PeerState>,
+    telemetry: Arc<Telemetry>,
+    node: String,
+    /// The bound; 0: this daemon keeps no history.
+    bytes: u64,
+    started_ms: u64,
+    reader: Arc<Worker<HistoryAnswer, HistoryQuestion>>,
+    state: Mutex<WriterState>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct WriterState {
+    /// How many rounds the writer has begun and finished, and how many the reader waits for.
+    begun: u64,
+    finished: u64,
+    awaited: u64,
+    /// Since when the writer fails, if it does.
+    fails_since_ms: Option<u64>,
+    /// The request for the writer's last round.
+    closing: Option<(Closing, oneshot::Sender<()>)>,
+}
+
+impl DirectoryHistory {
+    pub(crate) fn new(
+        (locks, peers, telemetry): (Arc<Locks>, Arc<PeerState>, Arc<Telemetry>),
+        settings: &Settings,
+        node: String,
+    ) -> Self {
+        let (bytes, started_ms) = (settings.history_bytes(), now_ms());
+        let keep_alive = Duration::from_millis(HISTORY_READ_KEPT_MS);
+        let reader = Worker::new("history-reader", 1, HISTORY_QUESTIONS_MAX, Some(keep_alive));
+        Self {
+            locks,
+            peers,
+            telemetry,
+            node,
+            bytes,
+            started_ms,
+            reader,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        }
+    }
+
+    /// Starts the thread that writes.
+    ///
+    /// # Errors
+    /// If the system refuses a thread.
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
+        let history = Arc::clone(self);
+        thread::Builder::new().name("history".into()).spawn(move || history.write()).map(drop)
+    }
+
+    /// Writes what is left, unless the storage is slow: the daemon ends.
+    pub(crate) async fn close(&self, closing: Closing) {
+        let (done, written) = oneshot::channel();
+        locked(&self.state).closing = Some((closing, done));
+        self.changed.notify_all();
+        let _ = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), written).await;
+    }
+
+    /// Asks, and returns the answer to come.
+    pub(crate) fn ask(self: &Arc<Self>, question: HistoryQuestion) -> impl Future<Output = HistoryAnswer> + use<> {
+        let history = Arc::clone(self);
+        let asked = self.reader.submit(question, move |jobs| history.read(jobs)).map_err(|error| match error {
+            SubmitError::Full => HistoryError::TooMany,
+            SubmitError::NoThread(error) => HistoryError::Failed(Arc::new(error)),
+        });
+        async move {
+            let answer = timeout(Duration::from_millis(HISTORY_ANSWER_MS_MAX), asked?).await;
+            answer.ok().and_then(Result::ok).unwrap_or(Err(HistoryError::Slow))
+        }
+    }
+
+    /// Waits until something is so, but no longer than until a time.
+    fn wait(&self, until: Instant, is_so: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
+        let left = until.saturating_duration_since(Instant::now());
+        let waited = self.changed.wait_timeout_while(locked(&self.state), left, |it| !left.is_zero() && !is_so(it));
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// The thread that writes.
+    fn write(&self) {
+        let Self { locks, peers, telemetry, node, bytes, started_ms, .. } = self;
+        let sources = Sources { locks, history: &telemetry.history, peers, node, started_ms: *started_ms };
+        let mut writer = Writer::new(sources, *bytes);
+        let every = Duration::from_millis(HISTORY_EVERY_MS);
+        let mut earliest = Instant::now();
+        loop {
+            let due = earliest.max(Instant::now() + every);
+            // In this order, an idle daemon wakes once for each round.
+            drop(self.wait(due, |state| state.closing.is_some() || state.awaited > state.begun));
+            let mut state = self.wait(earliest, |state| state.closing.is_some());
+            let closing = state.closing.take();
+            state.begun += 1;
+            drop(state);
+            let begun = Instant::now();
+            let written = writer.round(closing.as_ref().map(|(closing, _)| *closing));
+            let mut state = locked(&self.state);
+            state.finished = state.begun;
+            let failed_before = state.fails_since_ms.take();
+            state.fails_since_ms = written.is_err().then(|| failed_before.unwrap_or_else(now_ms));
+            drop(state);
+            self.changed.notify_all();
+            if let (Err(error), None) = (&written, failed_before) {
+                tracing::warn!("the history will be incomplete: cannot write to .distrilock/history: {error}");
+            }
+            if closing.is_some() {
+                return;
+            }
+            let rest = match written {
+                Ok(false) => begun.elapsed().saturating_mul(BOARD_REST_FACTOR).min(every),
+                Ok(true) => every,
+                Err(_) => Duration::from_millis(HISTORY_RETRY_MS),
+            };
+            earliest = Instant::now() + rest;
+        }
+    }
+
+    /// The thread that reads, until nobody has asked for a while.
+    fn read(&self, mut jobs: Jobs<HistoryAnswer, HistoryQuestion>) {
+        let (mut reader, mut reading) = (Reader::default(), None);
+        while let Some(questions) = jobs.next_batch() {
+            let queries = Vec::from_iter(questions.iter().map(|(question, _)| &question.query));
+            let read = self
+                .refresh(&mut reader, &mut reading, &queries)
+                .map_err(|error| HistoryError::Failed(Arc::new(error)));
+            for (HistoryQuestion { query, allowed, bytes }, to) in
+                questions.into_iter().filter(|(_, to)| !to.is_closed())
+            {
+                let sees = |lock: Option<&LockName>| {
+                    allowed.as_ref().is_none_or(|it| it.allows(Demand { right: Right::Look, lock, want: None }))
+                };
+                let at = |ahead_ms| now_ms().saturating_add_signed(ahead_ms);
+                // Whoever has asked may have stopped waiting.
+                let _ =
+                    to.send(read.clone().map(|(reading, ahead_ms)| reading.page(&query, &sees, bytes, at(ahead_ms))));
+            }
+        }
+    }
+
+    /// Reads the history, unless all questions are for further pages of what was read. Returns it,
+    /// and how far the directory's clock is ahead.
+    fn refresh<'a>(
+        &self,
+        reader: &mut Reader,
+        reading: &'a mut Option<Reading>,
+        queries: &[&HistoryQuery],
+    ) -> io::Result<(&'a Reading, i64)> {
+        let files = &self.locks.storage.files;
+        let ahead_ms = self.peers.server_clock.rough_ahead_ms(files)?;
+        let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
+        let asked_ms = queries.iter().map(|query| since_ms(query, at(now_ms())).unwrap_or(0)).min().unwrap_or(0);
+        let are_further = queries.iter().all(|query| query.after.is_some());
+        if let Some(known) = reading.take_if(|known| are_further && known.since_ms <= asked_ms) {
+            return Ok((reading.insert(known), ahead_ms));
+        }
+        // Somebody else may be paging through a longer period.
+        let longer = reading
+            .take()
+            .filter(|known| known.since_ms < asked_ms && now_ms() - known.needed_ms < HISTORY_READ_KEPT_MS);
+        let (since_ms, needed_ms) = longer.map_or((asked_ms, now_ms()), |known| (known.since_ms, known.needed_ms));
+        // In this order: the round records the end of each pause that these settings lack.
+        let settings = self.locks.name_settings.current();
+        let fails_since_ms = self.await_round();
+        let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
+        let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
+        let mut new = reader.read(files, scope)?;
+        new.needed_ms = needed_ms;
+        let ahead_of_wall_ms = Encoder { node: &self.node, ahead_ms, settings: &settings }.ahead_of_wall_ms();
+        new.changes = Changes::join(reader.segments(), settings, ahead_of_wall_ms, scope.now_ms);
+        let gap = |from_ms, cause| Gap { from_ms: at(from_ms), until_ms: u64::MAX, cause, node: self.node.clone() };
+        new.gaps.extend(fails_since_ms.map(|from_ms| gap(from_ms, GapCause::Unwritten)));
+        new.gaps.extend((self.bytes == 0).then(|| gap(self.started_ms, GapCause::Off)));
+        Ok((reading.insert(new), ahead_ms))
+    }
+
+    /// Waits until all that has happened at this daemon is written. Returns since when that fails,
+    /// if it does.
+    fn await_round(&self) -> Option<u64> {
+        let mut state = locked(&self.state);
+        state.awaited = state.begun + 1;
+        drop(state);
+        self.changed.notify_all();
+        let until = Instant::now() + Duration::from_millis(HISTORY_RETRY_MS);
+        let state = self.wait(until, |state| state.finished >= state.awaited || state.fails_since_ms.is_some());
+        state.fails_since_ms.or((state.finished < state.awaited).then_some(self.started_ms))
+    }
+}

@@ -1,0 +1,130 @@
+//! [`Record`]: a line of a segment: eight digits of a checksum, a space, and a JSON value. A line
+//! that is torn or damaged costs only itself.
+
+use serde::{Deserialize, Serialize};
+
+use super::recorder::settings_event::Membership;
+use crate::base::checksum::fnv1a;
+use crate::limits::HISTORY_LINE_MEMBERS_BYTES_MAX;
+use distrilock_protocol::v1::{HistoryChange, HistoryEvent};
+
+/// Times are milliseconds since 1970 on the clock that stamps files. The number beside an event is
+/// the same in all records of one hold or wait, whichever process writes them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Record {
+    /// The first line. A daemon that keeps no history writes no events after it.
+    Head {
+        node: String,
+        is_off: bool,
+        /// Set in later lines only. Release 0.4 reports unknown records as damage, but ignores
+        /// unknown fields.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        extension: Option<Extension>,
+    },
+    /// A hold or a wait goes on. Each segment repeats those that its process had before.
+    Open(u64, HistoryEvent),
+    /// A wait is over: another record says what became of it, if that is worth one.
+    Over(u64),
+    /// All of a hold, or of a wait without a grant.
+    End(u64, HistoryEvent),
+    /// A hold as a later process reconstructed it. An `End` takes precedence.
+    Late(u64, HistoryEvent),
+    /// Something is missing in this period.
+    Gap(Gap),
+    /// Since this time, more goes on than has an `Open`; `None`: no longer.
+    Unlisted(Option<u64>),
+    /// Segments were deleted that had been written until this time.
+    Pruned(u64),
+    /// The last line.
+    Closed(Closing),
+}
+
+/// A record that release 0.4 does not know.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Extension {
+    /// A change, or a pause when it begins and again when it ends, under the same number.
+    Change(u64, HistoryChange),
+    Membership(Membership),
+    /// Further members of the hold whose record follows.
+    Members(u64, Vec<String>),
+}
+
+impl Extension {
+    pub(super) fn record(self, node: &str) -> Record {
+        Record::Head { node: node.to_owned(), is_off: false, extension: Some(self) }
+    }
+}
+
+/// Returns how much room a member's name takes in a JSON list. It has no control characters.
+pub(super) fn member_bytes(name: &str) -> usize {
+    name.len() + name.matches(['"', '\\']).count() + 3
+}
+
+/// Splits the names of members into pieces that fit a line.
+pub(super) fn pieces(members: &[String]) -> impl Iterator<Item = Vec<String>> {
+    let longest = members.iter().map(|name| member_bytes(name)).max().unwrap_or(1);
+    members.chunks((HISTORY_LINE_MEMBERS_BYTES_MAX / longest).max(1)).map(<[String]>::to_vec)
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Gap {
+    pub(super) from_ms: u64,
+    pub(super) until_ms: u64,
+    pub(super) cause: GapCause,
+    /// The host of the daemon that it is about, if that is known.
+    pub(super) node: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum GapCause {
+    /// More happened than a daemon writes, or it could not write.
+    Missed,
+    Off,
+    EarlierRelease,
+    Damaged,
+    Unread,
+    /// The daemon that is asked cannot write just now.
+    Unwritten,
+}
+
+/// Why a segment ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Closing {
+    /// Its process continues in another one.
+    Full,
+    /// The next process continues the sessions.
+    Restart,
+    /// The daemon stops.
+    Stop,
+}
+
+impl Record {
+    /// Returns its line, after those of the members for which that has no room.
+    pub(super) fn lines(mut self, node: &str) -> Vec<u8> {
+        let mut lines = Vec::new();
+        if let Self::Open(id, event) | Self::End(id, event) | Self::Late(id, event) = &mut self {
+            let members = std::mem::take(&mut event.members);
+            let mut pieces = pieces(&members);
+            event.members = pieces.next().unwrap_or_default();
+            lines.extend(pieces.flat_map(|piece| Extension::Members(*id, piece).record(node).line()));
+        }
+        lines.extend(self.line());
+        lines
+    }
+
+    pub(super) fn line(&self) -> Vec<u8> {
+        let json = serde_json::to_vec(self).expect("it is plain text and numbers");
+        [format!("{:08x} ", fnv1a(&json)).as_bytes(), &json, b"\n"].concat()
+    }
+
+    /// Reads a line without its line feed.
+    pub(super) fn parse(line: &[u8]) -> Option<Self> {
+        let (sum, json) = line.split_at_checked(9)?;
+        let sum = u32::from_str_radix(str::from_utf8(sum).ok()?.strip_suffix(' ')?, 16).ok()?;
+        (sum == fnv1a(json)).then(|| serde_json::from_slice(json).ok())?
+    }
+}

@@ -1,0 +1,115 @@
+//! [`Backlog`]: what has ended, and is still to be written to the history in the lock directory
+//! (decision 42).
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use super::history_event::HistoryEvent;
+use super::settings_event::{SettingsEvent, of_edit};
+use crate::base::clock::now_ms;
+use crate::base::sync::locked;
+use crate::base::wall_clock::unix_ms;
+use crate::daemon::telemetry::description::Description;
+use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_CHANGES_MAX, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
+use distrilock_engine::{Claim, SessionId, Want};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{self, NameSettings};
+
+/// Something that has ended.
+#[derive(Debug)]
+pub(crate) enum Ending {
+    /// A hold, or a wait without a grant.
+    Event(Arc<HistoryEvent>),
+    /// The job of a holder, with this exit status.
+    Job { name: LockName, session: SessionId, status: u8, at_ms: u64 },
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    endings: Mutex<Endings>,
+    /// One change can pause thousands of members, so these may take several writes.
+    settings: Mutex<VecDeque<SettingsEvent>>,
+    /// When a skip was last recorded, by lock and host.
+    skips: Mutex<HashMap<(LockName, Option<String>), u64>>,
+}
+
+/// What has ended, in that order.
+#[derive(Debug, Default)]
+pub(crate) struct Endings {
+    pub(crate) list: Vec<Ending>,
+    /// For how many more there was no room.
+    pub(crate) missed: u64,
+}
+
+impl Backlog {
+    /// Adds an event that has ended. Calls `event` only if there is room.
+    pub(super) fn add(&self, event: impl FnOnce() -> Arc<HistoryEvent>) {
+        let mut endings = locked(&self.endings);
+        if endings.list.len() < HISTORY_BACKLOG_MAX {
+            endings.list.push(Ending::Event(event()));
+        } else {
+            endings.missed += 1;
+        }
+    }
+
+    /// A holder has recorded how its job ended. Most of a flood of these are about short holds, so
+    /// they leave room for the rest.
+    pub(crate) fn add_status(&self, name: &LockName, session: SessionId, status: u8) {
+        let mut endings = locked(&self.endings);
+        if endings.list.len() < HISTORY_BACKLOG_MAX / 2 {
+            endings.list.push(Ending::Job { name: name.clone(), session, status, at_ms: now_ms() });
+        }
+    }
+
+    /// A request was refused for its host. Jobs that start every minute on every host must not push
+    /// the holds out of the history, so repetitions are left out.
+    pub(crate) fn add_skip(&self, name: &LockName, session: SessionId, who: Description) {
+        let key = (name.clone(), who.introduction.as_ref().and_then(|said| said.host.clone()));
+        let (now_ms, mut skips) = (now_ms(), locked(&self.skips));
+        let is_recent = |at_ms: &u64| now_ms.saturating_sub(*at_ms) < HISTORY_SKIP_EVERY_MS;
+        if skips.get(&key).is_some_and(is_recent) {
+            return;
+        }
+        skips.retain(|_, at_ms| is_recent(at_ms));
+        if skips.len() < HISTORY_SKIPS_MAX {
+            skips.insert(key, now_ms);
+            let event = HistoryEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, now_ms), false, who);
+            let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
+            self.add(|| Arc::new(HistoryEvent { ended, is_alias: false, ..event }));
+        }
+    }
+
+    /// Adds a change that `by` has made to the settings of one name.
+    pub(crate) fn add_edit(&self, old: Option<&NameSettings>, new: Option<&NameSettings>, by: &str) {
+        let Some(none) = old.or(new).map(|settings| NameSettings::new(&settings.name)) else { return };
+        self.add_settings(of_edit(old.unwrap_or(&none), new.unwrap_or(&none), by, unix_ms()));
+    }
+
+    pub(crate) fn add_settings(&self, events: Vec<SettingsEvent>) {
+        let mut settings = locked(&self.settings);
+        settings.extend(events);
+        if settings.len() > HISTORY_CHANGES_MAX {
+            settings.truncate(HISTORY_CHANGES_MAX);
+            self.miss();
+        }
+    }
+
+    pub(crate) fn next_of_settings(&self) -> Option<SettingsEvent> {
+        locked(&self.settings).pop_front()
+    }
+
+    /// Counts an event for which there is no room.
+    pub(super) fn miss(&self) {
+        locked(&self.endings).missed += 1;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        let has_settings = !locked(&self.settings).is_empty();
+        let endings = locked(&self.endings);
+        !has_settings && endings.list.is_empty() && endings.missed == 0
+    }
+
+    pub(crate) fn take(&self) -> Endings {
+        std::mem::take(&mut *locked(&self.endings))
+    }
+}

@@ -1,0 +1,112 @@
+//! [`HistoryEvent`]: a hold or a wait, as every sink of the history receives it.
+
+use std::sync::Arc;
+
+use crate::base::clock::now_ms;
+use crate::daemon::stop_time::{Cause, Revocation};
+use crate::daemon::telemetry::description::Description;
+use distrilock_engine::{Claim, HoldEnd, Mode, Past, WaitEnd};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::Introduction;
+
+/// A hold with the wait before it, or a wait without a grant. The protocol's type of this name is
+/// its form on disk and on the wire, with times on the lock directory's clock.
+#[derive(Clone, Debug)]
+pub(crate) struct HistoryEvent {
+    pub(crate) name: LockName,
+    /// Whether `name` is the second name of a path through a link, which is held under both.
+    pub(crate) is_alias: bool,
+    /// Its times are on the clock of the process that had the session.
+    pub(crate) claim: Claim,
+    pub(crate) introduction: Option<Arc<Introduction>>,
+    /// Who the session verifiably is, if more than its address is known.
+    pub(crate) identity: Option<String>,
+    pub(crate) peer: Option<Arc<str>>,
+    /// When the event was created, on this process's clock.
+    pub(crate) at_ms: u64,
+    /// `None` if it is unknown.
+    pub(crate) waited_ms: Option<u64>,
+    /// `None` without a grant, and 0 until the hold ends.
+    pub(crate) held_ms: Option<u64>,
+    /// How it ended, for people; `None` while it lasts.
+    pub(crate) ended: Option<String>,
+    /// Whether a newer request has ended it.
+    pub(crate) is_replaced: bool,
+    /// Set if the hold ended with its daemon's process, which could not record that.
+    pub(crate) orphan: Option<Orphan>,
+}
+
+/// Where and when a hold of another process ended.
+#[derive(Clone, Debug)]
+pub(crate) struct Orphan {
+    /// That process's host, if it may be another one.
+    pub(crate) node: Option<String>,
+    /// How long before the event's `at_ms`, which may be before this host started.
+    pub(crate) ago_ms: u64,
+}
+
+impl HistoryEvent {
+    /// Creates the event of a hold or a wait that has not ended.
+    pub(crate) fn ongoing(name: LockName, claim: Claim, is_held: bool, who: Description) -> Self {
+        Self {
+            is_alias: who.alias_of(&name).is_some(),
+            identity: who.known_identity(),
+            introduction: who.introduction,
+            peer: who.peer,
+            at_ms: now_ms(),
+            waited_ms: Some(claim.waited_ms),
+            held_ms: is_held.then_some(0),
+            ended: None,
+            is_replaced: false,
+            orphan: None,
+            name,
+            claim,
+        }
+    }
+
+    /// Creates the event of a grant or an end that the engine reports.
+    pub(super) fn of_past(name: LockName, claim: Claim, past: Past, who: Description, is_replaced: bool) -> Self {
+        let (waited_ms, held_ms, ended) = match past {
+            Past::Granted { waited_ms } => (waited_ms, Some(0), None),
+            Past::Ended { held_ms, waited_ms, end } => {
+                (waited_ms, Some(held_ms), Some(hold_end_text(end, who.revocation.as_deref())))
+            }
+            Past::GaveUp { waited_ms, .. } if is_replaced => (waited_ms, None, Some("replaced".to_owned())),
+            Past::GaveUp { waited_ms, why } => (waited_ms, None, Some(wait_end_text(why).to_owned())),
+        };
+        let is_replaced = is_replaced || who.revocation.as_ref().is_some_and(|it| it.cause == Cause::Replacement);
+        Self { waited_ms: Some(waited_ms), held_ms, ended, is_replaced, ..Self::ongoing(name, claim, false, who) }
+    }
+
+    /// Returns the mode as the log spells it.
+    pub(crate) fn mode_text(&self) -> String {
+        match self.claim.mode() {
+            Mode::Exclusive => "exclusive".to_owned(),
+            Mode::Shared => "shared".to_owned(),
+            Mode::POOL => "pool".to_owned(),
+            Mode::Slots(of) => format!("slots of {of}"),
+        }
+    }
+}
+
+fn hold_end_text(end: HoldEnd, revocation: Option<&Revocation>) -> String {
+    match (end, revocation) {
+        (HoldEnd::Lost(reason), _) => format!("lost: {reason}"),
+        (_, Some(revocation)) if revocation.cause != Cause::Connection => revocation.to_string(),
+        (HoldEnd::SessionEnded, Some(revocation)) if revocation.stop_ms() > 0 => {
+            "its connection broke; freed after a lock delay".to_owned()
+        }
+        (HoldEnd::Released, _) => "released".to_owned(),
+        (HoldEnd::SessionEnded, _) => "session ended".to_owned(),
+    }
+}
+
+fn wait_end_text(why: WaitEnd) -> &'static str {
+    match why {
+        WaitEnd::TimedOut => "timed out",
+        WaitEnd::Cancelled => "cancelled",
+        WaitEnd::Deadlock => "deadlock",
+        WaitEnd::SessionEnded => "session ended",
+        WaitEnd::Closing => "the daemon grants nothing new",
+    }
+}

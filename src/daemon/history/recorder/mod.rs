@@ -1,0 +1,406 @@
+//! [`History`]: who held which lock, from when to when (decision 42). The engine reports
+//! every grant and end. One that took long enough becomes a [`HistoryEvent`], for three sinks:
+//!
+//! ```text
+//! HistoryEvent -+- --audit, rate limit -+-> the journal
+//!               |                       '-> Recent: memory, for HTTP
+//!               '-> Backlog -> peers::history -> the lock directory
+//! ```
+
+pub(crate) mod backlog;
+pub(crate) mod history_event;
+mod marks;
+mod recent;
+pub(crate) mod settings_event;
+
+use std::cell::LazyCell;
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use crate::base::session_label::label_parts;
+use crate::base::sync::locked;
+use crate::daemon::stop_time::Revocation;
+use crate::daemon::telemetry::description::Description;
+use crate::daemon::telemetry::throttle::Throttle;
+use crate::limits::{HISTORY_FROM_MS, HISTORY_PER_MINUTE_MAX, HISTORY_SHORT_PER_MINUTE_MAX};
+use crate::settings::Audit;
+use crate::systemd::ids;
+use crate::systemd::journal::HISTORY_TARGET;
+use backlog::Backlog;
+use distrilock_engine::{Claim, HoldEnd, Past, SessionId};
+use distrilock_protocol::name::LockName;
+use history_event::HistoryEvent;
+use marks::{Mark, Marks};
+use recent::Recent;
+
+/// Passes events to the sinks. Each kind has its own rate limit, so that none hides another.
+#[derive(Debug)]
+pub(crate) struct History {
+    /// The shortest hold or wait that is logged; `u64::MAX` turns logging off.
+    from_ms: u64,
+    granted: Throttle,
+    ended: Throttle,
+    gave_up: Throttle,
+    sessions: Throttle,
+    revocations: Throttle,
+    /// Failed and replaced jobs that the lock directory gets although they were short.
+    short: Throttle,
+    pub(crate) marks: Marks,
+    deferred: Mutex<Deferred>,
+    pub(crate) recent: Recent,
+    /// What is still to be written to the lock directory.
+    pub(crate) backlog: Backlog,
+}
+
+/// Events that the main thread logs: one release can end thousands of waits, and others should not
+/// wait until all of these are written.
+#[derive(Debug, Default)]
+struct Deferred {
+    events: VecDeque<Admitted>,
+    /// Whether the main thread is logging some. Until it is done, new ones wait behind them.
+    is_busy: bool,
+}
+
+/// An event that has passed the rate limit, and how many before it have not.
+pub(crate) type Admitted = (Arc<HistoryEvent>, u64);
+
+/// How many events are logged without yielding.
+const AT_ONCE: usize = 16;
+
+impl History {
+    pub(crate) fn new(audit: Audit) -> Self {
+        let budget = || Throttle::new(HISTORY_PER_MINUTE_MAX);
+        Self {
+            from_ms: audit.threshold_ms(),
+            granted: budget(),
+            ended: budget(),
+            gave_up: budget(),
+            sessions: budget(),
+            revocations: budget(),
+            short: Throttle::new(HISTORY_SHORT_PER_MINUTE_MAX),
+            marks: Marks::default(),
+            deferred: Mutex::default(),
+            recent: Recent::default(),
+            backlog: Backlog::default(),
+        }
+    }
+
+    /// Records a grant or an end. Returns the event if the caller must [log](Self::log) it, after
+    /// unlocking its shard. `describe` is called only if a sink may take the event.
+    #[inline]
+    pub(crate) fn record(
+        &self,
+        name: &LockName,
+        past: Past,
+        claim: impl FnOnce() -> Claim,
+        describe: impl FnOnce(SessionId) -> Description,
+    ) -> Option<Admitted> {
+        if self.marks.may_have(name) {
+            return self.record_marked(name, past, claim(), describe);
+        }
+        if !reaches(&past, self.from_ms.min(HISTORY_FROM_MS)) {
+            return None;
+        }
+        self.distribute(name, past, Mark::default(), claim, describe)
+    }
+
+    #[cold]
+    fn record_marked(
+        &self,
+        name: &LockName,
+        mut past: Past,
+        mut claim: Claim,
+        describe: impl FnOnce(SessionId) -> Description,
+    ) -> Option<Admitted> {
+        let is_grant = matches!(past, Past::Granted { .. });
+        let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
+        let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
+        let (Past::Granted { waited_ms } | Past::Ended { waited_ms, .. } | Past::GaveUp { waited_ms, .. }) = &mut past;
+        *waited_ms = waited_ms.saturating_sub(inherited_ms);
+        self.distribute(name, past, mark, || claim, describe)
+    }
+
+    /// Records the exit status of a holder's job. A failure counts however short the hold is.
+    pub(crate) fn reported(&self, name: &LockName, session: SessionId, status: u8) {
+        self.backlog.add_status(name, session, status);
+        if status != 0 {
+            self.marks.failed(name, session);
+        }
+    }
+
+    fn distribute(
+        &self,
+        name: &LockName,
+        past: Past,
+        mark: Mark,
+        claim: impl FnOnce() -> Claim,
+        describe: impl FnOnce(SessionId) -> Description,
+    ) -> Option<Admitted> {
+        let event = LazyCell::new(|| {
+            let claim = claim();
+            let who = describe(claim.session);
+            Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
+        });
+        let (throttle, is_end) = match past {
+            Past::Granted { .. } => (&self.granted, false),
+            Past::Ended { .. } => (&self.ended, true),
+            Past::GaveUp { .. } => (&self.gave_up, true),
+        };
+        if is_end && reaches(&past, HISTORY_FROM_MS) {
+            self.backlog.add(|| Arc::clone(&event));
+        } else if is_end && (mark.has_failed || mark.is_replaced) {
+            match self.short.pass() {
+                Some(_) => self.backlog.add(|| Arc::clone(&event)),
+                None => self.backlog.miss(),
+            }
+        }
+        let missed = reaches(&past, self.from_ms).then(|| throttle.pass())?;
+        if is_end && missed.is_none() {
+            self.recent.miss();
+        }
+        missed.map(|missed| (Arc::clone(&event), missed))
+    }
+
+    /// Records and logs a hold of another process. Like a loss, it counts however short it was.
+    pub(crate) fn record_orphan(&self, event: HistoryEvent) {
+        let event = Arc::new(event);
+        self.backlog.add(|| Arc::clone(&event));
+        if self.from_ms != u64::MAX {
+            let Some(missed) = self.ended.pass() else { return self.recent.miss() };
+            self.write((event, missed));
+        }
+    }
+
+    /// Logs events, or defers them if they are many. Returns whether the caller must have the main
+    /// thread call [`log_deferred`](Self::log_deferred).
+    #[must_use]
+    pub(crate) fn log(&self, events: Vec<Admitted>) -> bool {
+        let mut deferred = locked(&self.deferred);
+        let is_busy = deferred.is_busy;
+        if is_busy || events.len() > AT_ONCE {
+            deferred.events.extend(events);
+            deferred.is_busy = true;
+            return !is_busy;
+        }
+        drop(deferred);
+        events.into_iter().for_each(|event| self.write(event));
+        false
+    }
+
+    /// Logs some deferred events. Returns whether there are more.
+    pub(crate) fn log_deferred(&self) -> bool {
+        let mut deferred = locked(&self.deferred);
+        let count = deferred.events.len().min(AT_ONCE);
+        let some: Vec<Admitted> = deferred.events.drain(..count).collect();
+        let is_busy = !some.is_empty();
+        deferred.is_busy = is_busy;
+        drop(deferred);
+        some.into_iter().for_each(|event| self.write(event));
+        is_busy
+    }
+
+    fn write(&self, (event, missed): Admitted) {
+        gap(missed);
+        log_event(&event);
+        if event.ended.is_some() {
+            self.recent.add(Arc::unwrap_or_clone(event));
+        }
+    }
+
+    /// Logs the end of a session, for `--audit all`.
+    pub(crate) fn session_ended(
+        &self,
+        session: SessionId,
+        description: &Description,
+        dialect: &'static str,
+        why: &dyn fmt::Display,
+    ) {
+        let Some(missed) = self.sessions.pass() else { return };
+        gap(missed);
+        let (holder, peer, identity) = session_fields(description);
+        tracing::info!(
+            target: HISTORY_TARGET,
+            MESSAGE_ID = ids::SESSION_ENDED, SESSION = %session, HOLDER = %holder, PEER = peer, IDENTITY = %identity,
+            DIALECT = dialect, ENDED = %why, "session {session} ({holder}) ended: {why}"
+        );
+    }
+
+    /// Logs that a session is revoked.
+    pub(crate) fn revoked(&self, session: SessionId, description: &Description, revocation: &Revocation) {
+        let Some(missed) = self.revocations.pass() else { return };
+        gap(missed);
+        let (holder, peer, identity) = session_fields(description);
+        let Revocation { by, reason, .. } = revocation;
+        let after_ms = revocation.left_ms();
+        tracing::warn!(
+            target: HISTORY_TARGET,
+            MESSAGE_ID = ids::SESSION_KICKED, SESSION = %session, HOLDER = %holder, PEER = peer, IDENTITY = %identity,
+            BY = by, REASON = reason, AFTER_MS = after_ms,
+            "{by} ends session {session} ({holder}) in {after_ms} ms: {reason}"
+        );
+    }
+
+    /// Logs how many events were held back in minutes that are over, if no event follows.
+    pub(crate) fn summarise(&self) {
+        for throttle in self.kinds() {
+            gap(throttle.summary().unwrap_or(0));
+        }
+    }
+
+    fn kinds(&self) -> [&Throttle; 5] {
+        [&self.granted, &self.ended, &self.gave_up, &self.sessions, &self.revocations]
+    }
+}
+
+/// Whether a hold or a wait took at least `from_ms`. If a grant did, so does its end. A loss counts
+/// however short the hold was.
+#[inline]
+fn reaches(past: &Past, from_ms: u64) -> bool {
+    match *past {
+        Past::Granted { waited_ms } | Past::GaveUp { waited_ms, .. } => waited_ms >= from_ms,
+        Past::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
+        Past::Ended { held_ms, waited_ms, .. } => held_ms.max(waited_ms) >= from_ms,
+    }
+}
+
+/// Writes an event to the journal, without the fields that are `None`.
+fn log_event(event: &HistoryEvent) {
+    let HistoryEvent { name, introduction, held_ms, waited_ms, ended, orphan, .. } = event;
+    let (session, peer, identity) = (event.claim.session.to_string(), event.peer.as_deref(), event.identity.as_deref());
+    let (fallback, peer, identity) = match orphan {
+        Some(_) => (session.as_str(), None, identity),
+        None => (peer.unwrap_or("unknown"), peer.or(Some("")), identity.or(Some("anyone"))),
+    };
+    let holder = label_parts(&introduction.clone().unwrap_or_default(), fallback).join(", ");
+    let (ms, ago_ms) = (waited_ms.unwrap_or(0), orphan.as_ref().map(|orphan| orphan.ago_ms));
+    let (id, what) = match (ended, held_ms, ago_ms) {
+        (None, ..) => (ids::LOCK_GRANTED, format!("was granted the lock {name} after {ms} ms")),
+        (Some(how), None, _) => (ids::WAIT_ENDED, format!("waited {ms} ms for the lock {name}, in vain: {how}")),
+        (Some(how), Some(ms), None) => (ids::LOCK_ENDED, format!("held the lock {name} for {ms} ms: {how}")),
+        (Some(how), Some(ms), Some(ago_ms)) => (
+            ids::LOCK_ENDED,
+            format!("of an earlier process held the lock {name} for {ms} ms, until {ago_ms} ms ago: {how}"),
+        ),
+    };
+    tracing::info!(
+        target: HISTORY_TARGET,
+        MESSAGE_ID = id, LOCK = %name, SESSION = session, HOLDER = holder, PEER = peer, IDENTITY = identity,
+        MODE = event.mode_text(), HELD_MS = held_ms.filter(|_| ended.is_some()), WAITED_MS = waited_ms, ENDED = ended,
+        ENDED_AGO_MS = ago_ms, "session {session} ({holder}) {what}"
+    );
+}
+
+/// Logs how many events the rate limit has dropped, if any.
+fn gap(missed: u64) {
+    if missed > 0 {
+        tracing::info!(
+            target: HISTORY_TARGET, MESSAGE_ID = ids::HISTORY_GAP, MISSED = missed,
+            "{missed} events of the history were not logged, since there were too many"
+        );
+    }
+}
+
+/// Returns the journal's `HOLDER`, `PEER` and `IDENTITY` of a session.
+fn session_fields(who: &Description) -> (String, &str, String) {
+    let peer = who.peer.as_deref();
+    let holder = label_parts(&who.introduction.clone().unwrap_or_default(), peer.unwrap_or("unknown")).join(", ");
+    (holder, peer.unwrap_or_default(), who.known_identity().unwrap_or_else(|| "anyone".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::HISTORY_BACKLOG_MAX;
+    use distrilock_engine::{WaitEnd, Want};
+
+    fn name() -> LockName {
+        LockName::parse(b"n").unwrap()
+    }
+
+    fn record(history: &History, past: Past) -> Option<Admitted> {
+        history.record(&name(), past, || Claim::new(SessionId(1), Want::PLAIN, 0), |_| Description::default())
+    }
+
+    /// A grant, a short hold and a long one: `--audit` selects for the journal and the memory, and
+    /// the lock directory gets the long hold in any case.
+    #[test]
+    fn each_sink_gets_its_events() {
+        let released = |held_ms| Past::Ended { held_ms, waited_ms: 0, end: HoldEnd::Released };
+        for (audit, logged, remembered) in [(Audit::Off, 0, 0), (Audit::Locks, 2, 1), (Audit::All, 3, 2)] {
+            let history = History::new(audit);
+            let pasts = [Past::Granted { waited_ms: 1000 }, released(1), released(1000)];
+            let events = Vec::from_iter(pasts.into_iter().filter_map(|past| record(&history, past)));
+            assert_eq!(events.len(), logged);
+            assert!(!history.log(events));
+            assert_eq!((history.recent.ends(&name()).len(), history.backlog.take().list.len()), (remembered, 1));
+        }
+    }
+
+    /// Short jobs that fail are recorded up to a limit, and each mark serves one hold.
+    #[test]
+    fn short_failures_are_limited() {
+        let (history, past) =
+            (History::new(Audit::Off), Past::Ended { held_ms: 1, waited_ms: 0, end: HoldEnd::Released });
+        for _ in 0..=HISTORY_SHORT_PER_MINUTE_MAX {
+            history.marks.failed(&name(), SessionId(1));
+            assert!(record(&history, past).is_none() && !history.marks.may_have(&name()));
+        }
+        let endings = history.backlog.take();
+        assert_eq!((endings.list.len(), endings.missed), (HISTORY_SHORT_PER_MINUTE_MAX as usize, 1));
+    }
+
+    /// In a flood, an event that no sink has room for is counted, but not created.
+    #[test]
+    fn dropped_events_are_not_created() {
+        let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited_ms: 1000, why: WaitEnd::TimedOut });
+        assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
+        assert!(history.record(&name(), past, || unreachable!(), |_| unreachable!()).is_none());
+        assert_eq!(history.backlog.take().missed, 1);
+    }
+
+    /// What took a second is told: a grant after a wait, with its end however short, a long hold,
+    /// and a wait without a grant. What is short is not, except a loss.
+    #[test]
+    fn what_is_told() {
+        let ended = |held_ms, waited_ms, end| Past::Ended { held_ms, waited_ms, end };
+        let released = |held_ms, waited_ms| ended(held_ms, waited_ms, HoldEnd::Released);
+        let gave_up = |waited_ms| Past::GaveUp { waited_ms, why: WaitEnd::TimedOut };
+        let long = [Past::Granted { waited_ms: 1000 }, released(1000, 0), released(0, 1000), gave_up(1000)];
+        let short = [Past::Granted { waited_ms: 999 }, released(999, 999), gave_up(999)];
+        let lost = ended(0, 0, HoldEnd::Lost("silent"));
+        let told = |audit: Audit| {
+            let history = History::new(audit);
+            let has = |some: &[Past]| some.iter().filter(|past| record(&history, **past).is_some()).count();
+            (has(&long), has(&short), record(&history, lost).is_some())
+        };
+        assert_eq!(told(Audit::Off), (0, 0, false));
+        assert_eq!(told(Audit::Locks), (4, 0, true));
+        assert_eq!(told(Audit::All), (4, 3, true));
+    }
+
+    /// Many events are left to the main thread, and what follows waits behind them, until all are
+    /// logged.
+    #[test]
+    fn many_events_are_kept() {
+        let history = History::new(Audit::All);
+        let past = Past::Granted { waited_ms: 1000 };
+        let events = |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, past)).collect() };
+        assert!(!history.log(events(AT_ONCE)));
+        assert!(history.log(events(AT_ONCE + 1)));
+        assert!(!history.log(events(1)));
+        assert_eq!(locked(&history.deferred).events.len(), AT_ONCE + 2);
+        while history.log_deferred() {}
+        assert!(!history.log(events(1)));
+        assert!(locked(&history.deferred).events.is_empty());
+    }
+
+    /// Clients cause as many events of each kind as they can, at the end of one minute and at the
+    /// beginning of the next. journald takes 10,000 lines in 30 s (RateLimitBurst= of
+    /// journald.conf(5)), and a tenth of them stays free for everything else.
+    #[test]
+    fn a_flood_leaves_room_in_the_journal() {
+        let kinds = History::new(Audit::All).kinds().len();
+        assert!(2 * kinds * HISTORY_PER_MINUTE_MAX as usize <= 9000);
+    }
+}

@@ -1,0 +1,104 @@
+//! [`Recent`]: how the last holds of each lock have ended, and the last waits in vain, for people
+//! who look at a lock (docs/reference/http.md). It has what the log has, in memory, since this
+//! process started: the daemon may not read the journal.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::history_event::HistoryEvent;
+use crate::base::sync::locked;
+use crate::limits::{RECENT_ENDS_MAX, RECENT_ENDS_PER_LOCK_MAX};
+use distrilock_engine::Taken;
+use distrilock_protocol::name::LockName;
+
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    ends: Mutex<Ends>,
+    missed: AtomicU64,
+}
+
+/// The ends, numbered as they came.
+#[derive(Debug, Default)]
+struct Ends {
+    by_lock: BTreeMap<(LockName, u64), HistoryEvent>,
+    locks: BTreeMap<u64, LockName>,
+}
+
+/// All ends of a lock.
+fn of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
+    (lock.clone(), 0)..=(lock.clone(), u64::MAX)
+}
+
+impl Recent {
+    /// Adds an end. The oldest one goes: of this lock if it has many, so that a busy lock does not
+    /// take the place of all others, or of all locks.
+    pub(super) fn add(&self, mut end: HistoryEvent) {
+        // A share of a pool can be large, and is not shown.
+        end.claim.slots = Taken::default();
+        let lock = &end.name.clone();
+        let mut ends = locked(&self.ends);
+        let Ends { by_lock, locks } = &mut *ends;
+        let number = locks.last_key_value().map_or(0, |(last, _)| last + 1);
+        let oldest = if by_lock.range(of(lock)).count() >= RECENT_ENDS_PER_LOCK_MAX {
+            by_lock.range(of(lock)).next().map(|((_, oldest), _)| *oldest)
+        } else {
+            locks.first_key_value().filter(|_| locks.len() >= RECENT_ENDS_MAX).map(|(oldest, _)| *oldest)
+        };
+        let forgotten = oldest.and_then(|oldest| by_lock.remove(&(locks.remove(&oldest)?, oldest)));
+        by_lock.insert((lock.clone(), number), end);
+        locks.insert(number, lock.clone());
+        drop(ends);
+        drop(forgotten);
+    }
+
+    /// There was an end that the log does not have, since there are too many.
+    pub(super) fn miss(&self) {
+        self.missed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many ends of any lock are missing.
+    pub(crate) fn missed(&self) -> u64 {
+        self.missed.load(Ordering::Relaxed)
+    }
+
+    /// What is known of a lock, the latest first.
+    pub(crate) fn ends(&self, lock: &LockName) -> Vec<HistoryEvent> {
+        locked(&self.ends).by_lock.range(of(lock)).rev().map(|(_, end)| end.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::telemetry::description::Description;
+    use distrilock_engine::{Claim, SessionId, Want};
+
+    fn end(name: LockName, at_ms: u64) -> HistoryEvent {
+        let claim = Claim::new(SessionId(1), Want::PLAIN, 0);
+        HistoryEvent { at_ms, ..HistoryEvent::ongoing(name, claim, true, Description::default()) }
+    }
+
+    /// A busy lock forgets only its own past; beyond the limit of all locks, the oldest end goes.
+    #[test]
+    fn what_is_forgotten() {
+        let (recent, name) = (Recent::default(), |name: &str| LockName::parse(name.as_bytes()).unwrap());
+        let times = |lock: &str| recent.ends(&name(lock)).iter().map(|end| end.at_ms).collect::<Vec<_>>();
+        recent.add(end(name("nightly"), 1));
+        recent.add(end(name("nightly"), 2));
+        for at_ms in 0..3 * RECENT_ENDS_MAX as u64 {
+            recent.add(end(name("busy"), at_ms));
+        }
+        let latest = 3 * RECENT_ENDS_MAX as u64 - 1;
+        assert_eq!((times("busy").len(), times("busy")[0]), (RECENT_ENDS_PER_LOCK_MAX, latest));
+        assert_eq!(times("nightly"), [2, 1]);
+        assert!(times("night").is_empty());
+        for number in 0..RECENT_ENDS_MAX - RECENT_ENDS_PER_LOCK_MAX - 1 {
+            recent.add(end(name(&format!("job-{number}")), 0));
+        }
+        assert_eq!(times("nightly"), [2], "only the oldest one has gone");
+        assert_eq!(locked(&recent.ends).by_lock.len(), RECENT_ENDS_MAX);
+        assert_eq!(locked(&recent.ends).locks.len(), RECENT_ENDS_MAX);
+    }
+}

@@ -1,0 +1,89 @@
+//! Calls that do not come back: the requests that wait for them are refused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Locks, Source};
+use crate::base::clock::millis;
+use crate::limits::STORAGE_CHECK_MS;
+use distrilock_engine::Input;
+use distrilock_engine::fault::{Cause, Fault};
+
+impl Locks {
+    /// Looks after the calls on a local file system, for as long as any is under way: nobody else
+    /// does there.
+    pub(super) fn watch_local_calls(self: &Arc<Self>) {
+        if self.storage.files.network().is_some() || !self.storage.threads.begin_watch() {
+            return;
+        }
+        let locks = Arc::clone(self);
+        self.timers.spawn(async move {
+            loop {
+                tokio::time::sleep(Duration::from_millis(STORAGE_CHECK_MS)).await;
+                if !locks.storage.threads.continue_watch() {
+                    break;
+                }
+                locks.refuse_stalled();
+            }
+        });
+    }
+
+    /// Refuses the requests that wait for a call that does not come back.
+    pub(super) fn refuse_stalled(self: &Arc<Self>) {
+        let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
+        for (name, is_new) in self.storage.threads.stalled(millis(self.storage.timeout)) {
+            let path = self.storage.files.path(name.as_str()).to_string_lossy().into();
+            let fault = Fault { cause, path };
+            // Requests are refused for as long as the call hangs, but it is one failure.
+            if is_new {
+                self.telemetry.log.fault(&name, &fault);
+            }
+            self.submit(&name, Input::Stalled { name: name.clone(), fault }, Source::Daemon);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::locks::mailbox::{Notice, OpenedMailbox};
+    use distrilock_engine::{Answer, Asked, RequestId};
+    use distrilock_protocol::name::LockName;
+    use distrilock_protocol::want::Want;
+
+    /// The disk does not answer, and a fence waits for it: after the time for that the request is
+    /// refused, although a local file system has no server to listen to. When nothing is under way
+    /// any more, nobody looks after it.
+    #[test]
+    fn a_disk_that_does_not_answer() {
+        const ROUNDS_MAX: u32 = 6000;
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let mut locks = Locks::of_directory(directory.path(), runtime.handle());
+        Arc::get_mut(&mut locks).unwrap().storage.timeout = Duration::from_millis(1);
+        let OpenedMailbox { id, mailbox } = locks.mailboxes.open().unwrap();
+        let name = LockName::parse(b"hung").unwrap();
+        let asked = Asked { name: name.clone(), session: id, request: RequestId(0) };
+        locks.hang(asked, Want { fence: true, ..Want::PLAIN });
+        locks.storage.threads.started(&name);
+        locks.watch_local_calls();
+        let until = |what: &str, mut holds: Box<dyn FnMut() -> bool + '_>| {
+            runtime.block_on(async {
+                for _ in 0..ROUNDS_MAX {
+                    if holds() {
+                        return;
+                    }
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                panic!("never came true: {what}");
+            });
+        };
+        until("an answer", Box::new(|| !mailbox.is_empty()));
+        let mut notices = Vec::new();
+        mailbox.drain_into(&mut notices, usize::MAX);
+        let refused = |notice: &Notice| matches!(notice, Notice::Answer { answer: Answer::Storage(fault), .. } if fault.cause == Cause::DiskSilent);
+        assert!(matches!(&notices[..], [notice] if refused(notice)), "{notices:?}");
+        locks.storage.threads.completed(&name);
+        until("nobody looks", Box::new(|| Arc::strong_count(&locks) == 1));
+    }
+}

@@ -1,0 +1,129 @@
+//! [`Graph`]: who waits for whom at all daemons, as far as they show it. Every daemon that has read
+//! the same boards finds the same cycles and the same request to refuse.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cycles::{Enclosed, nesting, victims};
+use super::ties::{Lane, may_continue};
+use crate::daemon::locks::jobs::{Enclosing, Fingerprint};
+use crate::daemon::views::waits::{Party, RemoteWaits, Waits};
+use crate::limits::ORDER_DOUBT_MS;
+use distrilock_engine::deadlock::{Deadlock, Holder, Queue, Waiting};
+use distrilock_engine::pool::Pools;
+use distrilock_engine::{Mode, SessionId};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Share;
+
+/// A session, and the board that shows it, unless it is one of this daemon.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Node<'a> {
+    pub(super) daemon: u64,
+    pub(super) party: &'a Party,
+    pub(super) board: Option<&'a RemoteWaits>,
+}
+
+/// The sessions of all daemons. In what it returns, a session's number is its place among them.
+#[derive(Debug)]
+pub(super) struct Graph<'a> {
+    nodes: Vec<Node<'a>>,
+    by_key: BTreeMap<Fingerprint, SessionId>,
+}
+
+impl<'a> Graph<'a> {
+    pub(super) fn new(own: &'a Waits, boards: &'a [RemoteWaits]) -> Self {
+        let others = boards.iter().filter(|board| board.waits.daemon != own.daemon);
+        let mut nodes = Vec::new();
+        for (waits, board) in others.map(|board| (&board.waits, Some(board))).chain([(own, None)]) {
+            nodes.extend(waits.sessions.iter().map(|party| Node { daemon: waits.daemon, party, board }));
+        }
+        nodes.sort_by_key(|node| (node.daemon, node.party.session));
+        nodes.dedup_by_key(|node| (node.daemon, node.party.session));
+        let mut graph = Self { nodes, by_key: BTreeMap::new() };
+        graph.by_key = graph.nodes().filter_map(|(at, node)| Some((node.party.job.as_ref()?.key?.0, at))).collect();
+        graph
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (SessionId, Node<'a>)> {
+        (0..).map(SessionId).zip(self.nodes.iter().copied())
+    }
+
+    pub(super) fn node(&self, at: SessionId) -> Node<'a> {
+        self.nodes[usize::try_from(at.0).expect("it is a place in the list")]
+    }
+
+    /// The sessions that enclose this one.
+    pub(super) fn enclosing(&self, at: SessionId) -> Vec<Enclosing> {
+        let Some(inner) = &self.node(at).party.job else { return Vec::new() };
+        let outers = inner.within.iter().filter_map(|key| self.by_key.get(key)).filter(|outer| **outer != at);
+        outers.filter_map(|outer| Some(self.node(*outer).party.job.as_ref()?.around(*outer, inner))).collect()
+    }
+
+    /// How a session holds a lock, if it does.
+    pub(super) fn holder(&self, session: SessionId, lock: &LockName) -> Option<Holder> {
+        let hold = self.node(session).party.holds.iter().find(|hold| hold.lock == *lock)?;
+        Some(hold.holder(session))
+    }
+
+    /// The requests to refuse. A cycle is none if it may end by itself: through a wait with a time
+    /// limit, or a session that may release its locks before those within it have ended.
+    pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
+        let waiting = self.nodes().filter(|(_, node)| !node.party.waits.is_empty());
+        let certain = |at| self.enclosing(at).into_iter().filter(|outer| outer.is_certain).collect();
+        let enclosed: Enclosed = waiting.map(|(at, _)| (at, certain(at))).collect();
+        let limited: BTreeSet<_> = self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
+        let queues = self.queues();
+        let moving = may_continue(&queues, pools, &nesting(&enclosed, |_| true), &limited, |waiter| self.lane(waiter));
+        victims(queues, pools, &enclosed, &moving)
+    }
+
+    fn tie_break(&self, waiter: &Waiting) -> Option<(usize, u32)> {
+        let waits = &self.node(waiter.session).party.waits;
+        waits.iter().find(|wait| wait.request == waiter.request)?.tie_break
+    }
+
+    fn lane(&self, waiter: &Waiting) -> Lane {
+        match self.tie_break(waiter) {
+            Some(_) => Lane::Ordered,
+            None => Lane::Alone(waiter.session),
+        }
+    }
+
+    fn queues(&self) -> Vec<Queue> {
+        let mut queues: BTreeMap<&LockName, Queue> = BTreeMap::new();
+        for (session, Node { party, board, .. }) in self.nodes() {
+            // Daemons would not agree on which request is the youngest. Only those with an
+            // entangled session look for cycles, so one of these is refused.
+            let since_ms = u64::from(party.is_entangled());
+            for wait in &party.waits {
+                let rank = wait.rank.saturating_add(board.map_or(0, |board| board.behind_ms));
+                let waiter = Waiting {
+                    session,
+                    request: wait.request,
+                    mode: wait.mode,
+                    take: wait.take,
+                    room: wait.room,
+                    wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
+                    since_ms,
+                    rank,
+                };
+                let new = || Queue { name: wait.lock.clone(), holders: Vec::new(), waiters: Vec::new() };
+                queues.entry(&wait.lock).or_insert_with(new).waiters.push(waiter);
+            }
+        }
+        for (session, node) in self.nodes() {
+            for hold in &node.party.holds {
+                queues.get_mut(&hold.lock).into_iter().for_each(|queue| queue.holders.push(hold.holder(session)));
+            }
+        }
+        for queue in queues.values_mut() {
+            // A reader that keeps waiting for a shared lock is behind a writer, whatever the clocks
+            // say.
+            let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
+            let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
+            queue.waiters.sort_by_cached_key(|waiter| {
+                (waiter.rank.saturating_add(doubt(waiter)), waiter.rank, self.lane(waiter), self.tie_break(waiter))
+            });
+        }
+        queues.into_values().collect()
+    }
+}

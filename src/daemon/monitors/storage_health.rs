@@ -1,0 +1,181 @@
+//! `HealthCheck`: whether the storage answers just now. Somebody who asks waits for a thread that
+//! tries it out, with patience for a few seconds. If the storage hangs, so does that thread, and
+//! only one: the next one who asks is told for how long it has.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
+
+use super::survey::Survey;
+use crate::base::cached::{Cached, Generation};
+use crate::base::host::open_descriptors;
+use crate::base::patience::stretched_ms;
+use crate::base::sync::locked;
+use crate::base::worker::{SubmitError, Worker};
+use crate::daemon::locks::Locks;
+use crate::limits::{CHECKUP_EVERY_MS, CHECKUP_WAIT_MS_MAX, SURVEY_EVERY_MS};
+
+/// The latest checkup, and the one under way.
+#[derive(Debug)]
+pub(crate) struct HealthCheck {
+    locks: Arc<Locks>,
+    /// A second thread can check the storage while the first one surveys it.
+    worker: Arc<Worker<(), ()>>,
+    checkup: Cached<Option<Result<Duration, Arc<str>>>>,
+    survey: Cached<Survey>,
+    state: Mutex<CheckState>,
+    patience: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct CheckState {
+    /// When the checkup under way started.
+    started: Option<Instant>,
+    /// The latest survey. Only callers that wait for the checkup that starts it wait for it too.
+    survey: Option<Generation>,
+    descriptors: Option<usize>,
+}
+
+/// What a checkup has found.
+#[derive(Clone, Debug)]
+pub(crate) struct Health {
+    /// How long it took to create a file in the lock directory and to remove it; or why that is not
+    /// possible.
+    pub storage: Result<Duration, Arc<str>>,
+    /// How many descriptors the daemon has open, if that is known.
+    pub descriptors: Option<usize>,
+    /// What the latest survey has found.
+    pub(crate) survey: Survey,
+}
+
+impl HealthCheck {
+    pub(crate) fn new(locks: Arc<Locks>) -> Self {
+        let (checkup, survey, state) = Default::default();
+        let worker = Worker::new("checkup", 2, 1, Some(Duration::ZERO));
+        Self {
+            locks,
+            worker,
+            checkup,
+            survey,
+            state,
+            patience: Duration::from_millis(stretched_ms(CHECKUP_WAIT_MS_MAX)),
+        }
+    }
+
+    /// Finds out whether the storage answers. A finding is good for a second, however many ask.
+    pub(crate) async fn health(self: &Arc<Self>) -> Health {
+        let (earlier_survey, checkup) = (self.state().survey, self.refresh());
+        let checked = async {
+            self.checkup.wait(checkup).await;
+            if let Some(survey) = self.state().survey.filter(|survey| Some(*survey) != earlier_survey) {
+                self.survey.wait(survey).await;
+            }
+        };
+        let _ = timeout(self.patience, checked).await;
+        self.latest()
+    }
+
+    /// What is known without asking the storage. The daemon's start counts as a first checkup.
+    pub(crate) fn latest(&self) -> Health {
+        let state = locked(&self.state);
+        let storage = match state.started.map(|started| started.elapsed()).filter(|time| *time >= self.patience) {
+            Some(time) => Err(format!("the storage has not answered for {:.1} s", time.as_secs_f64()).into()),
+            None => self.checkup.latest().unwrap_or(Ok(Duration::ZERO)),
+        };
+        Health { storage, descriptors: state.descriptors, survey: self.survey.latest() }
+    }
+
+    /// Starts a checkup, unless the last one is fresh or still under way.
+    pub(crate) fn refresh(self: &Arc<Self>) -> Generation {
+        let (now, own) = (Instant::now(), Arc::clone(self));
+        self.checkup.refresh(now, Duration::from_millis(CHECKUP_EVERY_MS), || {
+            locked(&self.state).started = Some(now);
+            // With one checkup at a time, the queue is never full.
+            if let Err(SubmitError::NoThread(error)) =
+                self.worker.submit((), move |jobs| jobs.for_each(|_| own.check()))
+            {
+                self.end(Err(format!("cannot start a thread to try the storage out: {error}").into()));
+            }
+        })
+    }
+
+    fn state(&self) -> CheckState {
+        *locked(&self.state)
+    }
+
+    fn check(&self) {
+        let descriptors = open_descriptors();
+        locked(&self.state).descriptors = descriptors;
+        let (files, begun) = (&self.locks.storage.files, Instant::now());
+        let failed = |folder: &Path, error| format!("cannot create a file in {}: {error}", folder.display()).into();
+        let tried = files.time_ms().map_err(|error| failed(&files.directory().join(".distrilock"), error));
+        let took = begun.elapsed();
+        let tried = tried.and_then(|_| files.check_writable().map_err(|error| failed(files.directory(), error)));
+        self.end(tried.map(|()| took));
+    }
+
+    /// Records how the storage has answered, and then surveys it if that is due. In this order, a
+    /// slow survey never counts as silence of the storage.
+    fn end(&self, storage: Result<Duration, Arc<str>>) {
+        let rest = Duration::from_millis(self.locks.storage.files.network().map_or(0, |_| SURVEY_EVERY_MS));
+        let (mut state, mut is_due) = (locked(&self.state), false);
+        if storage.is_ok() {
+            state.survey = Some(self.survey.refresh(Instant::now(), rest, || is_due = true));
+        }
+        state.started = None;
+        self.checkup.finish(Instant::now(), Some(Some(storage)));
+        drop(state);
+        if is_due {
+            let survey = Survey::take(&self.locks, self.survey.latest());
+            self.survey.finish(Instant::now(), Some(survey));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// The storage does not answer: everybody who asks is told so in time, by one thread at most,
+    /// and learns of it when the storage answers again.
+    #[test]
+    fn a_storage_that_hangs() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let mut health_check = Arc::new(HealthCheck { patience: Duration::from_millis(20), ..HealthCheck::new(locks) });
+        // The thread that hangs.
+        health_check.checkup.reread(|| locked(&health_check.state).started = Some(Instant::now()));
+        for _ in 0..3 {
+            let why = runtime.block_on(health_check.health()).storage.unwrap_err();
+            assert!(why.contains("not answered"), "{why}");
+        }
+        assert!(!directory.path().join(".distrilock").exists(), "nobody else tries");
+        Arc::get_mut(&mut health_check).unwrap().patience = PATIENCE;
+        let answers = async {
+            tokio::task::yield_now().await;
+            locked(&health_check.state).descriptors = Some(7);
+            health_check.end(Ok(Duration::ZERO));
+        };
+        let (health, ()) = runtime.block_on(async { tokio::join!(health_check.health(), answers) });
+        assert_eq!((health.storage, health.descriptors), (Ok(Duration::ZERO), Some(7)));
+    }
+
+    /// The lock directory is gone: that is found out, and said.
+    #[test]
+    fn a_directory_that_is_gone() {
+        let directory = tempfile::tempdir().unwrap();
+        let gone = directory.path().join("gone");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(&gone, runtime.handle());
+        let health_check = Arc::new(HealthCheck { patience: PATIENCE, ..HealthCheck::new(locks) });
+        let health = runtime.block_on(health_check.health());
+        let why = health.storage.unwrap_err();
+        assert!(why.contains("gone/.distrilock: No such file"), "{why}");
+        assert!(health.descriptors.is_some_and(|count| count > 3));
+    }
+}

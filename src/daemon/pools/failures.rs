@@ -1,0 +1,84 @@
+//! Counts the jobs that fail in a row on each member of a pool, and pauses the member at the pool's
+//! `pause_after`. The counts are in the settings, so that all daemons share them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::names::{Names, sort_pauses};
+use super::settings_table::SettingsTable;
+use crate::base::moved_member::DAEMON;
+use distrilock_protocol::pool::Share;
+use distrilock_protocol::selector::Selector;
+use distrilock_protocol::v1::{NameSettings, Pause};
+
+/// How a job with members of a pool has ended.
+#[derive(Debug)]
+pub(super) struct JobOutcome {
+    pub(super) pool: String,
+    pub(super) members: Vec<String>,
+    pub(super) status: u8,
+    /// What it asked for, if it had several members.
+    kinds: Vec<Selector>,
+}
+
+impl JobOutcome {
+    pub(super) fn new(pool: &str, share: Share, status: u8) -> Self {
+        let kinds = Selector::parse(share.take, &share.labels).ok().filter(|_| share.take > 1).unwrap_or_default();
+        Self { pool: pool.to_owned(), members: share.members.into_iter().map(|it| it.name).collect(), status, kinds }
+    }
+
+    /// Whether a member is the last in service of one of the job's kinds. Another member may have
+    /// caused the failure, and a pause of this one would block all such jobs.
+    fn depends_on(&self, member: &str, pool: &NameSettings, paused: &BTreeMap<&String, Pause>) -> bool {
+        self.kinds.iter().any(|kind| {
+            let of_kind = pool.members.iter().filter(|it| kind.matches(&it.name, &it.labels)).map(|it| &it.name);
+            of_kind.filter(|name| pool.member_pause(name).is_none() && !paused.contains_key(name)).eq([member])
+        })
+    }
+
+    /// Whether it is a failure, or the first success after one.
+    pub(super) fn changes(&self, table: &SettingsTable) -> bool {
+        let has_failed = |pool: &NameSettings| self.members.iter().any(|member| pool.failures.contains_key(member));
+        self.status != 0 || table.get(&self.pool).is_some_and(has_failed)
+    }
+}
+
+/// Counts outcomes in their order. Returns the indices of those that have paused a member.
+pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) -> BTreeSet<usize> {
+    let (mut by_pool, mut pausing) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+    for (index, job) in jobs.iter().enumerate() {
+        by_pool.entry(&job.pool).or_default().extend(job.members.iter().map(|member| (index, member, job.status)));
+    }
+    for (name, outcomes) in by_pool {
+        let Some((limit, pool)) = names.get_mut(name).and_then(|pool| Some((pool.pause_after?, pool))) else {
+            continue;
+        };
+        let in_service = pool.members.iter().filter(|member| pool.member_pause(&member.name).is_none()).count();
+        let mut paused = BTreeMap::new();
+        for (index, member, status) in outcomes {
+            let failures = pool.failures.remove(member).unwrap_or(0).saturating_add(1).min(limit);
+            // Whoever repairs or has reserved a member may fail as often as it takes.
+            let is_paused = pool.member_pause(member).is_some() || paused.contains_key(member);
+            if status == 0 || is_paused || pool.member(member).is_none() {
+                continue;
+            }
+            if failures < limit || in_service - paused.len() == 1 || jobs[index].depends_on(member, pool, &paused) {
+                pool.failures.insert(member.clone(), failures);
+                continue;
+            }
+            let mut pause = Pause::new(DAEMON.into(), reason(failures, status), now_unix_ms);
+            pause.member = Some(member.clone());
+            paused.insert(member, pause);
+            pausing.insert(index);
+        }
+        pool.pauses.extend(paused.into_values());
+        sort_pauses(&mut pool.pauses);
+    }
+    pausing
+}
+
+fn reason(failures: u32, status: u8) -> String {
+    match failures {
+        1 => format!("a job failed with status {status}"),
+        _ => format!("{failures} jobs in a row failed, the last with status {status}"),
+    }
+}

@@ -1,0 +1,343 @@
+//! The settings of names, which all daemons of a lock directory share (decision 40). The thread
+//! `settings` polls for changes (`reader`). Each `configure` has a thread of its own, which applies
+//! it (`edit`) and waits for the other daemons (`write`). The outcomes of jobs are counted in
+//! batches (`failures`).
+//!
+//! A member that changes its pool takes its pauses along (`moved_pauses`), and is paused there
+//! (`moves`) until a daemon finds it free in the former one (`departures`). Pauses whose time is
+//! over are kept for a while (`ended`).
+//!
+//! Daemons of several releases write the same files. This one keeps what it does not understand
+//! (`unknown`), and puts back what 0.4 drops (`policies`).
+
+mod author;
+pub(crate) mod current_settings;
+mod departures;
+mod draft;
+mod edit;
+mod ended;
+mod failures;
+mod listing;
+mod moved_pauses;
+mod moves;
+mod names;
+mod policies;
+mod reader;
+mod refused;
+pub(crate) mod settings_file;
+pub(crate) mod settings_table;
+mod stored;
+mod unknown;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use crate::base::clock::now_ms;
+use crate::base::moved_member::DAEMON;
+use crate::base::sync::locked;
+use crate::base::worker::{SubmitError, Worker};
+use crate::daemon::locks::Locks;
+use crate::limits::{
+    CONFIGURE_PARTS_MAX, CONFIGURES_MAX, JOB_OUTCOMES_MAX, SETTINGS_POLL_MS, STAGED_KEPT_MS, STAGED_MAX,
+};
+pub(crate) use author::{Author, Permitted, reservable_member};
+use departures::{DepartureCheck, Finding};
+use distrilock_engine::SessionId;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Share;
+use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
+use edit::EndedByAuthor;
+use failures::JobOutcome;
+use listing::Listing;
+use moves::Moves;
+use names::Names;
+use policies::Policies;
+use reader::Reader;
+pub(crate) use refused::Refused;
+use write::Written;
+
+/// The result of a change.
+pub(crate) type Outcome = Result<Configured, Refused>;
+
+/// Reads and changes the settings in the lock directory.
+#[derive(Debug)]
+pub(crate) struct SettingsStore {
+    locks: Arc<Locks>,
+    reader: Mutex<Reader>,
+    listing: Arc<Mutex<Listing>>,
+    /// What the reader last found. Its mutex may be held for as long as a file server is silent.
+    has_bad_copy: AtomicBool,
+    has_lost_pools: AtomicBool,
+    thread: OnceLock<Thread>,
+    /// Changes of this daemon take turns here, and not by polling the lock of the files.
+    writing: Mutex<()>,
+    staged: Mutex<BTreeMap<SessionId, Staged>>,
+    worker: Arc<Worker<Outcome>>,
+    /// Counts the outcomes of jobs. An answer has a change if the job has paused a member.
+    counter: Arc<Worker<Outcome, JobOutcome>>,
+    /// Waits until the other daemons honour such a revision, while the counting goes on.
+    confirmer: Arc<Worker<Vec<Unconfirmed>, u64>>,
+    departure_check: DepartureCheck,
+    /// Ends the pauses of moves. That may wait for other writers, which the poll must not.
+    mover: Arc<Worker<(), ()>>,
+}
+
+/// The changes of a session that has more to send.
+#[derive(Debug, Default)]
+struct Staged {
+    changes: Vec<Permitted>,
+    parts: u64,
+    last_ms: u64,
+}
+
+impl SettingsStore {
+    pub(crate) fn new(locks: Arc<Locks>) -> Self {
+        let reader = Reader::default();
+        Self {
+            locks,
+            listing: Arc::clone(&reader.listing),
+            reader: Mutex::new(reader),
+            has_bad_copy: AtomicBool::new(false),
+            has_lost_pools: AtomicBool::new(false),
+            thread: OnceLock::new(),
+            writing: Mutex::default(),
+            staged: Mutex::default(),
+            worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
+            counter: Worker::new("failures", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            confirmer: Worker::new("confirm", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            departure_check: DepartureCheck::default(),
+            mover: Worker::new("moves", 1, 0, Some(Duration::ZERO)),
+        }
+    }
+
+    /// Starts the thread that polls.
+    ///
+    /// # Errors
+    /// If the system refuses a thread.
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
+        let store = Arc::clone(self);
+        let poll = move || {
+            let mut pause = Duration::from_millis(SETTINGS_POLL_MS);
+            loop {
+                thread::park_timeout(pause);
+                locked(&store.staged).retain(|_, staged| now_ms() - staged.last_ms < STAGED_KEPT_MS);
+                pause = store.read();
+                store.watch_moves();
+            }
+        };
+        let thread = thread::Builder::new().name("settings".into()).spawn(poll)?;
+        self.thread.set(thread.thread().clone()).expect("the daemon starts only once");
+        Ok(())
+    }
+
+    /// Puts the settings of the directory in force, and returns when to do so again. A daemon calls
+    /// it before its first grant, and after it has its keeper file: a change then either is read
+    /// here, or waits for this daemon.
+    pub(crate) fn read(&self) -> Duration {
+        let mut reader = locked(&self.reader);
+        let pause = reader.round(&self.locks);
+        self.has_bad_copy.store(reader.has_bad_copy, Ordering::Relaxed);
+        self.has_lost_pools.store(reader.has_lost_pools, Ordering::Relaxed);
+        pause
+    }
+
+    /// Whether pools or lists of hosts have vanished with the files, and none has been set since.
+    pub(crate) fn has_lost_pools(&self) -> bool {
+        self.has_lost_pools.load(Ordering::Relaxed)
+    }
+
+    /// Whether exactly one of the two copies of the settings is whole.
+    pub(crate) fn has_bad_copy(&self) -> bool {
+        self.has_bad_copy.load(Ordering::Relaxed)
+    }
+
+    /// The settings that are in force. This never waits for the storage.
+    pub(crate) fn listing(&self) -> Listing {
+        locked(&self.listing).clone()
+    }
+
+    /// Takes one part of a session's changes. Returns all of them after the last one.
+    pub(crate) fn collect(
+        &self,
+        session: SessionId,
+        changes: Vec<Permitted>,
+        part: u64,
+        more: bool,
+    ) -> Result<Option<Vec<Permitted>>, Refused> {
+        let mut all = locked(&self.staged);
+        let mut staged = all.remove(&session).filter(|_| part > 0).unwrap_or_default();
+        if staged.parts != part {
+            let message = "the parts before this one are missing: one was refused, they took too long, or the daemon was \
+                           restarted; send all of them again";
+            return Err((ErrorWord::BadRequest, message.into()));
+        }
+        staged.changes.extend(changes);
+        if !more {
+            return Ok(Some(staged.changes));
+        }
+        if staged.parts + 1 >= CONFIGURE_PARTS_MAX || all.len() >= STAGED_MAX {
+            let message = format!(
+                "a change has at most {CONFIGURE_PARTS_MAX} parts, and at most {STAGED_MAX} sessions can send parts at a time"
+            );
+            return Err((ErrorWord::Limit, message));
+        }
+        all.insert(session, Staged { parts: staged.parts + 1, last_ms: now_ms(), ..staged });
+        Ok(None)
+    }
+
+    /// Starts a change, and returns its outcome to come.
+    pub(crate) fn configure(
+        self: &Arc<Self>,
+        changes: Vec<Permitted>,
+        author: Author,
+    ) -> Result<impl Future<Output = Outcome> + use<>, Refused> {
+        let store = Arc::clone(self);
+        let outcome = self.worker.run(move || store.apply(changes, &author)).map_err(overloaded(CONFIGURES_MAX))?;
+        Ok(async { outcome.await.expect("a worker answers every job that is awaited") })
+    }
+
+    /// Counts the exit status of a job with this share, if its pool has `pause_after`. The
+    /// outcome comes when a resulting pause is in force.
+    pub(crate) fn report(
+        self: &Arc<Self>,
+        pool: &LockName,
+        share: Share,
+        status: u8,
+    ) -> Option<Result<impl Future<Output = Outcome> + use<>, Refused>> {
+        self.locks.name_settings.current().get(pool.as_str())?.pause_after.filter(|_| !share.members.is_empty())?;
+        let (store, counting) = (Arc::clone(self), Arc::clone(self));
+        let job = JobOutcome::new(pool.as_str(), share, status);
+        let counted =
+            self.counter.run_in_batch(job, move |jobs| counting.count(jobs)).map_err(overloaded(JOB_OUTCOMES_MAX));
+        Some(counted.map(|counted| async move {
+            store.confirmed(counted.await.expect("a worker answers every job that is awaited")?).await
+        }))
+    }
+
+    /// Writes all outcomes that wait in one change.
+    fn count(&self, jobs: &[JobOutcome]) -> Vec<Outcome> {
+        // A member's previous job may have failed at another daemon since the last poll.
+        self.read();
+        let (table, mut pausing) = (self.locks.name_settings.current(), BTreeSet::new());
+        let written = match jobs.iter().any(|job| job.changes(&table)) {
+            true => self.write(DAEMON, false, &[], |names, _, now_ms| {
+                pausing = failures::count(names, jobs, now_ms);
+                Ok(EndedByAuthor::default())
+            }),
+            false => Ok(Written { revision: table.revision, ..Written::default() }),
+        };
+        let outcome =
+            |index| Ok(Configured::new(written.clone()?.revision, pausing.contains(&index).into(), Vec::new()));
+        (0..jobs.len()).map(outcome).collect()
+    }
+
+    /// Waits for the other daemons if a job has paused a member.
+    async fn confirmed(&self, mut counted: Configured) -> Outcome {
+        if counted.changed == 0 {
+            return Ok(counted);
+        }
+        let locks = Arc::clone(&self.locks);
+        let queued = self.confirmer.run_in_batch(counted.revision, move |revisions| {
+            let newest = revisions.iter().copied().max().unwrap_or_default();
+            vec![write::await_daemons(&locks.storage.files, newest); revisions.len()]
+        });
+        let unconfirmed = queued.map_err(overloaded(JOB_OUTCOMES_MAX))?;
+        counted.unconfirmed = unconfirmed.await.expect("a worker answers every job that is awaited");
+        Ok(counted)
+    }
+
+    fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
+        let owner = author.resolve(&mut changes)?;
+        let clears = changes.first().is_some_and(|first| first.change == Change::clear());
+        // `pool apply` of 0.4 knows no policies, so its file cannot mean to remove them. Later
+        // commands name the revision that they have compared.
+        let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
+        let is_old_apply = clears && author.may_be_the_command && !names_revision;
+        let mut mended = Vec::new();
+        let files = &self.locks.storage.files;
+        // Members that have left a pool earlier, and are free by now, need no pause in another.
+        let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
+        let written = self.write(&author.by, clears, &findings, |names, revision, now_ms| {
+            let policies = Policies::of(revision, names.values());
+            let ended = edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)?;
+            if is_old_apply {
+                mended = policies.put_back(names);
+            }
+            Ok(ended)
+        })?;
+        policies::log_mended(&mended);
+        let mut unconfirmed = write::await_daemons(files, written.revision);
+        // The reply means that the new pool grants a member that was free. If a daemon is silent,
+        // nobody knows that, and the pause says so.
+        if written.has_moved && unconfirmed.iter().all(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE) {
+            self.settle_moves();
+            unconfirmed = write::await_daemons(files, self.listing().table.revision);
+        }
+        Ok(Configured::new(written.revision, written.changed, unconfirmed))
+    }
+
+    /// Settles moves in the background while there are any. Every daemon does, since the one that
+    /// made the change may be gone when the job ends.
+    fn watch_moves(self: &Arc<Self>) {
+        if self.listing().moves.awaited().is_empty() {
+            return;
+        }
+        let store = Arc::clone(self);
+        // If the last check is still under way, or no thread can start, the next poll tries again.
+        let _ = self.mover.run_in_batch((), move |calls| {
+            store.settle_moves();
+            vec![(); calls.len()]
+        });
+    }
+
+    /// Looks for the jobs that moved members wait for, and writes what follows from that.
+    fn settle_moves(&self) {
+        let known = self.listing().moves;
+        let findings = self.departure_check.run(&self.locks.storage.files, &known.awaited());
+        let mut settled = Moves::clone(&known);
+        settled.apply_findings(&findings, 0);
+        if settled.has_same_effect(&known) {
+            return;
+        }
+        if let Err((_, why)) = self.write(DAEMON, false, &findings, |_, _, _| Ok(EndedByAuthor::default())) {
+            tracing::debug!("a moved member stays paused for now: {why}");
+        }
+    }
+
+    /// Makes a [change](write::change), and puts it in force at this daemon.
+    fn write(
+        &self,
+        by: &str,
+        clears: bool,
+        findings: &[Finding],
+        edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
+    ) -> Result<Written, Refused> {
+        let turn = locked(&self.writing);
+        let written = write::change(&self.locks, by, clears, findings, edit);
+        drop(turn);
+        // After a refusal, too: its cause may be a change that this daemon has not read yet.
+        let mut reader = locked(&self.reader);
+        reader.unsettle();
+        reader.round(&self.locks);
+        drop(reader);
+        // A pause may end before the thread's next round.
+        self.thread.get().inspect(|thread| thread.unpark());
+        written
+    }
+}
+
+/// Explains why a worker with this limit takes no job, for `map_err`.
+fn overloaded(limit: usize) -> impl Fn(SubmitError) -> Refused {
+    move |error| {
+        let why = match error {
+            SubmitError::Full => format!("{limit} changes of the settings are under way, which is the limit"),
+            SubmitError::NoThread(error) => format!("the daemon cannot start a thread for the change: {error}"),
+        };
+        (ErrorWord::Limit, format!("{why}; try again"))
+    }
+}

@@ -1,0 +1,277 @@
+//! [`Reader`]: keeps this daemon's settings those of the lock directory.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::edit::EndedByAuthor;
+use super::ended::EndedPauses;
+use super::listing::{Listing, Pieces, pieces};
+use super::moves::Moves;
+use super::names::{Names, by_name};
+use super::settings_file::SettingsFiles;
+use super::settings_file::{Content, Copies, FileVersion};
+use super::settings_table::SettingsTable;
+use super::stored::{Notes, is_of_earlier_release, parse};
+use super::{edit, write};
+use crate::base::clock::now_ms;
+use crate::base::moved_member::DAEMON;
+use crate::base::sync::locked;
+use crate::base::wall_clock::unix_ms;
+use crate::daemon::locks::Locks;
+use crate::daemon::membership::unlisted_daemons::RevisionLock;
+use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
+use crate::systemd::ids;
+
+/// What is known of the files.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    /// The version that was read last, if there were files.
+    version: Option<FileVersion>,
+    /// The version of the second copy, where that is cheap to know.
+    copy_version: Option<FileVersion>,
+    /// It was read twice: a change in the same tick of the clock would have shown.
+    is_settled: bool,
+    /// When the version was last known to be the one that was read.
+    known_ms: Option<u64>,
+    next_end_unix_ms: Option<u64>,
+    /// The pauses of the settings that are over by this host's clock, which may yet be set back.
+    ended: EndedPauses,
+    /// Of the settings that were read last.
+    moves: Arc<Moves>,
+    /// Stands in for a keeper file that cannot be created.
+    revision_lock: Option<RevisionLock>,
+    /// Of the settings that were read last.
+    pieces: Arc<Pieces>,
+    /// What is in force, for sessions, which cannot wait for the reader.
+    pub(super) listing: Arc<Mutex<Listing>>,
+    /// A daemon of 0.4 has dropped policies from the files.
+    lacks_policies: bool,
+    /// Exactly one of the two copies is whole.
+    pub(super) has_bad_copy: bool,
+    /// Pools or lists of hosts have vanished with the files, and none has been set since.
+    pub(super) has_lost_pools: bool,
+}
+
+impl Reader {
+    /// Looks for changes, and puts them in force. Returns when to do it again.
+    pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
+        let (files, begun_ms) = (&locks.storage.files, now_ms());
+        // In this order, a change either is read by the poll or waits for this daemon.
+        let polled = self.register(locks).and_then(|()| self.poll(locks));
+        match &polled {
+            Ok(()) => self.known_ms = Some(begun_ms),
+            // Calls on lock files fail as well then, and say why. They may work again before the
+            // next round, so the pauses have to be known.
+            Err(_) if self.known_ms.is_some() && !files.is_searchable() => {}
+            Err(_) if self.known_ms.is_some_and(|known_ms| begun_ms - known_ms < SETTINGS_FAULT_AFTER_MS) => {}
+            Err(error) => {
+                let path = SettingsFiles::new(&files.dir).path(0);
+                let fault = format!("cannot read {}, so any lock may be paused: {error}", path.display());
+                self.fail(locks, format!("{fault}; run distrilock doctor on the daemon's host"));
+                self.is_settled = false;
+            }
+        }
+        let table = locks.name_settings.current();
+        self.follow_clock(locks, &table);
+        let is_on_network = files.network().is_some();
+        if polled.is_ok() && is_on_network {
+            locks.settings_checked(begun_ms);
+        }
+        locks.keeper_file.get().inspect(|file| file.confirm_settings(table.revision));
+        self.revision_lock.as_ref().inspect(|lock| lock.confirm(table.revision));
+        let every_ms = match polled {
+            Err(_) if !is_on_network => SETTINGS_RETRY_MS,
+            _ if is_on_network => SETTINGS_NETWORK_POLL_MS,
+            _ => SETTINGS_POLL_MS,
+        };
+        let to_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
+        Duration::from_millis((begun_ms + every_ms).saturating_sub(now_ms()).min(to_end_ms))
+    }
+
+    /// Ends the pauses whose time is over, and takes up again those whose time is not.
+    fn follow_clock(&mut self, locks: &Arc<Locks>, table: &SettingsTable) {
+        let now_ms = unix_ms();
+        let has_ended = self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= now_ms);
+        let was_wrong = self.ended.is_any_in_force(now_ms);
+        if !has_ended && !was_wrong {
+            return;
+        }
+        let mut names = by_name(table.iter().cloned());
+        if was_wrong {
+            tracing::warn!("this host's clock has gone back, so pauses that had ended are in force again");
+            self.ended.restore(&mut names, now_ms);
+            self.pieces = pieces(names.values());
+        }
+        self.ended.collect(&mut names, now_ms);
+        let current = SettingsTable::new(table.revision, names.into_values(), now_ms);
+        self.publish(locks, current.with_fault(table.fault().map(str::to_owned)));
+    }
+
+    /// Puts settings in force that have just been read.
+    fn accept(&mut self, locks: &Arc<Locks>, revision: u64, mut names: Names, notes: Notes) {
+        let now_ms = unix_ms();
+        self.moves = Arc::new(Moves::of(&names, notes.departures, revision));
+        self.ended = notes.ended;
+        // The daemon that has taken them for ended may have had a wrong clock.
+        self.ended.restore(&mut names, now_ms);
+        self.pieces = pieces(names.values());
+        self.ended.collect(&mut names, now_ms);
+        self.publish(locks, SettingsTable::new(revision, names.into_values(), now_ms));
+    }
+
+    /// This daemon has changed the files.
+    pub(super) fn unsettle(&mut self) {
+        self.is_settled = false;
+    }
+
+    /// Makes changes wait for this daemon: by its keeper file if possible, and otherwise by a lock.
+    fn register(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
+        let files = &locks.storage.files;
+        // Without the folder, the directory may be unmounted.
+        if locks.lacks_keeper_file() && SettingsFiles::new(&files.dir).has_folder() {
+            locks.renew_keeper_file();
+        }
+        if !locks.lacks_keeper_file() {
+            self.revision_lock = None;
+        } else if self.revision_lock.is_none() {
+            // Changes may have returned since the last poll, so a failure counts at once.
+            self.revision_lock = files.lock_revisions().inspect_err(|_| self.known_ms = None)?;
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
+        let files = SettingsFiles::new(&locks.storage.files.dir);
+        let version = files.version()?;
+        let copy_version = version.and_then(|_| files.local_copy_version());
+        let is_same = (version, copy_version) == (self.version, self.copy_version);
+        if is_same && self.is_settled {
+            return Ok(());
+        }
+        let copies = match version {
+            Some(_) => files.read()?,
+            None => Copies { content: Some(Content::default()), bad: None },
+        };
+        (self.version, self.copy_version) = (version, copy_version);
+        self.is_settled = is_same || version.is_none();
+        let known = locks.name_settings.current();
+        match copies.content.as_ref().map(|content| (content.revision, content)) {
+            // Deleting damaged copies is a remedy, and deleting both while no daemon runs is a
+            // reset. Otherwise another daemon knows the pauses, and is about to write them again.
+            Some((0, _))
+                if known.revision == 0
+                    && known.fault() != Some(&files.damage())
+                    && files.have_vanished()
+                    && others_may_know_settings(locks) =>
+            {
+                self.is_settled = false;
+                self.fail(locks, files.loss());
+            }
+            Some((0, _)) => self.without_files(locks, version.is_none() && files.clear_note()),
+            Some((revision, _)) if revision == known.revision && known.fault().is_none() => {
+                // A request may have been checked before the change, and granted after the search.
+                locks.enforce_hosts();
+            }
+            Some((revision, content)) => match parse(content) {
+                Some((mut names, notes)) => {
+                    if revision < known.revision {
+                        tracing::warn!(
+                            MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                            "the settings were replaced by older ones; check the pauses: distrilock pool ls"
+                        );
+                    }
+                    self.lacks_policies = false;
+                    if is_of_earlier_release(content) {
+                        let policies = write::latest_policies(&files.note().unwrap_or_default(), &known);
+                        self.lacks_policies = !policies.put_back(&mut names).is_empty();
+                    }
+                    self.accept(locks, revision, names, notes);
+                }
+                None => self.fail(locks, files.damage()),
+            },
+            None => self.fail(locks, files.damage()),
+        }
+        if self.lacks_policies {
+            self.write_policies(locks);
+        }
+        // At the first reading, a writer may be between the copies.
+        self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
+        if let Some(bad) = copies.bad.filter(|_| self.has_bad_copy) {
+            tracing::warn!(
+                MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                "{} is damaged or missing; the other copy of the settings is used, and the next change writes both anew",
+                files.path(bad).display()
+            );
+        }
+        Ok(())
+    }
+
+    /// The directory has no settings. If it had some, the pauses that this daemon knows stay in
+    /// force, and it writes them again for the daemons that start later.
+    fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
+        let (files, known) = (SettingsFiles::new(&locks.storage.files.dir), locks.name_settings.current());
+        self.lacks_policies = false;
+        let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
+        self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
+        let has_pauses = !kept.is_empty();
+        if known.revision > 0 || was_noted {
+            tracing::error!(
+                MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                "the settings have vanished from {}, and {}; to restore pools and hosts: distrilock pool apply FILE",
+                files.path(0).display(),
+                if has_pauses { "only the pauses stay" } else { "this daemon knows of no pause" }
+            );
+        }
+        if *known != kept {
+            self.pieces = pieces(kept.iter());
+            self.moves = Arc::default();
+            self.publish(locks, kept);
+        }
+        if has_pauses {
+            self.is_settled = false;
+            // Without the folder, the directory may be unmounted or about to be removed.
+            if files.has_folder()
+                && let Err((_, why)) = write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default()))
+            {
+                tracing::debug!("the pauses are not written yet: {why}");
+            }
+        }
+    }
+
+    /// Stores the policies again that a daemon of 0.4 has dropped. They are in force here already.
+    fn write_policies(&mut self, locks: &Arc<Locks>) {
+        self.is_settled = false;
+        match write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default())) {
+            Ok(_) => self.lacks_policies = false,
+            Err((_, why)) => tracing::debug!("the policies are not written again yet: {why}"),
+        }
+    }
+
+    fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
+        self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
+        self.next_end_unix_ms = table.next_end_unix_ms();
+        locks.set_name_settings(table, |table| {
+            let listing = Listing { table, pieces: Arc::clone(&self.pieces), moves: Arc::clone(&self.moves) };
+            // A large one takes too long to drop under the lock.
+            let _old = std::mem::replace(&mut *locked(&self.listing), listing);
+        });
+    }
+
+    fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
+        self.lacks_policies = false;
+        let known = locks.name_settings.current();
+        if known.fault() != Some(&fault) {
+            tracing::error!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "nothing new is granted: {fault}");
+            self.publish(locks, SettingsTable::clone(&known).with_fault(Some(fault)));
+        }
+    }
+}
+
+/// Whether a daemon runs that has read some settings, or that cannot be told.
+fn others_may_know_settings(locks: &Locks) -> bool {
+    match locks.storage.files.live_daemons() {
+        Ok(daemons) => daemons.iter().any(|daemon| daemon.settings_revision > 0),
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,195 @@
+//! The text of the settings in the lock directory, which daemons of 0.4 read and write as well.
+//!
+//! Those match a pattern with names and texts, but not with paths. For them, a pattern of paths is
+//! stored a second time, encoded as lock names are. The pauses of that twin name the original in
+//! `pattern`, and this release skips them.
+//!
+//! They also drop the fields that they do not know. A line break after the JSON, which they do not
+//! write, shows that this has not happened.
+//!
+//! [`Notes`] come first in the list, as an entry with an empty name. Releases up to 0.5 skip it,
+//! as they skip any name without settings, and drop it when they write.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::departures::Departure;
+use super::ended::EndedPauses;
+use super::names::{Names, sort_pauses, to_json};
+use super::settings_file::Content;
+use super::unknown::{Fields, Unknown, surplus};
+use distrilock_client::escaped;
+use distrilock_protocol::v1::{NameSettings, is_pattern};
+
+/// How a text with notes begins.
+const NOTES_START: &[u8] = br#"[{"name":"","#;
+
+/// What the daemons keep for themselves beside the settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Notes {
+    pub(super) ended: EndedPauses,
+    pub(super) departures: Vec<Departure>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Entry<'a> {
+    Notes {
+        name: &'a str,
+        #[serde(flatten)]
+        notes: &'a Notes,
+        #[serde(flatten)]
+        unknown: &'a Fields,
+    },
+    Settings(&'a NameSettings),
+    WithUnknown(Value),
+}
+
+/// The settings and the notes in a whole copy.
+pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
+    if content.revision == 0 {
+        return Some((Names::new(), Notes::default()));
+    }
+    let mut names = Names::new();
+    for mut settings in serde_json::from_slice::<Vec<NameSettings>>(&content.text).ok()? {
+        settings.pauses.retain(|pause| pause.pattern.is_none());
+        // A daemon of 0.4 replaces one pause of several in place.
+        sort_pauses(&mut settings.pauses);
+        if settings.is_defined() || !settings.pauses.is_empty() {
+            names.insert(settings.name.clone(), settings);
+        }
+    }
+    let mut notes = Notes::default();
+    if content.text.starts_with(NOTES_START) {
+        notes = Notes::deserialize(&mut serde_json::Deserializer::from_slice(&content.text[1..])).ok()?;
+    }
+    Some((names, notes))
+}
+
+/// What a whole copy has beyond the settings and notes that [`parse`] has found in it.
+pub(super) fn unknown_in(content: &Content, names: &Names, notes: &Notes) -> Unknown {
+    let mut unknown = Unknown::default();
+    // This is the usual case, and far cheaper than a tree of large settings.
+    if content.text == text(names, notes, &unknown) {
+        return unknown;
+    }
+    for entry in serde_json::from_slice::<Vec<Value>>(&content.text).unwrap_or_default() {
+        let Ok(settings) = NameSettings::deserialize(&entry) else { continue };
+        let is_twin = settings.pauses.iter().any(|pause| pause.pattern.is_some());
+        if settings.name.is_empty() {
+            unknown.of_notes = surplus(&entry, notes);
+            unknown.of_notes.remove("name");
+        } else if !is_twin {
+            unknown.collect(&entry, &settings);
+        }
+    }
+    unknown
+}
+
+/// The text for these settings. Twins precede them, because the last entry of a name counts.
+pub(super) fn text(names: &Names, notes: &Notes, unknown: &Unknown) -> Vec<u8> {
+    let twins: Vec<NameSettings> = names.values().filter_map(twin).collect();
+    let mut all = Vec::new();
+    if *notes != Notes::default() || !unknown.of_notes.is_empty() {
+        all.push(Entry::Notes { name: "", notes, unknown: &unknown.of_notes });
+    }
+    all.extend(twins.iter().map(Entry::Settings));
+    for settings in names.values() {
+        all.push(unknown.entry_of(settings).map_or(Entry::Settings(settings), Entry::WithUnknown));
+    }
+    all.extend(unknown.entries_beside(names).into_iter().map(Entry::WithUnknown));
+    let mut text = to_json(&all);
+    text.push(b'\n');
+    text
+}
+
+/// Whether a daemon wrote this that knows neither policies nor reservations.
+pub(super) fn is_of_earlier_release(content: &Content) -> bool {
+    !content.text.ends_with(b"\n")
+}
+
+fn twin(settings: &NameSettings) -> Option<NameSettings> {
+    let name = &settings.name;
+    if !is_pattern(name) || !name.starts_with(['/', '*']) || !name.contains('/') {
+        return None;
+    }
+    let encode = |byte: u8| if b"*?".contains(&byte) { char::from(byte).to_string() } else { escaped(&[byte]) };
+    let mut twin = settings.clone();
+    twin.name = name.bytes().map(encode).collect();
+    twin.pauses.iter_mut().for_each(|pause| pause.pattern = Some(name.clone()));
+    Some(twin)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::pools::settings_table::SettingsTable;
+    use serde_json::json;
+
+    /// A daemon of 0.4 finds a pattern of paths in a form that it matches. This release sees only
+    /// the original, and its pauses in order.
+    #[test]
+    fn both_releases_read_it() {
+        let pause = |until_ms| json!({"by": "joe", "reason": "r", "since_unix_ms": 1, "until_unix_ms": until_ms});
+        let settings = serde_json::from_value(json!({"name": "/my_jobs/*", "pauses": [pause(5), pause(9)]})).unwrap();
+        let text = text(&Names::from([("/my_jobs/*".to_owned(), settings)]), &Notes::default(), &Unknown::default());
+        assert_eq!(serde_json::from_slice::<Value>(&text).unwrap()[0]["name"], "__my_5fjobs__*");
+        let table = SettingsTable::new(1, parse(&Content { revision: 1, text }).unwrap().0.into_values(), 0);
+        assert_eq!(
+            json!(Vec::from_iter(table.iter())),
+            json!([{"name": "/my_jobs/*", "pauses": [pause(9), pause(5)]}])
+        );
+    }
+
+    /// Only what 0.4 has written gets its policies back. Otherwise none could ever be removed.
+    #[test]
+    fn the_writer_is_recognized() {
+        let text = text(&Names::new(), &Notes::default(), &Unknown::default());
+        assert!(!is_of_earlier_release(&Content { revision: 1, text }));
+        assert!(is_of_earlier_release(&Content { revision: 1, text: b"[]".to_vec() }));
+    }
+
+    /// A later release has fields of its own everywhere. They are written back, except for those of
+    /// a pool, a member or a pause that a change has removed.
+    #[test]
+    fn unknown_fields_are_kept() {
+        let pause = |reason| json!({"by": "joe", "reason": reason, "since_unix_ms": 1, "ticket": reason});
+        let member = |name| json!({"name": name, "weight": 2});
+        let stored = json!([
+            {"name": "", "ended": [], "departures": [], "epoch": 3},
+            {"name": "rig", "members": [member("a"), member("b")], "pauses": [pause("x"), pause("y")], "quota": [1]},
+            {"name": "seats", "size": 2, "quota": [2]},
+            {"name": "only-new", "quota": [3]},
+        ]);
+        let content = Content { revision: 1, text: to_json(&stored) };
+        let (old, notes) = parse(&content).unwrap();
+        let mut unknown = unknown_in(&content, &old, &notes);
+        let written = |names: &Names, unknown: &Unknown| -> Value {
+            serde_json::from_slice(&text(names, &notes, unknown)).unwrap()
+        };
+        assert_eq!(written(&old, &unknown), stored);
+
+        let mut new = old.clone();
+        new.remove("seats");
+        let rig = new.get_mut("rig").unwrap();
+        rig.members.remove(0);
+        rig.pauses.remove(0);
+        unknown.follow(&old, &new);
+        let rig = json!({"name": "rig", "members": [member("b")], "pauses": [pause("y")], "quota": [1]});
+        assert_eq!(written(&new, &unknown), json!([stored[0], rig, stored[3]]));
+    }
+
+    /// Notes come back, and a release that knows none reads a name without settings.
+    #[test]
+    fn notes_are_an_entry_without_settings() {
+        let pause = json!({"by": "joe", "reason": "r", "since_unix_ms": 1, "until_unix_ms": 5});
+        let departure = json!({"pool": "rig", "revision": 7, "hosts": ["a"], "members": ["rig1"]});
+        let entry = json!({"name": "", "ended": [["deploy", pause]], "departures": [departure]});
+        let notes: Notes = serde_json::from_value(entry.clone()).unwrap();
+        let text = text(&Names::new(), &notes, &Unknown::default());
+        assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), json!([entry]));
+        assert_eq!(serde_json::from_slice::<Vec<NameSettings>>(&text).unwrap(), [NameSettings::default()]);
+        assert_eq!(parse(&Content { revision: 1, text }), Some((Names::new(), notes)));
+    }
+}

@@ -1,0 +1,84 @@
+//! [`Daemon`]: the real [`Host`] of the queue's rounds.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::UdpSocket;
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+
+use super::exchange::Host;
+use super::page::{News, QueuePage};
+use super::peer_state::PeerState;
+use super::state::Reading;
+use super::supersede;
+use super::wake::datagrams;
+use super::wake::message::WakeUp;
+use crate::base::clock::now_ms;
+use crate::daemon::locks::{Locks, Source};
+use distrilock_engine::Input;
+
+/// This daemon.
+pub(super) struct Daemon {
+    pub(super) locks: Arc<Locks>,
+    pub(super) state: Arc<PeerState>,
+    /// For wake-ups between hosts.
+    pub(super) socket: Option<Arc<UdpSocket>>,
+    /// A task that proves that the main thread is alive.
+    pub(super) pulse: RefCell<Option<JoinHandle<()>>>,
+}
+
+impl Host for &Daemon {
+    fn now_ms(&self) -> u64 {
+        now_ms()
+    }
+
+    fn ahead_ms(&self) -> io::Result<i64> {
+        let files = &self.locks.storage.files;
+        self.state.server_clock.common_ahead_ms(files, files.network().is_none())
+    }
+
+    fn learn(&self, reading: Reading) {
+        if reading.remote_waiters.values().any(Option::is_some) {
+            self.locks.consult_peers();
+        }
+        for (name, remote_waiter) in self.state.queue.learn(reading) {
+            self.locks.submit(&name, Input::RemoteWaiter(name.clone(), remote_waiter), Source::Daemon);
+        }
+    }
+
+    fn hear(&self, page: &QueuePage, ahead_ms: i64) {
+        supersede::hear(&self.locks, page, now_ms(), ahead_ms);
+    }
+
+    fn news(&self) -> io::Result<Vec<News>> {
+        let (newer, vacated) = (self.locks.replacements.recent(), self.locks.replacements.vacated());
+        let ahead_ms = if newer.is_empty() && vacated.is_empty() { 0 } else { self.ahead_ms()? };
+        Ok(supersede::written(newer, vacated, now_ms(), ahead_ms))
+    }
+
+    fn is_replaceable(&self) -> bool {
+        !self.locks.replacements.is_empty()
+    }
+
+    fn grants(&self) -> bool {
+        !self.locks.storage.files.network().is_some_and(|network| network.is_in_doubt())
+    }
+
+    fn is_responsive(&self) -> bool {
+        let has_run = self.pulse.borrow().as_ref().is_none_or(JoinHandle::is_finished);
+        if has_run {
+            self.pulse.replace(Some(tokio::spawn(async {})));
+        }
+        has_run
+    }
+
+    fn wake(&self, page: Option<&QueuePage>, wake_ups: &[WakeUp]) {
+        if let (Some(socket), Some(QueuePage { wake: Some(address), id, .. })) = (&self.socket, page) {
+            wake_ups.iter().for_each(|wake_up| datagrams::send(socket, *address, *id, *wake_up));
+        } else {
+            let lines: String = wake_ups.iter().map(|wake_up| wake_up.line()).collect();
+            self.state.connections.send(page.map(|page| page.id), &lines);
+        }
+    }
+}

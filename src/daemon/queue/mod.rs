@@ -1,0 +1,137 @@
+//! One queue for all daemons of a directory (decision 33). Each daemon whose sessions wait
+//! has a `page` in one file (`page_table`), on which it publishes when its first waiter for each
+//! name came (`own_heads`); what does not fit goes to an `overflow` file. It reads the pages of the
+//! `other_daemons`. Only the daemon that is next tries the lock, and rewrites its page as a
+//! heartbeat. The others poll, less often the further back they are (`backoff`). A daemon that
+//! releases a name wakes those that the pages show to be next, if it can reach them. Requests that
+//! `supersede` older ones are on the pages too, and in a `news_log` if there are many.
+//!
+//! One thread does all of that, in rounds (`exchange`, on its `host`), and meets the engine in
+//! `state` (`shared`). If it fails or hangs, waiters compete for the lock on the file, which alone
+//! decides who holds a name.
+
+mod backoff;
+mod exchange;
+mod host;
+mod news_log;
+mod other_daemons;
+mod overflow;
+mod own_heads;
+mod page;
+mod page_table;
+pub(crate) mod peer_state;
+pub(crate) mod queue_file;
+pub(crate) mod shared;
+#[cfg(test)]
+mod simulation;
+mod state;
+mod supersede;
+pub(crate) mod wake;
+
+use std::cell::RefCell;
+use std::io;
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::base::clock::now_ms;
+use crate::daemon::locks::Locks;
+use crate::limits::QUEUE_PAGES_MAX;
+use exchange::{Exchange, Host};
+use host::Daemon;
+use page::QueuePage;
+use peer_state::PeerState;
+use queue_file::QueueFile;
+use state::QueueConfig;
+use wake::datagrams;
+
+/// How long the file is left alone after a failure, in milliseconds.
+const AGAIN_MS: u64 = 3000;
+
+/// The pause after a round is as long as the round, up to this, so that changes are collected.
+const PAUSE_MAX: Duration = Duration::from_millis(5);
+
+/// Starts the threads, before there are sessions. `socket` is for wake-ups between hosts.
+///
+/// # Errors
+/// If the system refuses a thread.
+pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<UdpSocket>) -> io::Result<()> {
+    let is_network = locks.storage.files.network().is_some();
+    let mut blank = QueuePage { id: state.nonce.0, ..QueuePage::default() };
+    let socket = socket.map(Arc::new);
+    if let Some(socket) = &socket {
+        // Each release may have to wake another host.
+        locks.consult_peers();
+        state.queue.wakes_hosts.store(true, Ordering::Relaxed);
+        blank.wake = Some(socket.local_addr()?);
+        datagrams::listen(Arc::clone(&locks), Arc::clone(&state), Arc::clone(socket))?;
+    }
+    state.queue.state().config = match (is_network, &socket) {
+        (false, _) => QueueConfig::LOCAL,
+        (true, None) => QueueConfig::NETWORK,
+        (true, Some(_)) => QueueConfig::NETWORK_WOKEN,
+    };
+    // On a network file system other daemons cannot be detected.
+    state.queue.state().is_active = is_network;
+    let main_thread = tokio::runtime::Handle::current();
+    let serve = move || {
+        let _entered = main_thread.enter();
+        run(&Daemon { locks, state, socket, pulse: RefCell::default() }, &blank);
+    };
+    thread::Builder::new().name("queue".into()).spawn(serve).map(drop)
+}
+
+fn run(daemon: &Daemon, blank: &QueuePage) {
+    let (locks, queue) = (&daemon.locks, &daemon.state.queue);
+    let forget = |begun_ms| {
+        let reading = queue.state().nothing_read(begun_ms);
+        daemon.learn(reading);
+    };
+    let open = || {
+        let file = QueueFile::open(&locks.storage.files)?;
+        daemon.state.server_clock.expire();
+        // A new exchange only reports the waiters that it finds.
+        forget(0);
+        let heads = queue.state().shown();
+        io::Result::Ok(Exchange::new(daemon, file, blank.clone(), &heads))
+    };
+    let (mut exchange, mut again_ms, mut has_lacked_page) = (None::<Exchange<_, QueueFile<'_>>>, None, false);
+    let mut earliest = Instant::now();
+    loop {
+        let (work, begun, mut next_ms) = (queue.begin_round(earliest), Instant::now(), None);
+        if again_ms.is_none_or(|again_ms| now_ms() >= again_ms) {
+            let round = || {
+                let mut open = exchange.take().filter(|it| it.table.file.is_valid()).map_or_else(open, Ok)?;
+                Ok((open.round(&work)?, open))
+            };
+            match locks.with_room(round) {
+                // The page is free without that, but takes longer to find.
+                Ok((None, mut idle)) => _ = idle.give_back(),
+                Ok((due_ms, open)) => (exchange, next_ms, again_ms) = (Some(open), due_ms, None),
+                Err(error) if again_ms.replace(now_ms() + AGAIN_MS).is_none() => report(&error),
+                Err(_) => {}
+            }
+        }
+        let lacks_page = exchange.as_ref().is_some_and(|it| it.lacks_page);
+        if lacks_page && !std::mem::replace(&mut has_lacked_page, true) {
+            report(&format_args!("more than {QUEUE_PAGES_MAX} daemons need a page there, and take turns"));
+        }
+        queue.competes.store(lacks_page || again_ms.is_some(), Ordering::Relaxed);
+        if exchange.is_none() {
+            // After a failure no grant waits for a reading.
+            forget(again_ms.unwrap_or_default());
+            next_ms = again_ms.filter(|_| daemon.is_replaceable() || queue.state().has_shown());
+        }
+        queue.state().end_round(next_ms);
+        earliest = Instant::now() + begun.elapsed().min(PAUSE_MAX);
+    }
+}
+
+fn report(cause: &dyn std::fmt::Display) {
+    tracing::warn!(
+        "waiters here compete with those at other daemons, whoever came first: cannot use .distrilock/queue* in the \
+         lock directory: {cause}"
+    );
+}

@@ -1,0 +1,160 @@
+//! [`PageTable`]: the file of the queues as pages, one for each daemon whose sessions wait, so that
+//! one read shows all of them. What a page means is not known here.
+//!
+//! A daemon owns a page while it locks that page's byte. Pages are written in place, and a torn one
+//! can be told from a whole one (`framed_text`).
+
+use std::io;
+
+use super::queue_file::PageFile;
+use crate::daemon::storage::daemon_dir::framed_text::{content_of, head_bytes, text};
+use crate::limits::{QUEUE_PAGE_BYTES, QUEUE_PAGES_MAX};
+
+/// What a page of this version begins with.
+const HEAD: &str = "distrilock queue 1 ";
+
+/// How much a page can say.
+pub(super) const CONTENT_BYTES_MAX: usize = QUEUE_PAGE_BYTES - head_bytes(HEAD);
+
+/// How many written pages are looked at to find one whose daemon has ended: each takes a call.
+const PROBES: usize = 8;
+
+/// A daemon's view of the file.
+#[derive(Debug)]
+pub(super) struct PageTable<F> {
+    pub(super) file: F,
+    own: Option<usize>,
+    /// What was read last.
+    text: Vec<u8>,
+    /// The first line of what was written last, and whether the last reading did not find it.
+    frame: Vec<u8>,
+    pub(super) is_spoilt: bool,
+    /// The page that is probed next.
+    cursor: usize,
+}
+
+/// What was read of a page that somebody uses.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PageText<'a>(pub(super) &'a [u8]);
+
+impl<'a> PageText<'a> {
+    /// What its owner has written, unless it is torn or of another version.
+    pub(super) fn content(self) -> Option<&'a [u8]> {
+        content_of(HEAD, self.0)
+    }
+
+    /// Its first line, which has a checksum of the rest.
+    pub(super) fn frame(self) -> &'a [u8] {
+        self.0.get(..head_bytes(HEAD)).unwrap_or_default()
+    }
+}
+
+impl<F: PageFile> PageTable<F> {
+    /// `seed` keeps daemons from probing the same pages.
+    pub(super) fn new(file: F, seed: u64) -> Self {
+        let cursor = usize::try_from(seed % QUEUE_PAGES_MAX as u64).unwrap_or_default();
+        Self { file, own: None, text: Vec::new(), frame: Vec::new(), is_spoilt: false, cursor }
+    }
+
+    /// Reads all pages: with one call, unless the file has grown.
+    pub(super) fn read(&mut self) -> io::Result<()> {
+        let mut pages = self.len() + 4;
+        loop {
+            self.text.extend_from_slice(&vec![0; pages.min(QUEUE_PAGES_MAX) * QUEUE_PAGE_BYTES - self.text.len()]);
+            let count = self.file.read(&mut self.text)?;
+            if count < self.text.len() || pages >= QUEUE_PAGES_MAX {
+                self.text.truncate(count);
+                let own = self.own.map(|own| self.text.get(own * QUEUE_PAGE_BYTES..).unwrap_or_default());
+                self.is_spoilt = own.is_some_and(|own| !own.starts_with(&self.frame));
+                return Ok(());
+            }
+            pages = 4 * pages + 32;
+        }
+    }
+
+    /// How many pages the file had, blank ones included.
+    pub(super) fn len(&self) -> usize {
+        self.text.len().div_ceil(QUEUE_PAGE_BYTES)
+    }
+
+    /// The pages of other daemons as they were read, by their numbers.
+    pub(super) fn others(&self) -> impl Iterator<Item = (usize, PageText<'_>)> {
+        let pages = self.text.chunks(QUEUE_PAGE_BYTES).enumerate();
+        pages.filter(|(number, page)| page[0] != 0 && Some(*number) != self.own).map(|(n, page)| (n, PageText(page)))
+    }
+
+    /// The number of this daemon's page, if it has one.
+    pub(super) fn own(&self) -> Option<usize> {
+        self.own
+    }
+
+    /// Takes a blank page or one without an owner, so that the file stays short; or a new one.
+    pub(super) fn take(&mut self) -> io::Result<Option<usize>> {
+        let probes = self.probes();
+        let blank = (0..self.len()).filter(|page| self.text[page * QUEUE_PAGE_BYTES] == 0);
+        for page in blank.chain(probes).chain(self.len()..QUEUE_PAGES_MAX) {
+            if self.file.own(page, true)? {
+                self.own = Some(page);
+                break;
+            }
+        }
+        Ok(self.own)
+    }
+
+    /// Whether there seems to be no page for a further daemon.
+    pub(super) fn is_full(&mut self) -> bool {
+        let is_taken = |table: &Self, page| table.own == Some(page) || table.file.is_owned(page).unwrap_or(false);
+        self.others().count() + 1 >= QUEUE_PAGES_MAX && self.probes().all(|page| is_taken(self, page))
+    }
+
+    fn probes(&mut self) -> impl Iterator<Item = usize> + use<F> {
+        let (first, pages) = (self.cursor, self.len());
+        self.cursor += PROBES;
+        (first..first + PROBES.min(pages)).map(move |page| page % pages)
+    }
+
+    /// Replaces the content of a page by at most [`CONTENT_BYTES_MAX`] bytes.
+    pub(super) fn write(&mut self, page: usize, content: &[u8]) -> io::Result<()> {
+        let (text, mut whole) = (text(HEAD, content), [0; QUEUE_PAGE_BYTES]);
+        whole[..text.len()].copy_from_slice(&text);
+        (self.frame, self.is_spoilt) = (PageText(&text).frame().into(), false);
+        self.file.write(page, &whole)
+    }
+
+    /// Gives this daemon's page back, blank.
+    pub(super) fn give_back(&mut self) -> io::Result<()> {
+        let Some(page) = self.own.take() else { return Ok(()) };
+        self.file.write(page, &[0; QUEUE_PAGE_BYTES])?;
+        self.file.own(page, false).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::queue::queue_file::QueueFile;
+    use crate::daemon::storage::Files;
+
+    /// Daemons get a page each and read those of the others; pages that were left are used again.
+    #[test]
+    fn a_page_for_each_daemon() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let open = || PageTable::new(QueueFile::open(&files).unwrap(), 0);
+        let mut daemons: Vec<_> = (0..QUEUE_PAGES_MAX).map(|_| open()).collect();
+        for (number, daemon) in daemons.iter_mut().enumerate() {
+            assert_eq!(daemon.take().unwrap(), Some(number));
+            daemon.write(number, &[b'x'; CONTENT_BYTES_MAX]).unwrap();
+        }
+        let mut late = open();
+        late.read().unwrap();
+        assert_eq!((late.take().unwrap(), late.is_full()), (None, true));
+        daemons[0].write(0, b"short").unwrap();
+        daemons[1].give_back().unwrap();
+        late.file.write(2, b"y").unwrap();
+        late.read().unwrap();
+        let pages: Vec<_> = late.others().map(|(number, text)| (number, text.content())).take(3).collect();
+        assert_eq!(pages, [(0, Some(&b"short"[..])), (2, None), (3, Some(&[b'x'; CONTENT_BYTES_MAX][..]))]);
+        assert_eq!(late.take().unwrap(), Some(1));
+    }
+}

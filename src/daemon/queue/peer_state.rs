@@ -1,0 +1,82 @@
+//! [`PeerState`]: where `locks` and the tasks that talk to other daemons meet.
+
+use super::shared::Queue;
+use super::wake::closes::Closes;
+use super::wake::connections::Connections;
+use crate::daemon::locks::peers::Peers;
+use crate::daemon::server_clock::ServerClock;
+use distrilock_engine::{QueueHead, RemoteWaiter};
+use distrilock_protocol::name::LockName;
+
+/// What this daemon knows of the others, and owes them.
+#[derive(Debug, Default)]
+pub(crate) struct PeerState {
+    /// Who is first for each name, here and at other daemons.
+    pub(crate) queue: Queue,
+    /// What a wake-up for this daemon has to know.
+    pub(super) nonce: Nonce,
+    /// Over which the other daemons of a local directory are woken.
+    pub(super) connections: Connections,
+    /// Whether closed lock files matter to a session.
+    pub(super) closes: Closes,
+    /// The estimate of the file server's clock.
+    pub(crate) server_clock: ServerClock,
+}
+
+impl PeerState {
+    /// This daemon's page in the queue of all daemons, if it has one. Of two requests with the same
+    /// rank, the one whose daemon has the lower page is first.
+    pub(crate) fn queue_page(&self) -> Option<usize> {
+        self.queue.own_page()
+    }
+}
+
+/// A random number of this process.
+#[derive(Debug)]
+pub(super) struct Nonce(pub(super) u64);
+
+impl Default for Nonce {
+    fn default() -> Self {
+        Self(rand::random())
+    }
+}
+
+impl Peers for PeerState {
+    fn has_remote_waiter(&self, name: &LockName) -> bool {
+        self.queue.has_remote_waiter(name)
+    }
+
+    fn remote_waiter(&self, name: &LockName, is_wanted: &dyn Fn() -> bool) -> Option<RemoteWaiter> {
+        self.queue.remote_waiter(name, is_wanted)
+    }
+
+    fn await_reading(&self) {
+        self.queue.await_reading();
+    }
+
+    fn head_changed(&self, name: LockName, head: Option<QueueHead>) {
+        self.queue.set_head(name, head);
+    }
+
+    fn contended(&self, name: LockName) {
+        self.closes.want();
+        if self.queue.contended(&name) {
+            // `wake::holder` answers.
+            self.connections.send(None, &format!("ask {name}\n"));
+        }
+    }
+
+    fn freed(&self, name: &LockName, blocks: &[LockName]) {
+        for block in blocks {
+            // A wake-up for the block has all its members tested, which pays only in a burst.
+            if !(self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"))) {
+                self.queue.freed(block);
+            }
+        }
+        self.queue.freed(name);
+    }
+
+    fn replacements_changed(&self) {
+        self.queue.refresh();
+    }
+}

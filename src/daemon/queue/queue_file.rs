@@ -1,0 +1,125 @@
+//! [`QueueFile`]: the system calls on the queue's files in `.distrilock/`. What their bytes mean is
+//! not known here.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use crate::daemon::storage::daemon_dir::{LOCAL_QUEUE, QUEUE, SharedFile};
+use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::ranges::Range;
+use crate::limits::QUEUE_PAGE_BYTES;
+use distrilock_engine::Mode;
+
+/// Where the bytes of the owners begin: beyond the content, and below 2^31 for CephFS (`ranges`).
+const OWNERS: i64 = 1 << 24;
+
+/// A file for what does not fit on a page, with the number of that page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Log {
+    /// See `peers::queue::overflow`.
+    Heads(usize),
+    /// See `peers::queue::news_log`.
+    News(usize),
+}
+
+/// The calls that the queue makes. The simulation has files of its own.
+pub(crate) trait PageFile {
+    /// Whether all its daemons are on this host: they share a clock, and calls cost little.
+    fn is_local(&self) -> bool;
+
+    /// Reads from the first page on, and returns the number of bytes.
+    fn read(&self, buffer: &mut [u8]) -> io::Result<usize>;
+
+    /// Replaces a page.
+    fn write(&self, page: usize, text: &[u8]) -> io::Result<()>;
+
+    /// Locks or unlocks the byte of a page's owner. Returns false if another daemon has it.
+    fn own(&self, page: usize, owns: bool) -> io::Result<bool>;
+
+    /// Whether another daemon owns a page, and so is not known to have ended.
+    fn is_owned(&self, page: usize) -> io::Result<bool>;
+
+    /// Fills the buffer from a log.
+    fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()>;
+
+    /// Continues a log, or replaces its content if the offset is 0.
+    fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()>;
+}
+
+/// The open file of the queues. It is never deleted.
+#[derive(Debug)]
+pub(crate) struct QueueFile<'a> {
+    files: &'a Files,
+    file: SharedFile,
+    /// When it was opened: a lease that is broken later has taken the page away.
+    epoch: u64,
+}
+
+impl PageFile for QueueFile<'_> {
+    fn is_local(&self) -> bool {
+        self.files.network().is_none()
+    }
+
+    fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(buffer, 0)
+    }
+
+    fn write(&self, page: usize, text: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(text, (page * QUEUE_PAGE_BYTES) as u64)
+    }
+
+    fn own(&self, page: usize, owns: bool) -> io::Result<bool> {
+        if owns { self.file.lock_range(Mode::Exclusive, byte_of(page)) } else { self.file.unlock_range(byte_of(page)) }
+    }
+
+    fn is_owned(&self, page: usize) -> io::Result<bool> {
+        self.file.is_locked(byte_of(page))
+    }
+
+    fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
+        self.files.dir.open(&file_name(self.files, Some(log)))?.read_exact_at(buffer, offset.into())
+    }
+
+    fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let (file, _) = self.files.dir.open_or_create(&file_name(self.files, Some(log)))?;
+        if offset == 0 {
+            file.set_len(bytes.len() as u64)?;
+        } else if file.metadata()?.len() < offset.into() {
+            return Err(io::Error::other("somebody has deleted or shortened one of them"));
+        }
+        file.write_all_at(bytes, offset.into())
+    }
+}
+
+impl<'a> QueueFile<'a> {
+    /// Opens the file, and creates it if there is none.
+    ///
+    /// # Errors
+    /// Those of open(2).
+    pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
+        Ok(Self { files, epoch: files.epoch(), file: files.dir.open_or_create(&file_name(files, None))?.0 })
+    }
+
+    /// Whether it is still of use, as far as that is known without asking a file server.
+    #[must_use]
+    pub(crate) fn is_valid(&self) -> bool {
+        match self.files.network() {
+            Some(_) => self.files.epoch() == self.epoch,
+            None => self.file.is_linked(),
+        }
+    }
+}
+
+/// The name of the file of the queues, or of a log of one of its pages.
+fn file_name(files: &Files, log: Option<Log>) -> String {
+    let queue = if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE };
+    match log {
+        None => queue.to_owned(),
+        Some(Log::Heads(page)) => format!("{queue}.{page}"),
+        Some(Log::News(page)) => format!("{queue}.{page}.replace"),
+    }
+}
+
+fn byte_of(page: usize) -> Range {
+    (OWNERS + i64::try_from(page).expect("there are few pages"), 1)
+}

@@ -1,0 +1,165 @@
+//! [`PeerSockets`]: how the daemons of a local lock directory find each other. Each has a Unix
+//! stream socket in `.distrilock/`. This is for local file systems only: a socket works on its own
+//! host only, and another host's socket would look like one that a dead daemon left.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+
+use nix::errno::Errno;
+use nix::unistd::{getegid, geteuid};
+
+use crate::daemon::storage::daemon_dir::{DaemonDir, Folder, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX, names_in, proc_path};
+use crate::limits::PEERS_MAX;
+use distrilock_engine::fault::{Fault, Operation};
+
+/// How often this daemon tries to create its socket.
+const ATTEMPTS_MAX: u8 = 5;
+
+/// How many sockets of other daemons are looked at: more than a daemon connects to, since some
+/// may be of daemons that are gone.
+const SOCKETS_MAX: usize = 4 * PEERS_MAX;
+
+/// The directory of the daemons' sockets, with one of this daemon.
+#[derive(Debug)]
+pub(crate) struct PeerSockets {
+    folder: Folder,
+    own: String,
+}
+
+impl PeerSockets {
+    /// Creates a socket of this daemon, and the directory if there is none. Its name has the
+    /// lower half of the nonce, so that the daemon's page leads to it.
+    ///
+    /// # Errors
+    /// If the directory or the socket cannot be created, or proc(5) is not mounted.
+    pub(crate) fn join(dir: &DaemonDir, nonce: u64) -> Result<(Self, UnixListener), Fault> {
+        let failed = |operation| move |error| Fault::io(operation, dir.path.to_string_lossy(), &error);
+        dir.create().map_err(failed(Operation::Create))?;
+        let folder = dir.readable_folder().map_err(failed(Operation::Open))?;
+        let name = format!("{}-{:08x}", std::process::id(), nonce & u64::from(u32::MAX));
+        let sockets = Self { folder, own: format!("{name}{SOCKET_SUFFIX}") };
+        let listen = || sockets.listen(&format!("{name}{NEW_SOCKET_SUFFIX}"));
+        let listener = (1..ATTEMPTS_MAX).find_map(|_| listen().ok()).map_or_else(listen, Ok);
+        Ok((sockets, listener.map_err(failed(Operation::ListenIn))?))
+    }
+
+    /// A socket gets its final name once somebody listens on it. So a socket with such a name that
+    /// refuses connections has lost its daemon.
+    fn listen(&self, new: &str) -> io::Result<UnixListener> {
+        let listener = UnixListener::bind(self.path(new))?;
+        fs::rename(self.path(new), self.path(&self.own)).inspect_err(|_| self.remove(new))?;
+        Ok(listener)
+    }
+
+    /// The names of the other daemons' sockets.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub(crate) fn others(&self) -> Result<Vec<String>, Fault> {
+        let folder = self.path("");
+        names_in(&folder, |name| name.ends_with(SOCKET_SUFFIX) && name != self.own)
+            .and_then(|names| names.take(SOCKETS_MAX).collect())
+            .map_err(|error| Fault::io(Operation::Read, folder.to_string_lossy(), &error))
+    }
+
+    /// Opens another daemon's socket, for connect(2) by its [`proc_path`].
+    ///
+    /// # Errors
+    /// If it is not a socket of this directory, by that name alone, of this daemon's user or group,
+    /// or of root or the directory's group.
+    pub(crate) fn open(&self, socket: &str) -> io::Result<File> {
+        let (opened, stat) = self.folder.open_socket(socket)?;
+        let known = stat.st_uid == 0
+            || stat.st_uid == geteuid().as_raw()
+            || stat.st_gid == getegid().as_raw()
+            || stat.st_gid == self.folder.descriptor.metadata()?.gid();
+        if known { Ok(opened) } else { Err(Errno::EPERM.into()) }
+    }
+
+    /// A path to a socket that fits into a socket's address (unix(7): 108 bytes), however deep the
+    /// directory is.
+    fn path(&self, socket: &str) -> PathBuf {
+        proc_path(&self.folder.descriptor).join(socket)
+    }
+
+    /// Removes a socket on which nobody listens any more. Another daemon may have removed it first.
+    pub(crate) fn remove(&self, socket: &str) {
+        let _ = self.folder.remove(socket);
+    }
+
+    /// Removes this daemon's socket, so that no further daemon connects.
+    pub(crate) fn leave(&self) {
+        self.remove(&self.own);
+    }
+}
+
+/// The lower half of the nonce of a socket's daemon.
+pub(crate) fn number_of(socket: &str) -> Option<u64> {
+    u64::from_str_radix(socket.strip_suffix(SOCKET_SUFFIX)?.rsplit_once('-')?.1, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+    use crate::daemon::storage::daemon_dir;
+    use crate::daemon::storage::mount::Mount;
+
+    fn local(directory: &std::path::Path) -> DaemonDir {
+        DaemonDir::new(directory, &Mount::Local)
+    }
+
+    /// Two daemons find each other however deep the directory is, and one that leaves is no longer
+    /// found.
+    #[test]
+    fn they_meet_in_a_deep_directory() {
+        let base = tempfile::tempdir().unwrap();
+        let directory = base.path().join("d".repeat(120)).join("e".repeat(120));
+        fs::create_dir_all(&directory).unwrap();
+        let (one, listener) = PeerSockets::join(&local(&directory), 1).unwrap();
+        let (two, _listener) = PeerSockets::join(&local(&directory), 2).unwrap();
+        assert_eq!(two.others().unwrap(), [&*one.own]);
+        assert_eq!(number_of(&one.own), Some(1));
+        UnixStream::connect(proc_path(&two.open(&one.own).unwrap())).unwrap();
+        listener.accept().unwrap();
+        one.leave();
+        assert_eq!(two.others().unwrap(), [""; 0]);
+    }
+
+    /// A symbolic link to a socket elsewhere, another name of such a socket, a FIFO and a file are
+    /// no sockets of daemons, and nothing outside is connected to.
+    #[test]
+    fn nothing_leads_out_of_the_folder() {
+        let base = tempfile::tempdir().unwrap();
+        let (one, _listener) = PeerSockets::join(&local(base.path()), 1).unwrap();
+        let folder = local(base.path()).path;
+        let outside = base.path().join("outside");
+        let victim = UnixListener::bind(&outside).unwrap();
+        victim.set_nonblocking(true).unwrap();
+        std::os::unix::fs::symlink(&outside, folder.join("link.sock")).unwrap();
+        fs::hard_link(&outside, folder.join("hard.sock")).unwrap();
+        fs::write(folder.join("file.sock"), "").unwrap();
+        nix::unistd::mkfifo(&folder.join("fifo.sock"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let others = one.others().unwrap();
+        assert_eq!(others.len(), 4, "{others:?}");
+        for other in others {
+            one.open(&other).expect_err(&other);
+        }
+        assert_eq!(victim.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    /// If something else is where the directory should be, or a link to somewhere else, the fault
+    /// names it.
+    #[test]
+    fn no_folder_to_meet_in() {
+        let base = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", base.path().join(daemon_dir::NAME)).unwrap();
+        let fault = PeerSockets::join(&local(base.path()), 1).unwrap_err();
+        assert_eq!(fault.operation(), Operation::Open);
+        assert!(fault.path.ends_with(daemon_dir::NAME), "{fault}");
+    }
+}

@@ -1,0 +1,234 @@
+//! Stamps: when the last run began under a name, if the run asked to be remembered. A holder reads
+//! the stamp of its name and writes it, so that the lock keeps others from doing so meanwhile. It
+//! outlives the run, the session and the daemon (`name_file`).
+//!
+//! A stamp is `.distrilock/stamps/NAME.run`: one line with a time on the clock that stamps files,
+//! which is the file server's where hosts share the directory. So all hosts compare times of one
+//! clock; the daemon gives clients only the age. How often there is to be a run stands beside it,
+//! for people. docs/internals/decisions/0023 has the reasons. How a run went is in a file of its
+//! own (`run_end`), since releases that know nothing of it accept only the text of a stamp.
+
+use std::io;
+
+use super::stamp_text::{Content, STAMPS, content, text};
+use crate::daemon::storage::daemon_dir::name_file::NameFile;
+use crate::daemon::storage::lock_directory::Files;
+use distrilock_engine::Run;
+use distrilock_engine::fault::{Cause, Fault, Operation};
+use distrilock_engine::steps::call::CallResult;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::want::JobKey;
+
+impl Files {
+    /// Makes the stamp of a name remember a run, or only reads it. Returns its age now. The caller
+    /// holds the name's lock.
+    pub(crate) fn stamp(&self, name: &LockName, run: Option<Run>) -> CallResult {
+        let stamp = NameFile::of(self, &STAMPS, name);
+        let done = match run.filter(|run| run.counts) {
+            None => self.read_stamp(name, &stamp, run.and_then(|run| run.job)),
+            Some(run) => self.write_stamp(name, &stamp, run),
+        };
+        match done {
+            Ok(age_ms) => CallResult::Stamp(age_ms),
+            Err(cause) => CallResult::Failed(Fault { cause, path: stamp.path().to_string_lossy().into() }),
+        }
+    }
+
+    fn read_stamp(&self, name: &LockName, stamp: &NameFile<'_>, job: Option<JobKey>) -> Result<Option<u64>, Cause> {
+        let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
+        match stamp.read().map_err(failed)?.map_or(Content::Nothing, |bytes| content(&bytes)) {
+            Content::Nothing => Ok(None),
+            // A clock that was set back may be behind the stamp. That counts as the same distance,
+            // so that no stamp lasts forever.
+            Content::Run { began_ms, .. } => {
+                let began_ms = job.map_or(Some(began_ms), |job| self.by_job(name).began_ms(began_ms, job));
+                began_ms.map(|began_ms| Ok(self.time_ms().map_err(failed)?.abs_diff(began_ms))).transpose()
+            }
+            Content::Foreign => Err(Cause::ForeignStamp),
+        }
+    }
+
+    fn write_stamp(&self, name: &LockName, stamp: &NameFile<'_>, run: Run) -> Result<Option<u64>, Cause> {
+        let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
+        let file = stamp.open_or_create()?;
+        let before_ms = match content(&STAMPS.read(&file).map_err(failed)?) {
+            Content::Foreign => return Err(Cause::ForeignStamp),
+            Content::Run { began_ms, .. } => began_ms,
+            Content::Nothing => 0,
+        };
+        if run.job.is_some() {
+            self.keep_stamp(name, before_ms);
+        }
+        let began_ms = match run.is_forgotten() {
+            // No period reaches back to 1970.
+            true => 0,
+            false => self.time_ms().map_err(failed)?.saturating_sub(run.age_ms.into()),
+        };
+        stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
+        Ok(Some(run.age_ms.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::super::stamp_text::{TEXT_BYTES, text_without_period};
+    use super::*;
+    use crate::limits::{STAMP_KEPT_MS, STAMPS_MAX};
+    use distrilock_engine::{FileOp, Mode, Outcome};
+
+    fn stamp(files: &Files, age_ms: Option<u32>) -> CallResult {
+        files.stamp(&LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
+    }
+
+    /// A stamp has the age that it was given, and grows older from there. Another daemon of the
+    /// directory finds it.
+    #[test]
+    fn a_stamp_is_found_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        assert_eq!(stamp(&files, None), CallResult::Stamp(None));
+        assert_eq!(stamp(&files, Some(60_000)), CallResult::Stamp(Some(60_000)));
+        let other = Files::new(directory.path().to_owned());
+        let CallResult::Stamp(Some(age_ms)) = stamp(&other, None) else { panic!("no stamp") };
+        assert!((60_000..120_000).contains(&age_ms), "{age_ms}");
+        assert_eq!(stamp(&other, Some(0)), CallResult::Stamp(Some(0)));
+        let CallResult::Stamp(Some(age_ms)) = stamp(&files, None) else { panic!("no stamp") };
+        assert!(age_ms < 60_000, "{age_ms}");
+    }
+
+    /// A stamp of the future, left by a clock that was set back, is as old as it is far away. A
+    /// torn one counts as none, and the next write completes it.
+    #[test]
+    fn stamps_of_the_future_and_torn_ones() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        stamp(&files, Some(0));
+        let path = directory.path().join(".distrilock/stamps/n.run");
+        let ahead = files.time_ms().unwrap() + 3_600_000;
+        fs::write(&path, text(ahead, 0)).unwrap();
+        let CallResult::Stamp(Some(age_ms)) = stamp(&files, None) else { panic!("no stamp") };
+        assert!((3_000_000..=3_600_000).contains(&age_ms), "{age_ms}");
+        for length in 0..TEXT_BYTES {
+            let blank = vec![0; length];
+            for torn in [&text(ahead, 0).as_bytes()[..length], &blank] {
+                fs::write(&path, torn).unwrap();
+                assert_eq!(stamp(&files, None), CallResult::Stamp(None), "{length}");
+                assert_eq!(stamp(&files, Some(7)), CallResult::Stamp(Some(7)), "{length}");
+                assert_eq!(fs::read(&path).unwrap().len(), TEXT_BYTES, "{length}");
+            }
+        }
+        for far in [text(i64::MAX, u64::MAX), text_without_period(i64::MAX)] {
+            fs::write(&path, &far).unwrap();
+            assert!(matches!(stamp(&files, None), CallResult::Stamp(Some(_))), "the end of time is far away");
+            // The first version's line was replaced by a longer one when the power was lost.
+            fs::write(&path, format!("{far}{}", "\0".repeat(TEXT_BYTES - far.len()))).unwrap();
+            assert!(matches!(stamp(&files, None), CallResult::Stamp(_)), "{far}");
+        }
+    }
+
+    /// What is not a stamp is refused at once, and neither it nor anything outside of the directory
+    /// is touched: another program's text, a huge file, a second name of a file that lies
+    /// elsewhere, a link, a FIFO that nobody reads, a directory; and a link in the place of the
+    /// directory.
+    #[test]
+    fn what_is_no_stamp() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        stamp(&files, Some(0));
+        let path = directory.path().join(".distrilock/stamps/n.run");
+        let outside = directory.path().join("outside");
+        fs::write(&outside, text(0, 0)).unwrap();
+        let refused = |what: &str| {
+            let causes = [None, Some(0)].map(|age_ms| match stamp(&files, age_ms) {
+                CallResult::Failed(fault) => fault.cause,
+                result => panic!("{what}: {result:?}"),
+            });
+            assert_eq!(fs::read(&outside).unwrap(), text(0, 0).as_bytes(), "{what}");
+            causes
+        };
+        let huge = format!("{}{}", text(0, 0), "x".repeat(1 << 20));
+        for foreign in ["my notes", &huge] {
+            fs::write(&path, foreign).unwrap();
+            assert_eq!(refused(foreign), [Cause::ForeignStamp, Cause::ForeignStamp]);
+            assert_eq!(fs::read(&path).unwrap(), foreign.as_bytes());
+        }
+        fs::remove_file(&path).unwrap();
+        fs::hard_link(&outside, &path).unwrap();
+        refused("a second name");
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&outside, &path).unwrap();
+        refused("a link");
+        fs::remove_file(&path).unwrap();
+        nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        refused("a FIFO");
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        refused("a directory");
+        let elsewhere = tempfile::tempdir().unwrap();
+        fs::remove_dir_all(path.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(elsewhere.path(), path.parent().unwrap()).unwrap();
+        refused("a link in the place of the folder");
+        assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
+    }
+
+    /// Many names have a stamp, as those with a date in them do. One that nobody can need any more
+    /// makes room; one that is younger, or asks for more time, or whose lock is held, stays, and so
+    /// does a file of others. Lock files do not stay behind.
+    #[test]
+    fn old_stamps_make_room() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        stamp(&files, Some(0));
+        let folder = directory.path().join(".distrilock/stamps");
+        let now_ms = files.time_ms().unwrap();
+        let day_ms = 86_400_000;
+        let year_ms = i64::try_from(STAMP_KEPT_MS).unwrap();
+        let of_age = |age_ms: i64, period_ms: u64| text(now_ms - age_ms, period_ms);
+        let all = [
+            ("old", of_age(year_ms + day_ms, 1), false),
+            ("forgotten", text(0, 1), false),
+            ("torn", String::new(), false),
+            ("young", of_age(year_ms - day_ms, 1), true),
+            ("patient", of_age(year_ms + day_ms, 2 * STAMP_KEPT_MS), true),
+            ("held", of_age(year_ms + day_ms, 1), true),
+            ("notes", "my notes".to_owned(), true),
+            ("new", of_age(year_ms + day_ms, 1), true),
+        ];
+        let long_ago = std::time::SystemTime::now() - std::time::Duration::from_millis(STAMP_KEPT_MS + 86_400_000);
+        for (name, text, _) in &all {
+            let path = folder.join(format!("{name}.run"));
+            fs::write(&path, text).unwrap();
+            if *name != "new" {
+                File::options().write(true).open(&path).unwrap().set_modified(long_ago).unwrap();
+            }
+        }
+        let held = LockName::parse(b"held").unwrap();
+        let (lock, outcome) = files.perform(&held, FileOp::Try(Mode::Exclusive), None);
+        assert_eq!(outcome, Outcome::Locked);
+        let names: Vec<LockName> = all.iter().map(|(name, ..)| LockName::parse(name.as_bytes()).unwrap()).collect();
+        let opened = files.dir.subfolder(STAMPS.folder).unwrap();
+        assert_eq!(files.delete_old(&STAMPS, &opened, &names), 3);
+        for (name, _, stays) in all {
+            assert_eq!(folder.join(format!("{name}.run")).exists(), stays, "{name}");
+            assert_eq!(files.path(name).exists(), name == "held", "{name}");
+        }
+        drop(lock);
+    }
+
+    /// The number of stamps has a limit; those that exist can still be renewed.
+    #[test]
+    fn stamps_have_a_limit() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        stamp(&files, Some(0));
+        for n in 1..STAMPS_MAX {
+            File::create(directory.path().join(format!(".distrilock/stamps/x{n}.run"))).unwrap();
+        }
+        assert_eq!(stamp(&files, Some(0)), CallResult::Stamp(Some(0)));
+        let new = files.stamp(&LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
+        let CallResult::Failed(fault) = new else { panic!("too many") };
+        assert_eq!(fault.cause, Cause::StampsFull);
+    }
+}

@@ -1,0 +1,161 @@
+//! [`Runs`]: reads how jobs last ran, for clients that do not hold their locks. Each run is two
+//! files, so only what somebody asks for is read: one name, or all names once for a whole list.
+//! Each has its own thread, so a question about one name does not wait for a list.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use tokio::time::timeout;
+
+use super::runs_read::{RunsAnswer, RunsRead, RunsUnknownError};
+use crate::base::cached::Cached;
+use crate::base::clock::now_ms;
+use crate::base::patience::stretched;
+use crate::base::worker::{SubmitError, Worker};
+use crate::daemon::locks::Locks;
+use crate::daemon::queue::peer_state::PeerState;
+use crate::limits::{BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_QUESTIONS_MAX, RUNS_REST_MS_MAX, RUNS_STALE_MS};
+use distrilock_protocol::name::LockName;
+
+/// A reader that finishes no file for this long counts as hung.
+const PATIENCE: Duration = Duration::from_millis(BOARD_WAIT_MS_MAX);
+
+/// Which runs a session asks for, and the slot for the answer.
+#[derive(Clone, Debug)]
+pub(crate) struct RunsQuestion {
+    /// `None`: all of them.
+    name: Option<LockName>,
+    answer: Arc<OnceLock<RunsAnswer>>,
+}
+
+impl RunsQuestion {
+    /// A question about one name, or about all.
+    pub(crate) fn about(name: Option<LockName>) -> Self {
+        Self { name, answer: Arc::default() }
+    }
+
+    /// The answer, or an error if there is none yet.
+    pub(crate) fn answer(&self) -> RunsAnswer {
+        self.answer.get().cloned().unwrap_or(Err(RunsUnknownError::Slow))
+    }
+}
+
+/// The two readers, and the latest reading of all runs.
+#[derive(Debug)]
+pub(crate) struct Runs {
+    locks: Arc<Locks>,
+    peers: Arc<PeerState>,
+    all: Cached<Option<RunsAnswer>>,
+    list_reader: OnceLock<thread::Thread>,
+    name_reader: Arc<Worker<RunsAnswer>>,
+    /// These rise with each run that is read: a long reading is waited for, a hung one is not.
+    list_progress: AtomicU64,
+    name_progress: AtomicU64,
+}
+
+impl Runs {
+    pub(crate) fn new(locks: Arc<Locks>, peers: Arc<PeerState>) -> Self {
+        let (all, list_reader, list_progress, name_progress) = Default::default();
+        let name_reader = Worker::new("runs", 1, RUNS_QUESTIONS_MAX, None);
+        Self { locks, peers, all, list_reader, name_reader, list_progress, name_progress }
+    }
+
+    /// Starts both threads now, since the system may refuse them later.
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
+        if let Err(SubmitError::NoThread(error)) = self.name_reader.run(|| Err(RunsUnknownError::Slow)) {
+            return Err(error);
+        }
+        let runs = Arc::clone(self);
+        let reader = thread::Builder::new().name("runs".into()).spawn(move || runs.serve_lists())?;
+        self.list_reader.set(reader.thread().clone()).expect("the daemon starts only once");
+        Ok(())
+    }
+
+    /// The question about all runs, answered by the latest reading.
+    pub(crate) fn latest(&self) -> RunsQuestion {
+        RunsQuestion { name: None, answer: Arc::new(self.all.latest().map(Into::into).unwrap_or_default()) }
+    }
+
+    /// All runs, for HTTP. They are read only now and then, however many clients ask. If that takes
+    /// long, an earlier reading has to do.
+    pub(crate) async fn recent(&self) -> RunsAnswer {
+        let within = |age_ms| self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten();
+        if let Some(Ok(fresh)) = within(RUNS_FRESH_MS) {
+            return Ok(fresh);
+        }
+        let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
+        let answer = match within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
+            Some(earlier) => timeout(stretched(PATIENCE), read).await.unwrap_or(Some(earlier)),
+            None => unless_hung(&self.list_progress, read).await,
+        };
+        answer.unwrap_or(Err(RunsUnknownError::Slow))
+    }
+
+    /// Fills in the answer, unless the storage hangs. The runs are read after the `boards`, so that
+    /// no run is older than its holder.
+    pub(crate) async fn answer(self: &Arc<Self>, question: RunsQuestion, boards: impl Future) {
+        let progress = if question.name.is_some() { &self.name_progress } else { &self.list_progress };
+        let mut read = pin!(async {
+            drop(timeout(stretched(PATIENCE), boards).await);
+            let runs = Arc::clone(self);
+            let answer = match question.name {
+                Some(name) => {
+                    let answer = self.name_reader.run(move || runs.read(Some(name))).ok()?;
+                    answer.await.ok()?
+                }
+                None => self.all.wait(self.all.reread(|| self.wake())).await?,
+            };
+            question.answer.set(answer).ok()
+        });
+        // The boards may take all of the first period.
+        if timeout(stretched(PATIENCE), &mut read).await.is_err() {
+            unless_hung(progress, read).await;
+        }
+    }
+
+    fn wake(&self) {
+        self.list_reader.get().inspect(|thread| thread.unpark());
+    }
+
+    fn serve_lists(&self) {
+        loop {
+            while !self.all.is_wanted() {
+                thread::park();
+            }
+            self.all.start();
+            let (started, answer) = (Instant::now(), Some(self.read(None)));
+            self.all.finish(Instant::now(), Some(answer));
+            thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_REST_MS_MAX)));
+        }
+    }
+
+    fn read(&self, name: Option<LockName>) -> RunsAnswer {
+        let (files, failed) = (&self.locks.storage.files, |error| RunsUnknownError::Failed(Arc::new(error)));
+        let ahead_ms = self.peers.server_clock.rough_ahead_ms(files).map_err(failed)?;
+        let (at, time_ms) = (Instant::now(), ahead_ms.saturating_add_unsigned(now_ms()));
+        let read = match name {
+            Some(name) => {
+                let run = files.run(&name, time_ms);
+                self.name_progress.fetch_add(1, Ordering::Relaxed);
+                run.map(|run| (run.map(|run| (name, run)).into_iter().collect(), 0))
+            }
+            None => files.runs(time_ms, || _ = self.list_progress.fetch_add(1, Ordering::Relaxed)),
+        };
+        read.map(|(known, unread)| Arc::new(RunsRead { at, known, unread })).map_err(failed)
+    }
+}
+
+/// Waits for a reading as long as its `progress` rises.
+async fn unless_hung<T>(progress: &AtomicU64, read: impl Future<Output = Option<T>>) -> Option<T> {
+    let mut read = pin!(read);
+    loop {
+        let before = progress.load(Ordering::Relaxed);
+        match timeout(stretched(PATIENCE), &mut read).await {
+            Err(_) if progress.load(Ordering::Relaxed) != before => {}
+            result => return result.ok()?,
+        }
+    }
+}

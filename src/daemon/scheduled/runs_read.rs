@@ -1,0 +1,68 @@
+//! [`RunsRead`]: runs that are remembered in the lock directory, as they were read for display.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::records::run_end::{KnownRun, LatestRun};
+use crate::base::clock::millis;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{Attempt, LastRun};
+
+/// The runs under all names, or under one.
+#[derive(Debug)]
+pub(crate) struct RunsRead {
+    /// When they had the ages that they say.
+    pub(crate) at: Instant,
+    pub(crate) known: BTreeMap<LockName, KnownRun>,
+    /// How many files could not be read.
+    pub(crate) unread: usize,
+}
+
+/// Why nothing is known of runs.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RunsUnknownError {
+    #[error("the lock directory does not say in time when jobs ran; ask again")]
+    Slow,
+    #[error("cannot read from the lock directory when jobs ran: {0}")]
+    Failed(Arc<io::Error>),
+}
+
+/// What somebody gets who asks for runs.
+pub(crate) type RunsAnswer = Result<Arc<RunsRead>, RunsUnknownError>;
+
+impl RunsRead {
+    /// The runs after a name, in order.
+    pub(crate) fn after(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, &KnownRun)> {
+        self.known.range::<LockName, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    }
+
+    /// How much older all runs are by now, in milliseconds.
+    pub(crate) fn age_ms(&self) -> u64 {
+        millis(self.at.elapsed())
+    }
+
+    /// One of them as clients see it now: the last run that counts, and how the latest one went.
+    pub(crate) fn shown(&self, known: &KnownRun) -> (Option<LastRun>, Option<Attempt>) {
+        let more_ms = self.age_ms();
+        let now = |age_ms: u64| age_ms.saturating_add(more_ms);
+        let said = |period_ms: u64| Some(period_ms).filter(|period_ms| *period_ms > 0);
+        let last = known.last.map(|(age_ms, period_ms)| LastRun { age_ms: now(age_ms), period_ms: said(period_ms) });
+        let attempt = known.latest.as_ref().map(|LatestRun { age_ms, period_ms, host, end }| Attempt {
+            age_ms: now(*age_ms),
+            period_ms: said(*period_ms),
+            host: host.clone(),
+            took_ms: end.map(|end| end.took_ms),
+            status: end.map(|end| end.status),
+        });
+        (last, attempt)
+    }
+
+    /// Why runs may be missing.
+    pub(crate) fn incomplete(&self) -> Option<String> {
+        let unread = self.unread;
+        (unread > 0).then(|| format!("the daemon cannot read {unread} of the files in .distrilock/stamps and ends"))
+    }
+}

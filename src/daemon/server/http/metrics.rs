@@ -1,0 +1,364 @@
+//! `/metrics` in the text formats that Prometheus and others read. docs/reference/http.md says what
+//! each metric means. Their number is bounded: only names that have settings are labels, and
+//! only so many.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::{Registry, Unit};
+
+use super::api::count;
+use super::format::{Format, with_both_spellings};
+use super::response::{Response, of_type};
+use super::site::Site;
+use crate::base::clock::now_ms;
+use crate::base::host::descriptors_max;
+use crate::base::time_slice::TimeSlice;
+use crate::daemon::health::Diagnosis;
+use crate::daemon::monitors::storage_health::Health;
+use crate::daemon::server::handshake_slots::DescriptorPool;
+use crate::daemon::server::tls::is_by_kernel;
+use crate::daemon::server::write_batch::breathe;
+use crate::daemon::shared::Shared;
+use crate::daemon::telemetry::counts::Histogram;
+use crate::daemon::telemetry::log::Trouble;
+use crate::daemon::telemetry::problem::Problem;
+use crate::limits::METRIC_NAMES_MAX;
+use distrilock_protocol::name::LockName;
+
+/// Metrics of one name.
+#[derive(Debug)]
+struct Family {
+    name: &'static str,
+    help: &'static str,
+    samples: Samples,
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+#[derive(Debug)]
+enum Samples {
+    /// What can rise and fall.
+    Gauges(Vec<(Labels, f64)>),
+    /// A gauge in seconds, if it is known.
+    Seconds(Option<f64>),
+    /// What only rises while the daemon lives.
+    Counters(Vec<(Labels, u64)>),
+    /// How often something took how long.
+    Times(Histogram),
+    /// What does not change.
+    Info(Labels),
+}
+
+/// All metrics of a moment.
+#[derive(Debug)]
+struct Scrape(Vec<Family>);
+
+impl Family {
+    fn gauge(name: &'static str, help: &'static str, value: Option<f64>) -> Self {
+        Self { name, help, samples: Samples::Gauges(value.map(|value| (Labels::new(), value)).into_iter().collect()) }
+    }
+
+    fn gauges(name: &'static str, help: &'static str, values: Vec<(Labels, f64)>) -> Self {
+        Self { name, help, samples: Samples::Gauges(values) }
+    }
+
+    fn number(name: &'static str, help: &'static str, value: usize) -> Self {
+        Self::gauge(name, help, Some(float(value)))
+    }
+
+    fn seconds(name: &'static str, help: &'static str, value: Option<Duration>) -> Self {
+        Self { name, help, samples: Samples::Seconds(value.map(|value| value.as_secs_f64())) }
+    }
+
+    fn counter(name: &'static str, help: &'static str, value: u64) -> Self {
+        Self { name, help, samples: Samples::Counters(vec![(Labels::new(), value)]) }
+    }
+
+    fn counters<K: Into<String>>(
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (K, u64)>,
+    ) -> Self {
+        let values = values.into_iter().map(|(key, value)| (vec![(label, key.into())], value));
+        Self { name, help, samples: Samples::Counters(values.collect()) }
+    }
+
+    fn times(name: &'static str, help: &'static str, times: Histogram) -> Self {
+        Self { name, help, samples: Samples::Times(times) }
+    }
+
+    /// Whether there is nothing to say: a file server's silence, on a local file system.
+    fn is_empty(&self) -> bool {
+        match &self.samples {
+            Samples::Gauges(gauges) => gauges.is_empty(),
+            Samples::Seconds(value) => value.is_none(),
+            Samples::Counters(counters) => counters.is_empty(),
+            Samples::Times(_) | Samples::Info(_) => false,
+        }
+    }
+
+    fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let (kind, unit) = match &self.samples {
+            Samples::Gauges(_) => (MetricType::Gauge, None),
+            Samples::Seconds(_) => (MetricType::Gauge, Some(&Unit::Seconds)),
+            Samples::Counters(_) => (MetricType::Counter, None),
+            Samples::Times(_) => (MetricType::Histogram, Some(&Unit::Seconds)),
+            Samples::Info(_) => (MetricType::Info, None),
+        };
+        let mut encoder = encoder.encode_descriptor(self.name, self.help, unit, kind)?;
+        match &self.samples {
+            Samples::Gauges(gauges) => {
+                gauges.iter().try_for_each(|(labels, value)| encoder.encode_family(labels)?.encode_gauge(value))
+            }
+            Samples::Seconds(value) => value.iter().try_for_each(|value| encoder.encode_gauge(value)),
+            Samples::Counters(counters) => counters.iter().try_for_each(|(labels, value)| {
+                encoder.encode_family(labels)?.encode_counter::<NoLabelSet, _, f64>(value, None)
+            }),
+            Samples::Times(Histogram { buckets, sum }) => {
+                let count = buckets.iter().map(|(_, count)| count).sum();
+                encoder.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)
+            }
+            Samples::Info(labels) => encoder.encode_info(labels),
+        }
+    }
+}
+
+impl Collector for Scrape {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.0.iter().filter(|family| !family.is_empty()).try_for_each(|family| family.encode(&mut encoder))
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "nothing is counted beyond 2^53")]
+fn float(count: usize) -> f64 {
+    count as f64
+}
+
+/// All metrics.
+pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> Response {
+    let health = site.shared.health_check.health().await;
+    let mut families = sessions(site).await;
+    families.extend(pools(&site.shared).await);
+    families.extend(pauses(&site.shared));
+    families.extend(requests(&site.shared));
+    families.extend(storage(&site.shared, &health));
+    families.extend(troubles(&site.shared));
+    families.extend(daemon(site, &health));
+    families.push(problems(&Diagnosis::of(&site.shared, &health, pool == DescriptorPool::Reserve)));
+    let mut registry = Registry::with_prefix("distrilock");
+    registry.register_collector(Box::new(Scrape(families)));
+    let mut body = String::new();
+    let encoded = match format {
+        Format::Prometheus | Format::Unnamed => prometheus_text::encode(&mut body, &registry),
+        Format::OpenMetrics => text::encode(&mut body, &registry),
+    };
+    encoded.expect("memory takes what is written");
+    if format == Format::Unnamed {
+        body = with_both_spellings(&body);
+    }
+    of_type(StatusCode::OK, format.content_type(), body)
+}
+
+/// What there is now.
+async fn sessions(site: &Site) -> Vec<Family> {
+    let (mut kinds, mut slice) = (BTreeMap::new(), TimeSlice::begin());
+    for piece in site.shared.locks.mailboxes.kinds() {
+        piece.into_iter().for_each(|(kind, count)| *kinds.entry(kind).or_insert(0) += count);
+        breathe(&mut slice).await;
+    }
+    let totals = count(site).await;
+    let age = |since_ms: Option<u64>| {
+        Some(Duration::from_millis(since_ms.map_or(0, |since_ms| now_ms().saturating_sub(since_ms))))
+    };
+    let labelled = kinds.into_iter().map(|((dialect, transport), count)| {
+        (vec![("dialect", dialect.to_owned()), ("transport", transport.word().to_owned())], float(count))
+    });
+    vec![
+        Family::gauges("sessions", "Sessions, by what they speak and how they are connected", labelled.collect()),
+        Family::number("sessions_max", "Limit of sessions (--sessions)", site.shared.settings.sessions),
+        Family::number("locks", "Locks that sessions hold, each holder counted", totals.held),
+        Family::seconds(
+            "oldest_hold",
+            "For how long the lock has been held that has been held longest",
+            age(totals.held_since_ms),
+        ),
+        Family::number("waiters", "Requests that wait for a lock", totals.waiting),
+        Family::seconds("oldest_wait", "For how long the oldest of them has waited", age(totals.oldest_ms)),
+    ]
+}
+
+/// The size of each pool, and what this daemon's sessions do with it.
+async fn pools(shared: &Shared) -> Vec<Family> {
+    let (table, mut slice) = (shared.locks.name_settings.current(), TimeSlice::begin());
+    let (mut sizes, mut in_use, mut waiters) = (Vec::new(), Vec::new(), Vec::new());
+    let pools = table.iter().filter(|settings| settings.size.is_some() || !settings.members.is_empty());
+    for pool in pools.take(METRIC_NAMES_MAX) {
+        let view = LockName::parse(pool.name.as_bytes()).ok().and_then(|name| shared.locks.shards.view(&name));
+        let labels = || vec![("pool", pool.name.clone())];
+        sizes.push((labels(), pool.size.map_or(float(pool.members.len()), f64::from)));
+        waiters.push((labels(), float(view.as_ref().map_or(0, |view| view.waiters_total))));
+        in_use.push((labels(), view.and_then(|view| view.pool).map_or(0.0, |used| f64::from(used.in_use))));
+        breathe(&mut slice).await;
+    }
+    vec![
+        Family::gauges("pool_size", "Slots or members of a pool; the same at all daemons", sizes),
+        Family::gauges("pool_in_use", "How many of them the sessions of this daemon hold", in_use),
+        Family::gauges("pool_waiters", "Requests that wait for a pool at this daemon", waiters),
+    ]
+}
+
+/// When pauses began and end. Stacked pauses of one name or member are one series, from the first
+/// start to the last end. The oldest are those that may have been forgotten.
+fn pauses(shared: &Shared) -> Vec<Family> {
+    let (table, mut spans) = (shared.locks.name_settings.current(), Vec::new());
+    for own in table.iter() {
+        for stacked in own.pauses.chunk_by(|one, other| one.member == other.member) {
+            let start_ms = stacked.iter().map(|pause| pause.since_unix_ms).fold(u64::MAX, u64::min);
+            // The one that ends last comes first.
+            spans.push(((&own.name, &stacked[0].member), (start_ms, stacked[0].until_unix_ms)));
+        }
+    }
+    spans.sort_by_key(|(_, (start_ms, _))| *start_ms);
+    let (mut starts, mut ends) = (Vec::new(), Vec::new());
+    for ((name, member), (start_ms, end_ms)) in spans.into_iter().take(METRIC_NAMES_MAX) {
+        let mut labels = vec![("lock", name.clone())];
+        labels.extend(member.clone().map(|member| ("member", member)));
+        let sample = |unix_ms| (labels.clone(), Duration::from_millis(unix_ms).as_secs_f64());
+        starts.push(sample(start_ms));
+        ends.extend(end_ms.map(sample));
+    }
+    vec![
+        Family::gauges("pause_start_timestamp_seconds", "When a pause began", starts),
+        Family::gauges("pause_end_timestamp_seconds", "When it ends by itself", ends),
+    ]
+}
+
+/// What was asked and answered.
+fn requests(shared: &Shared) -> Vec<Family> {
+    let counts = &shared.telemetry.counts;
+    let requests = counts
+        .requests()
+        .map(|(op, dialect, count)| (vec![("op", op.to_owned()), ("dialect", dialect.word().to_owned())], count));
+    vec![
+        Family {
+            name: "requests",
+            help: "Requests, by what they ask and what their clients speak",
+            samples: Samples::Counters(requests.collect()),
+        },
+        Family::counters("refusals", "Refused requests, by the protocol's error word", "error", counts.refusals()),
+        Family::times(
+            "wait",
+            "How long requests waited that were granted; the count is that of all grants",
+            counts.waits(),
+        ),
+        Family::times("hold", "How long locks were held that are held no longer", counts.holds()),
+    ]
+}
+
+fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
+    let (pending, oldest_ms) = shared.locks.storage.pending();
+    let server = shared.locks.storage.server();
+    let millis = |ms: fn(&crate::daemon::locks::storage::Server) -> u64| {
+        server.as_ref().map(|server| Duration::from_millis(ms(server)))
+    };
+    let ready = f64::from(health.storage.is_ok());
+    vec![
+        Family::gauge("storage_ready", "1 if a file can be created in the lock directory, 0 if not", Some(ready)),
+        Family::seconds(
+            "storage_trial",
+            "How long it took to create a file in the lock directory and to remove it, if that is possible",
+            health.storage.as_ref().ok().copied(),
+        ),
+        Family::times(
+            "storage_call",
+            "How long file operations took that may wait: all on a network file system, fences and stamps on others",
+            shared.telemetry.counts.calls(),
+        ),
+        Family::number("storage_calls_pending", "Such operations that are under way or in the queue", pending),
+        Family::seconds(
+            "storage_oldest_call",
+            "For how long the oldest of them has been",
+            Some(Duration::from_millis(oldest_ms)),
+        ),
+        Family::seconds("storage_silence", "Since when the file server was last heard", millis(|it| it.silent_ms)),
+        Family::seconds("storage_margin", "How much longer it is certain to keep all locks", millis(|it| it.margin_ms)),
+        Family::seconds("storage_lease", "Its lease time", millis(|it| it.lease_ms)),
+    ]
+}
+
+/// Every problem has a series, so that a graph shows when it began and ended.
+fn problems(diagnosis: &Diagnosis) -> Family {
+    let sample = |problem: &Problem| {
+        let labels = vec![("problem", problem.word().to_owned()), ("impact", problem.impact().word().to_owned())];
+        (labels, f64::from(diagnosis.problems().any(|found| found == *problem)))
+    };
+    Family::gauges(
+        "problem",
+        "1 while the daemon has this problem, 0 if not",
+        Problem::ALL.iter().map(sample).collect(),
+    )
+}
+
+/// What went wrong.
+fn troubles(shared: &Shared) -> Vec<Family> {
+    let log = &shared.telemetry.log;
+    let violations = [
+        ("too_long", log.count(Trouble::TooLong)),
+        ("gob", log.count(Trouble::Gob)),
+        ("websocket", log.count(Trouble::WebSocket)),
+        ("not_json", log.count(Trouble::NotJson)),
+        ("slow_reader", log.count(Trouble::SlowReader)),
+    ];
+    let trouble = |name, help, trouble| Family::counter(name, help, log.count(trouble));
+    let (written, failed) = shared.boards.writings();
+    vec![
+        Family::counters("storage_failures", "Failed file operations, by their cause", "cause", log.faults()),
+        trouble("locks_lost", "Locks that sessions lost while they held them", Trouble::Lost),
+        trouble("lock_files_deleted", "Lock files that were deleted while they were locked", Trouble::Deleted),
+        trouble(
+            "client_clashes",
+            "Daemons whose hosts introduce themselves to the file server as this one does",
+            Trouble::Clash,
+        ),
+        Family::counters("violations", "Sessions closed for what their clients did", "kind", violations),
+        trouble("connections_turned_away", "Connections turned away at the limit of sessions", Trouble::TurnedAway),
+        trouble("tls_failures", "TLS connections that failed for what their clients did", Trouble::Tls),
+        trouble("descriptor_shortages", "Times that a connection had to wait for a descriptor", Trouble::Exhausted),
+        trouble("long_turns", "Seconds in which one session kept its thread for over 50 ms", Trouble::LongTurn),
+        Family::counter("board_writes", "Times that this daemon wrote its board", written),
+        Family::counter("board_write_failures", "Times that it could not", failed),
+    ]
+}
+
+fn daemon(site: &Site, health: &Health) -> Vec<Family> {
+    let (shared, uptime_ms) = (&site.shared, now_ms().saturating_sub(site.began_ms));
+    let descriptors_max = descriptors_max().and_then(|most| usize::try_from(most).ok());
+    let draining = f64::from(shared.locks.is_draining());
+    let build =
+        vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("directory", shared.locks.storage.kind().to_owned())];
+    vec![
+        Family::gauge("draining", "1 if the daemon grants nothing new, 0 if it does", Some(draining)),
+        Family::gauge("descriptors", "Open file descriptors", health.descriptors.map(float)),
+        Family::gauge("descriptors_max", "Limit of open file descriptors", descriptors_max.map(float)),
+        Family::seconds(
+            "longest_turn",
+            "The longest time for which one session has kept its thread",
+            Some(shared.telemetry.stalls.longest()),
+        ),
+        Family::gauge(
+            "tls_by_kernel",
+            "1 if the kernel encrypts new TLS connections, which then survive a restart, 0 if the daemon does",
+            is_by_kernel().map(f64::from),
+        ),
+        Family::counter("hand_overs", "Times that sessions were handed to the next process", shared.hand_overs()),
+        Family::seconds("uptime", "Since when this process serves", Some(Duration::from_millis(uptime_ms))),
+        Family { name: "build", help: "Version, and kind of lock directory", samples: Samples::Info(build) },
+    ]
+}

@@ -1,0 +1,162 @@
+//! The clock of the file server, which is the only one that hosts have in common: how to read it
+//! ([`Clock`]), and this daemon's one estimate of it ([`ServerClock`]). The daemons of a local
+//! directory have the host's boot clock in common, from which a time namespace may be offset.
+
+use std::io;
+use std::sync::Mutex;
+
+use crate::base::clock::now_ms;
+use crate::base::sync::locked;
+use crate::base::time_namespace::namespace_offset_ms;
+use crate::daemon::storage::Files;
+
+/// A reading that took longer than this is repeated, in milliseconds: it is wrong by up to half.
+const EXACT_MS: u64 = 100;
+const READINGS_MAX: usize = 3;
+
+/// An exact estimate counts for ten minutes; one that took longer than a second, for five seconds.
+const KEPT_MS: u64 = 600_000;
+const SLOW_MS: u64 = 1000;
+const SLOW_KEPT_MS: u64 = 5000;
+
+/// How often an estimate is checked while only a rough one is needed.
+const CHECK_EVERY_MS: u64 = 60_000;
+
+/// The two clocks that a daemon can read. Tests simulate them.
+pub(super) trait Clock {
+    /// This host's time.
+    fn now_ms(&self) -> u64;
+
+    /// The time on the clock that stamps files. It costs a round trip to the server.
+    fn server_ms(&self) -> io::Result<i64>;
+}
+
+impl Clock for Files {
+    fn now_ms(&self) -> u64 {
+        now_ms()
+    }
+
+    fn server_ms(&self) -> io::Result<i64> {
+        self.time_ms()
+    }
+}
+
+/// How far the server's clock is ahead of this host's. The mutex is never held across a file call.
+#[derive(Debug, Default)]
+pub(super) struct ServerClock(Mutex<Estimate>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Estimate {
+    ahead_ms: i64,
+    /// Until when it is good enough to order waiters.
+    exact_until_ms: u64,
+    /// Until when it is good enough to show ages.
+    rough_until_ms: u64,
+    /// See [`namespace_offset_ms`].
+    namespace_ms: Option<i64>,
+}
+
+impl ServerClock {
+    /// How far the clock by which all daemons of the directory order requests is ahead of this
+    /// process's.
+    pub(super) fn common_ahead_ms(&self, clock: &dyn Clock, is_local: bool) -> io::Result<i64> {
+        if !is_local {
+            return self.exact_ahead_ms(clock);
+        }
+        let known = locked(&self.0).namespace_ms;
+        let offset_ms = known.unwrap_or_else(namespace_offset_ms);
+        locked(&self.0).namespace_ms = Some(offset_ms);
+        Ok(offset_ms.saturating_neg())
+    }
+
+    /// The estimate for the queue, which orders waiters by it: the fastest of a few readings.
+    pub(super) fn exact_ahead_ms(&self, clock: &dyn Clock) -> io::Result<i64> {
+        let known = *locked(&self.0);
+        if clock.now_ms() < known.exact_until_ms {
+            return Ok(known.ahead_ms);
+        }
+        let mut best = read(clock)?;
+        for _ in 1..READINGS_MAX {
+            if best.0 <= EXACT_MS {
+                break;
+            }
+            best = best.min(read(clock)?);
+        }
+        let ((took_ms, ahead_ms), now_ms) = (best, clock.now_ms());
+        let exact_until_ms = now_ms + if took_ms < SLOW_MS { KEPT_MS } else { SLOW_KEPT_MS };
+        *locked(&self.0) = Estimate { ahead_ms, exact_until_ms, rough_until_ms: now_ms + CHECK_EVERY_MS, ..known };
+        Ok(ahead_ms)
+    }
+
+    /// The estimate for ages that people see, at the cost of one reading at most. That reading
+    /// replaces an exact estimate only if it contradicts it, since each change moves this daemon's
+    /// waiters in the queue.
+    pub(super) fn rough_ahead_ms(&self, clock: &dyn Clock) -> io::Result<i64> {
+        let known = *locked(&self.0);
+        if clock.now_ms() < known.rough_until_ms {
+            return Ok(known.ahead_ms);
+        }
+        let ((took_ms, ahead_ms), now_ms) = (read(clock)?, clock.now_ms());
+        let mut known = locked(&self.0);
+        if now_ms >= known.exact_until_ms || known.ahead_ms.abs_diff(ahead_ms) > took_ms + SLOW_MS {
+            (known.ahead_ms, known.exact_until_ms) = (ahead_ms, 0);
+        }
+        known.rough_until_ms = now_ms + CHECK_EVERY_MS;
+        Ok(known.ahead_ms)
+    }
+
+    /// Has the next exact estimate measured again: another server may have taken over.
+    pub(super) fn expire(&self) {
+        locked(&self.0).exact_until_ms = 0;
+    }
+}
+
+/// Reads the server's clock once. Returns how long that took, and how far the clock is ahead.
+fn read(clock: &dyn Clock) -> io::Result<(u64, i64)> {
+    let (before_ms, server_ms, after_ms) = (clock.now_ms(), clock.server_ms()?, clock.now_ms());
+    Ok((after_ms - before_ms, server_ms.saturating_sub(before_ms.midpoint(after_ms).cast_signed())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use super::*;
+
+    /// A server that answers at the end of each round trip, so that a slow reading is wrong.
+    #[derive(Default)]
+    struct Server {
+        now_ms: Cell<u64>,
+        ahead_ms: Cell<i64>,
+        /// The durations of the readings to come. One more fails the test.
+        round_trips_ms: RefCell<Vec<u64>>,
+    }
+
+    impl Clock for Server {
+        fn now_ms(&self) -> u64 {
+            self.now_ms.get()
+        }
+
+        fn server_ms(&self) -> io::Result<i64> {
+            self.now_ms.set(self.now_ms.get() + self.round_trips_ms.borrow_mut().remove(0));
+            Ok(self.now_ms.get().cast_signed() + self.ahead_ms.get())
+        }
+    }
+
+    /// The queue and the boards share one estimate. A slow reading for the boards does not disturb
+    /// it, and a step of the server's clock does.
+    #[test]
+    fn only_a_contradiction_replaces_an_exact_estimate() {
+        let (server, estimate) = (Server::default(), ServerClock::default());
+        server.round_trips_ms.replace(vec![400, 20, 3000, 200, 0]);
+        assert_eq!(estimate.exact_ahead_ms(&server).unwrap(), 10);
+        assert_eq!(estimate.rough_ahead_ms(&server).unwrap(), 10);
+        server.now_ms.set(2 * CHECK_EVERY_MS);
+        assert_eq!(estimate.rough_ahead_ms(&server).unwrap(), 10);
+        assert_eq!(estimate.exact_ahead_ms(&server).unwrap(), 10);
+        server.now_ms.set(4 * CHECK_EVERY_MS);
+        server.ahead_ms.set(5000);
+        assert_eq!(estimate.rough_ahead_ms(&server).unwrap(), 5100);
+        assert_eq!(estimate.exact_ahead_ms(&server).unwrap(), 5000);
+    }
+}

@@ -1,0 +1,139 @@
+//! `.distrilock/`, where the daemons of a lock directory keep their own files: what these are
+//! called, and the file layer through which all of them are used.
+//!
+//! [`DaemonDir`] and [`Folder`] open, create and list files, past the caches of an NFS client. What
+//! they open is a [`SharedFile`]. An [`OwnedFile`] belongs to one process, which keeps it locked.
+//! [`poll`] and [`reread`] wait for other writers.
+//!
+//! - [`FENCE_MARK`]: the number above which the fences of new lock files start (`fence`). The first
+//!   daemon that grants a fence creates it, and with it a note, [`FENCE_NOTE`], that it is needed.
+//! - [`GATE`]: has a byte for each name, which keeps the name's file closed while it is deleted
+//!   (`unlink_guard`). On a network file system the first daemon that opens a lock file creates it.
+//! - [`PRESENCE_PREFIX`]`UUID`: who a daemon is, locked while the daemon runs (`presence`). Each
+//!   daemon on NFSv4 has one.
+//! - [`BOARD_PREFIX`]`UUID`: what a daemon shows the others of its locks, locked while the daemon
+//!   runs (`board_file`). A daemon creates it when a lock has been held for a while.
+//! - [`KEEPER_PREFIX`]`UUID`: how long a daemon's holders may work on if it dies, locked while the
+//!   daemon or its keeper runs (`keeper_file`). The keeper of a dead daemon renames it to
+//!   [`KEPT_PREFIX`]`UUID`.
+//! - [`ROSTER`] and [`HELD_PREFIX`]`ID`: the daemons, and the names that each has in use
+//!   (`roster`). [`KICKED_PREFIX`]`FILE-KEY` ends the delay of a dead one's name (`kick_marker`).
+//! - [`QUEUE`]: a page for each daemon whose sessions wait (`queue_file`). The first daemon that
+//!   looks for them creates it. `QUEUE.N` has what does not fit into page N.
+//! - [`SETTINGS`]: pools, hosts and pauses, in two copies (`settings_file`). The first change
+//!   creates them, and [`SETTINGS_NOTE`].
+//! - [`STAMPS`]`/NAME.run`: when a run began that asked to be remembered (`stamp`). The first
+//!   daemon that writes a stamp creates the directory.
+//! - [`ENDS`]`/NAME.end`: how the latest run went, in the same way (`run_end`).
+//! - [`HISTORY`]`/START-UUID`: who held and who waited, each file locked while its one process
+//!   appends to it (`history`). A daemon creates one when a hold or a wait has lasted a second.
+//! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
+//!   [`ARRIVALS`]: when the last granted requests that replace others came (`newest`).
+//! - `FOLDER`[`TALLY_SUFFIX`]: how many files one of those directories has, if many (`tally`).
+//! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
+//!   ([`DaemonDir::time_ms`]).
+//! - [`DELEGATION_PREFIX`]`UUID-N`: exists for a moment, to find out whether an NFS server grants
+//!   delegations (`delegations`).
+//! - `PID-NUMBER`[`SOCKET_SUFFIX`]: where a daemon listens for the others of its host
+//!   (`peer_sockets`). Each daemon on a local file system has one.
+//!
+//! `.distrilock/` has the mode of the lock directory, and shared files in it are readable and
+//! writable for those who may read and write the lock directory. So nobody can do more in it than
+//! with the lock files themselves, and every daemon that can use the lock files can use
+//! `.distrilock/`.
+
+mod errors;
+mod folder;
+pub(crate) mod framed_text;
+pub(crate) mod name_file;
+mod owned_file;
+mod retry;
+mod root;
+mod shared_file;
+mod tally;
+
+pub(crate) use errors::{if_exists, is_no_file, is_one_of};
+pub(crate) use folder::{Folder, names_in, path_of, refresh, safe_options, sync_directory};
+pub(crate) use folder::{proc_path, remove, unique_name};
+pub(crate) use owned_file::OwnedFile;
+pub(crate) use retry::{poll, reread};
+pub(crate) use root::DaemonDir;
+pub(super) use root::file_mode;
+pub(crate) use shared_file::note_death;
+pub(crate) use shared_file::{SharedFile, modified_ms, timestamp_ms};
+
+/// Its name, which no lock file can have.
+pub(crate) const NAME: &str = ".distrilock";
+
+/// The file of the fence mark.
+pub(super) const FENCE_MARK: &str = "fence";
+
+/// The note that fences were granted.
+pub(super) const FENCE_NOTE: &str = "fence-note";
+
+/// The file of the unlink guard.
+pub(super) const GATE: &str = "gate";
+
+/// The table of the daemons.
+pub(super) const ROSTER: &str = "roster";
+
+/// How the names of their lists of names in use begin.
+pub(super) const HELD_PREFIX: &str = "held-";
+
+/// How the names of files begin that end a delay after a crash.
+pub(super) const KICKED_PREFIX: &str = "kicked-";
+
+/// The file of the queues.
+pub(crate) const QUEUE: &str = "queue";
+
+/// The file of the queues for daemons to which the directory is local. One on the file server has
+/// another clock than its clients, and cannot lock a file that they keep open while they defer.
+pub(crate) const LOCAL_QUEUE: &str = "queue-local";
+
+/// The two copies of the settings of names.
+pub(crate) const SETTINGS: [&str; 2] = ["settings", "settings.copy"];
+
+/// The note that settings were written, unless it is empty.
+pub(crate) const SETTINGS_NOTE: &str = "settings-note";
+
+/// The directory of the stamps.
+pub(crate) const STAMPS: &str = "stamps";
+
+/// The directory of how runs ended.
+pub(crate) const ENDS: &str = "ends";
+
+/// The directory of the history.
+pub(crate) const HISTORY: &str = "history";
+
+/// The directory of the sequence numbers.
+pub(crate) const SEQUENCES: &str = "sequences";
+
+/// What is added to the name of such a directory for the file that counts its files.
+pub(super) const TALLY_SUFFIX: &str = ".count";
+
+/// The table of granted requests that replace others.
+pub(crate) const ARRIVALS: &str = "arrivals";
+
+/// How the names of presence files begin.
+pub(crate) const PRESENCE_PREFIX: &str = "node-";
+
+/// How the names of boards begin.
+pub(crate) const BOARD_PREFIX: &str = "board-";
+
+/// How the names of keeper files begin.
+pub(crate) const KEEPER_PREFIX: &str = "keeper-";
+
+/// How they begin once the daemon has died, and the keeper has its locks.
+pub(super) const KEPT_PREFIX: &str = "kept-";
+
+/// How the names of files begin that are created only to read the file server's clock.
+const CLOCK_PREFIX: &str = "clock-";
+
+/// How the names of files begin for which the server may grant a delegation.
+pub(super) const DELEGATION_PREFIX: &str = "delegation-";
+
+/// How the name of a socket ends once a daemon listens on it.
+pub(crate) const SOCKET_SUFFIX: &str = ".sock";
+
+/// How the name of a socket ends before that.
+pub(crate) const NEW_SOCKET_SUFFIX: &str = ".new";

@@ -1,0 +1,80 @@
+//! [`OwnedFile`]: a file that one process writes and keeps locked. The kernel, or the file server,
+//! drops the lock with the process, so others can tell whether the owner lives.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+use super::folder::{remove, unique_name};
+use super::root::DaemonDir;
+use super::shared_file::SharedFile;
+use crate::base::kept::{Kept, KeptUntilDropped, keep};
+use crate::daemon::storage::ranges::ALL;
+use distrilock_engine::Mode;
+
+/// A locked file of this process. Dropping it leaves the file behind, unlocked.
+#[derive(Debug)]
+pub(crate) struct OwnedFile {
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+    /// The lease's epoch before it was locked: a lease that is broken later takes the lock away.
+    pub(crate) epoch: u64,
+    /// Before the file, so that it is dropped first.
+    kept: KeptUntilDropped,
+    pub(crate) file: SharedFile,
+}
+
+impl OwnedFile {
+    /// Creates a file with a unique name, and locks it while it is empty: nobody takes an empty
+    /// file for that of a dead daemon.
+    pub(crate) fn create(dir: &DaemonDir, subfolder: Option<&str>, prefix: &str, epoch: u64) -> io::Result<Self> {
+        let folder = match subfolder {
+            Some(name) => dir.create_subfolder(name).and_then(|()| dir.subfolder(name))?,
+            None => dir.create().and_then(|()| dir.folder())?,
+        };
+        let name = unique_name(prefix);
+        let path = dir.path.join(subfolder.unwrap_or_default()).join(&name);
+        let file = folder.create_new(&name, dir.file_mode()?)?;
+        let owned = Self { name, path, epoch, kept: KeptUntilDropped(file.as_raw_fd()), file };
+        let error = match owned.file.lock_range(Mode::Exclusive, ALL) {
+            Ok(true) => return Ok(owned),
+            Ok(false) => io::Error::other("another process has locked this daemon's new file"),
+            Err(error) => error,
+        };
+        owned.remove();
+        Err(error)
+    }
+
+    /// Tells the keeper what the file is, or that it does not matter.
+    pub(crate) fn keep_as(&self, kept: Option<Kept>) {
+        keep(self.kept.0, kept);
+    }
+
+    /// Closes the file and deletes it. NFS would turn the deletion of an open file into a rename.
+    pub(crate) fn remove(self) {
+        drop((self.kept, self.file));
+        remove(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::storage::mount::Mount;
+
+    /// Another daemon finds a new file locked, and sees its owner remove it.
+    #[test]
+    fn a_file_is_locked_from_the_start() {
+        for subfolder in [None, Some("history")] {
+            let directory = tempfile::tempdir().unwrap();
+            let dir = DaemonDir::new(directory.path(), &Mount::Local);
+            let owned = OwnedFile::create(&dir, subfolder, "a-", 0).unwrap();
+            let folder = subfolder.map_or_else(|| dir.folder(), |name| dir.subfolder(name));
+            let other = folder.unwrap().open(&owned.name).unwrap();
+            assert!(other.is_linked() && other.is_locked(ALL).unwrap());
+            assert!(!other.lock_range(Mode::Shared, ALL).unwrap());
+            owned.remove();
+            assert!(!other.is_linked());
+        }
+    }
+}

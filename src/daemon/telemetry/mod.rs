@@ -1,0 +1,51 @@
+//! Logs, metrics and the history of locks and sessions. Nothing here decides anything: the daemon
+//! would grant the same locks without it.
+
+pub(crate) mod counts;
+pub(crate) mod description;
+pub(crate) mod log;
+pub(crate) mod problem;
+pub(crate) mod stalls;
+pub(crate) mod throttle;
+
+use std::sync::OnceLock;
+
+use crate::daemon::history::recorder::History;
+use crate::settings::Settings;
+use counts::Counts;
+use log::ThrottledLog;
+use problem::RecordedProblems;
+use stalls::Stalls;
+
+/// The daemon's log, metrics and history.
+#[derive(Debug)]
+pub(crate) struct Telemetry {
+    /// Messages that could come in floods.
+    pub log: ThrottledLog,
+    /// How often things have happened.
+    pub counts: Counts,
+    /// How long sessions keep their threads.
+    pub stalls: Stalls,
+    /// Who held what.
+    pub(crate) history: History,
+    /// What has gone wrong with the daemon, and still is.
+    pub(crate) problems: RecordedProblems,
+    /// Where the log goes, if not to the journal.
+    pub(crate) log_place: OnceLock<String>,
+}
+
+impl Telemetry {
+    /// Nothing has happened yet.
+    #[must_use]
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let threads = settings.threads();
+        Self {
+            log: ThrottledLog::default(),
+            counts: Counts::new(threads),
+            stalls: Stalls::new(threads),
+            history: History::new(settings.audit),
+            problems: RecordedProblems::default(),
+            log_place: OnceLock::new(),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Locks as people see them: what this daemon knows of its own, joined with what others show.
+
+use std::sync::Arc;
+
+use super::queue_position::{Part, Queue};
+use crate::account::{Claimant, LockView, PoolShare, Reserved};
+use crate::base::clock::now_ms;
+use crate::daemon::locks::Locks;
+use crate::daemon::stop_time::{Delay, DelayCause};
+use distrilock_engine::{Claim, Extent, View};
+use distrilock_protocol::limits::PRIORITY_MAX;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::{PoolUse, Share};
+use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord, SessionInfo};
+
+/// Times that differ by less than this, in milliseconds, are the same: those of other daemons are
+/// found out anew with each reading.
+const SAME_MS: u64 = 3000;
+
+/// A session that holds a lock or waits for it, as others see it.
+#[must_use]
+pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
+    let (slots, take) = match claim.extent {
+        Extent::Slots { of, take } => (Some(of), claim.slots.is_empty().then_some(take)),
+        Extent::Shared | Extent::Pool(_) | Extent::Exclusive => (None, None),
+    };
+    let description = locks.mailboxes.description(claim.session);
+    SessionInfo {
+        session: claim.session.to_string(),
+        introduction: description.introduction.map(Arc::unwrap_or_clone).unwrap_or_default(),
+        identity: description.identity.filter(|identity| identity.is_known()).map(|identity| identity.to_string()),
+        mode: claim.mode().into(),
+        slots,
+        taken: (*claim.slots).into(),
+        take,
+        fence: claim.fence,
+        since_ms,
+        priority: claim.priority.min(PRIORITY_MAX),
+        place: None,
+        place_max: None,
+        node: None,
+        node_pid: None,
+        node_server: None,
+        seen_ms: None,
+    }
+}
+
+/// A holder of this daemon, with its reservation and its share of a pool.
+pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: u64) -> Claimant {
+    let waits_for = || locks.gatherings.waits_for(claim.session, name).map(|name| name.to_string());
+    Claimant { reserved: claim.reserved.then(|| Reserved { waits_for: waits_for() }), ..waiter(locks, claim, since_ms) }
+}
+
+fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {
+    let share = |Share { take, labels, members, ranges, .. }: &Share| {
+        let members = members.iter().map(|member| member.name.clone()).collect();
+        Box::new(PoolShare { take: *take, labels: labels.clone(), members, ranges: ranges.clone() })
+    };
+    Claimant { share: claim.slots.share().map(share), ..seen(locks, claim, since_ms).into() }
+}
+
+/// A lock of this daemon with the given holders, and without its delay. `time` converts moments.
+pub(super) fn own_lock<'a>(
+    locks: &Locks,
+    name: &LockName,
+    view: &View,
+    shown: impl IntoIterator<Item = &'a Claim>,
+    time: impl Fn(u64) -> u64,
+) -> LockView {
+    // `collect` would make room for four, and most locks have one.
+    let mut holders = Vec::with_capacity(view.holders.len().min(1));
+    holders.extend(shown.into_iter().map(|claim| claimant(locks, name, claim, time(claim.since_ms))));
+    LockView {
+        mode: view.holders.first().map(|holder| ModeWord::from(holder.mode())),
+        holders_total: (view.holders_total > holders.len()).then_some(view.holders_total),
+        waiters_total: (view.waiters_total > view.waiters.len()).then_some(view.waiters_total),
+        holders,
+        waiters: view.waiters.iter().map(|claim| waiter(locks, claim, time(claim.since_ms))).collect(),
+        contender: view.contender,
+        alias_of: alias_of(locks, name, view),
+        pool: total_use(view.pool.as_deref()),
+        ..LockView::free(name.to_string())
+    }
+}
+
+/// What the engine knows of a name, joined with what other daemons show of it and of its queue.
+pub(crate) fn known_of(
+    locks: &Locks,
+    name: &LockName,
+    view: Option<&View>,
+    other: Option<LockView>,
+    queue: Option<&Queue>,
+) -> LockView {
+    let now_ms = now_ms();
+    let mut lock = match view {
+        Some(view) => LockView {
+            delay: delay_here(locks, &view.holders),
+            ..own_lock(locks, name, view, &view.holders, |moment_ms| now_ms.saturating_sub(moment_ms))
+        },
+        None => LockView::free(name.to_string()),
+    };
+    if let Some(delay) = withheld(locks, name).filter(|_| lock.mode != Some(ModeWord::Exclusive)) {
+        (lock.contender, lock.delay) = (true, Some(delay));
+    }
+    lock = other.into_iter().fold(lock, joined);
+    if let Some(queue) = queue {
+        queue.number(view.map(Part::of_view).as_ref(), &mut lock);
+    }
+    lock
+}
+
+/// The delay of a name that this daemon withholds after another one's crash.
+pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
+    locks.storage.files.withheld_ms(name).map(|left_ms| LockDelay::new(DelayWord::Crash, left_ms))
+}
+
+/// The use of a pool at several daemons together, with the members in order.
+pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Option<Box<PoolUse>> {
+    let mut total: Option<Box<PoolUse>> = None;
+    uses.into_iter().for_each(|used| total.get_or_insert_default().add(used));
+    let mut total = total?;
+    let listed = total.members_in_use.len();
+    // This sort merges the parts that are in order already.
+    total.members_in_use.sort();
+    total.members_in_use.dedup();
+    // A board may still show a member that has passed on to another daemon.
+    let twice = u32::try_from(listed - total.members_in_use.len()).unwrap_or(u32::MAX);
+    total.in_use = total.in_use.saturating_sub(twice);
+    Some(total)
+}
+
+/// The lock of which all sessions take this one only as a second name.
+fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
+    let said = |claim: &Claim| locks.mailboxes.description(claim.session).alias_of(name).map(LockName::to_string);
+    agreed(view.holders.iter().chain(&view.waiters).map(said))
+}
+
+/// What all say, if they say the same.
+pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<String> {
+    let first = said.next()??;
+    said.all(|other| other.as_ref() == Some(&first)).then_some(first)
+}
+
+/// Leaves out the names of other locks, unless the client `sees` them.
+pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool) {
+    let is_seen = |name: &str| LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name));
+    for reserved in lock.holders.iter_mut().filter_map(|holder| holder.reserved.as_mut()) {
+        reserved.waits_for.take_if(|name| !is_seen(name));
+    }
+    lock.settings.member_of.retain(|pool| is_seen(pool));
+}
+
+/// Of the delays of a lock's holders, the one that ends last, with the moment at which it does.
+pub(super) fn last_delay(delays: impl Iterator<Item = Delay>) -> Option<LockDelay> {
+    let Delay { cause, until_ms, proxy } = delays.max_by_key(|delay| delay.until_ms)?;
+    let cause = match cause {
+        DelayCause::Connection => DelayWord::Connection,
+        DelayCause::Revoked => DelayWord::Revoked,
+    };
+    let mut delay = LockDelay::new(cause, until_ms);
+    delay.proxy = proxy;
+    Some(delay)
+}
+
+/// The lock delay of these holders at this daemon, with the time that is left of it.
+pub(crate) fn delay_here(locks: &Locks, holders: &[Claim]) -> Option<LockDelay> {
+    let delay = last_delay(holders.iter().filter_map(|holder| locks.mailboxes.delay(holder.session)))?;
+    Some(shortened(delay, now_ms()))
+}
+
+/// A delay of which so much has passed; or, of one that has a moment, what is left at this moment.
+pub(crate) fn shortened(mut delay: LockDelay, passed_ms: u64) -> LockDelay {
+    delay.left_ms = delay.left_ms.saturating_sub(passed_ms);
+    delay
+}
+
+/// The one of two delays that ends later.
+pub(crate) fn later(one: Option<LockDelay>, other: Option<LockDelay>) -> Option<LockDelay> {
+    one.into_iter().chain(other).max_by_key(|delay| delay.left_ms)
+}
+
+/// The lock as it is now, as the same value if it has not changed. Its times are all old or all
+/// new, since they say in which order sessions wait.
+pub(super) fn settled(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockView> {
+    let Some(old) = old else { return Arc::new(new) };
+    let settle = |new: &mut [Claimant], old: &[Claimant]| {
+        for (new, old) in new.iter_mut().zip(old) {
+            if new.since_ms.abs_diff(old.since_ms) < SAME_MS {
+                new.since_ms = old.since_ms;
+            }
+            if let (Some(new_ms), Some(old_ms)) = (new.seen_ms, old.seen_ms)
+                && new_ms.abs_diff(old_ms) < SAME_MS
+            {
+                new.seen_ms = old.seen_ms;
+            }
+        }
+    };
+    let mut same = new.clone();
+    settle(&mut same.holders, &old.holders);
+    settle(&mut same.waiters, &old.waiters);
+    settle(&mut same.last_known, &old.last_known);
+    if let (Some(new), Some(old)) = (&mut same.delay, &old.delay)
+        && new.left_ms.abs_diff(old.left_ms) < SAME_MS
+    {
+        new.left_ms = old.left_ms;
+    }
+    if **old == same { Arc::clone(old) } else { Arc::new(new) }
+}
+
+/// What is known here of a lock, and what others show of it. A lock that is held here exclusively
+/// is held by nobody else: then the other's board is older than that.
+pub(crate) fn joined(here: LockView, other: LockView) -> LockView {
+    let is_alone = here.mode == Some(ModeWord::Exclusive);
+    let alias_of = agreed([&here, &other].into_iter().filter(|it| it.has_sessions()).map(|it| it.alias_of.clone()));
+    let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref().filter(|_| !is_alone)));
+    let (waiting, listed) =
+        (here.waiter_count().saturating_add(other.waiter_count()), here.waiters.len() + other.waiters.len());
+    let shares_pool = other.mode == Some(ModeWord::POOL.into()) && (here.mode.is_none() || here.mode == other.mode);
+    let holders_total = match here.holders_total.or(other.holders_total) {
+        Some(_) if shares_pool => Some(here.holder_count().saturating_add(other.holder_count())),
+        _ => here.holders_total,
+    };
+    let is_held_here = !here.holders.is_empty();
+    let shares = here.mode.clone().filter(|mode| *mode != ModeWord::Exclusive);
+    let others = other.holders.into_iter().filter(|holder| !is_held_here || shares.as_ref() == Some(&holder.mode));
+    LockView {
+        holders: here.holders.into_iter().chain(others).collect(),
+        holders_total,
+        waiters: here.waiters.into_iter().chain(other.waiters).collect(),
+        waiters_total: (waiting > listed).then_some(waiting),
+        waiters_on_other_hosts: other.waiters_on_other_hosts,
+        mode: here.mode.or(other.mode),
+        contender: here.contender || other.contender && !is_alone,
+        last_known: other.last_known,
+        delay: later(here.delay, other.delay.filter(|_| !is_alone)),
+        alias_of,
+        pool,
+        ..here
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// Times of other daemons that are found out anew, and differ a little, are no change.
+    #[test]
+    fn times_settle() {
+        let holder = json!({"session": "s-1", "mode": "exclusive", "since_ms": 5});
+        let old = json!({"lock": "a", "mode": "exclusive", "holders": [holder]});
+        let old: Arc<LockView> = Arc::new(serde_json::from_value(old).unwrap());
+        let later = |ms| {
+            let mut new = LockView::clone(&old);
+            new.holders[0].since_ms += ms;
+            settled(Some(&old), new)
+        };
+        assert!(Arc::ptr_eq(&later(900), &old));
+        assert_eq!(later(60_000).holders[0].since_ms, 60_005);
+    }
+}

@@ -1,0 +1,236 @@
+//! [`Waits`]: a daemon's part of the graph of who waits for whom. Its board shows it, so that
+//! daemons find the deadlocks that none of them sees alone.
+//!
+//! Leaving a session or a hold out can only hide a deadlock. Leaving a wait out could make one up,
+//! since a session is stuck only if all of its waits are: a session is shown with all or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::clock::now_ms;
+use crate::daemon::locks::jobs::Member;
+use crate::daemon::locks::{Locks, Shards};
+use crate::limits::{BOARD_AFTER_MS, BOARD_WAITS_MAX, DEADLOCK_BEAT_MS};
+use distrilock_engine::deadlock::{HeldMembers, Holder};
+use distrilock_engine::{Extent, Mode, RequestId, SessionId};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Labels;
+
+/// The sessions of one daemon that wait, or that hold locks for sessions within them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Waits {
+    /// Distinguishes the daemon from all others.
+    pub(crate) daemon: u64,
+    /// Those that matter most come first.
+    pub(crate) sessions: Vec<Party>,
+}
+
+/// One of these sessions. Times are on its daemon's clock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Party {
+    pub(crate) session: SessionId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<Member>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) holds: Vec<Hold>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waits: Vec<Wait>,
+    /// Whether one of its waits ends by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_deadline: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub(crate) lock: LockName,
+    pub(crate) mode: Mode,
+    pub(crate) slots: u32,
+    /// The places of its members of a pool. Release 0.4 does not say.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    places: Vec<u32>,
+    pub(crate) since_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Wait {
+    pub(crate) lock: LockName,
+    pub(crate) mode: Mode,
+    pub(crate) take: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) room: Option<u32>,
+    /// Which members of a pool it can use. Release 0.4 does not say.
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    labels: Option<Labels>,
+    pub(crate) since_ms: u64,
+    pub(crate) request: RequestId,
+    pub(crate) rank: i64,
+    /// What orders requests with the same rank: its daemon's page in the queue, and then its place
+    /// among those of that daemon. Releases up to 0.5 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tie_break: Option<(usize, u32)>,
+}
+
+/// What the board of a running daemon shows.
+#[derive(Clone, Debug)]
+pub(crate) struct RemoteWaits {
+    pub(crate) node: String,
+    /// When the board was written, on its daemon's clock.
+    pub(crate) written_ms: u64,
+    /// What to add to a time on that clock to get one on this host's.
+    pub(crate) behind_ms: i64,
+    pub(crate) waits: Waits,
+}
+
+impl Hold {
+    pub(crate) fn holder(&self, session: SessionId) -> Holder {
+        let members = Some(HeldMembers::Places(self.places.clone()));
+        Holder { session, mode: self.mode, slots: self.slots, members, since_ms: self.since_ms }
+    }
+}
+
+impl Wait {
+    /// Its `where`, if it wants a pool and that is known. Only a request without one has a `room`.
+    pub(crate) fn labels(&self) -> Option<&Labels> {
+        static ANY: Labels = Labels::new();
+        self.labels.as_ref().or(self.room.map(|_| &ANY))
+    }
+
+    pub(crate) fn extent(&self) -> Extent {
+        Extent::new(self.mode, self.take)
+    }
+}
+
+impl Party {
+    /// Whether it waits while others may wait for it to end. Every cycle has such a session.
+    pub(crate) fn is_entangled(&self) -> bool {
+        let is_inner = self.job.as_ref().is_some_and(|job| !job.within.is_empty());
+        !self.waits.is_empty() && (is_inner || !self.holds.is_empty())
+    }
+
+    /// How much of [`BOARD_WAITS_MAX`] it takes.
+    fn size(&self) -> usize {
+        const ENTRY_BYTES: usize = 128;
+        const PLACE_BYTES: usize = 10;
+        let labels = self.waits.iter().flat_map(|wait| &wait.labels).flatten();
+        let places = self.holds.iter().map(|hold| hold.places.len() * PLACE_BYTES);
+        let bytes: usize = labels.map(|(key, value)| key.len() + value.len()).chain(places).sum();
+        (self.holds.len() + self.waits.len()).max(1) + bytes / ENTRY_BYTES
+    }
+}
+
+impl Waits {
+    /// Reads them from the engine, in pieces. `page` is this daemon's in the queue of all daemons.
+    pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
+        let mut parties: BTreeMap<SessionId, (Vec<Hold>, Vec<Wait>)> = BTreeMap::new();
+        for queue in locks.shards.queues(|_| {}) {
+            for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
+                for (turn, waiter) in (0..).zip(tied) {
+                    let wait = Wait {
+                        lock: queue.name.clone(),
+                        mode: waiter.mode,
+                        take: waiter.take,
+                        room: waiter.room,
+                        labels: waiter.labels().cloned(),
+                        since_ms: waiter.since_ms,
+                        request: waiter.request,
+                        rank: waiter.rank,
+                        tie_break: page.map(|page| (page, turn)),
+                    };
+                    parties.entry(waiter.session).or_default().1.push(wait);
+                }
+            }
+        }
+        let wanted: BTreeSet<SessionId> = parties.keys().copied().chain(locks.jobs.enclosing_any()).collect();
+        for (lock, holder) in locks.shards.holds_of(&wanted) {
+            let hold = Hold {
+                lock,
+                mode: holder.mode,
+                slots: holder.slots,
+                places: holder.places(),
+                since_ms: holder.since_ms,
+            };
+            parties.entry(holder.session).or_default().0.push(hold);
+        }
+        let party = |(session, (holds, waits))| {
+            let description = locks.mailboxes.description(session);
+            let job = locks.jobs.member(session).as_deref().cloned();
+            let has_deadline = locks.mailboxes.has_deadline(session);
+            // One that was told to stop releases its locks in any case.
+            let name = description.name().map(str::to_owned);
+            description.revocation.is_none().then_some(Party { session, name, job, holds, waits, has_deadline })
+        };
+        let mut sessions: Vec<Party> = parties.into_iter().filter_map(party).collect();
+        let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
+        let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
+        let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
+        sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
+        Self { daemon: locks.jobs.daemon, sessions }
+    }
+
+    /// What a board shows of them: what has lasted for a while, as far as there is room.
+    pub(crate) fn shown(&self, now_ms: u64) -> Self {
+        let until_ms = now_ms.saturating_sub(BOARD_AFTER_MS);
+        let lasting = |party: &Party| {
+            let mut party = party.waits.iter().all(|wait| wait.since_ms <= until_ms).then(|| party.clone())?;
+            party.holds.retain(|hold| hold.since_ms <= until_ms);
+            (!party.holds.is_empty() || !party.waits.is_empty()).then_some(party)
+        };
+        Self::bounded(self.daemon, self.sessions.iter().filter_map(lasting))
+    }
+
+    /// Those of these sessions for which a board has room.
+    pub(crate) fn bounded(daemon: u64, sessions: impl IntoIterator<Item = Party>) -> Self {
+        let mut room = BOARD_WAITS_MAX;
+        let fits = |party: &Party| room.checked_sub(party.size()).map(|left| room = left).is_some();
+        Self { daemon, sessions: sessions.into_iter().filter(fits).collect() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sessions.is_empty()
+    }
+
+    /// When the latest hold or wait began.
+    fn latest_ms(&self) -> Option<u64> {
+        let holds = self.sessions.iter().flat_map(|party| &party.holds).map(|hold| hold.since_ms);
+        holds.chain(self.sessions.iter().flat_map(|party| &party.waits).map(|wait| wait.since_ms)).max()
+    }
+}
+
+/// The [`Waits`] on this daemon's board.
+#[derive(Debug, Default)]
+pub(crate) struct ShownWaits {
+    pub(crate) waits: Waits,
+    /// How often locks and jobs had changed before they were read; `None`: some were too young.
+    changes: Option<u64>,
+    /// The daemon's page in the queue at that time.
+    page: Option<usize>,
+    written_ms: u64,
+}
+
+impl ShownWaits {
+    /// Reads them again if they may have changed. Returns whether the board has to be written:
+    /// other daemons believe that a session is stuck only while that is confirmed again and again.
+    pub(crate) fn collect(&mut self, locks: &Locks, page: Option<usize>, may_differ: bool) -> bool {
+        let begun_ms = now_ms();
+        let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
+        let mut differs = false;
+        if may_differ || self.changes != Some(changes) || self.page != page {
+            self.page = page;
+            let all = Waits::read(locks, page);
+            let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);
+            self.changes = are_all_old.then_some(changes);
+            let shown = all.shown(begun_ms);
+            differs = shown != self.waits;
+            self.waits = shown;
+        }
+        let beats = self.waits.sessions.first().is_some_and(Party::is_entangled);
+        let is_due = differs || beats && begun_ms >= self.written_ms + DEADLOCK_BEAT_MS;
+        if is_due {
+            self.written_ms = begun_ms;
+        }
+        is_due
+    }
+}

@@ -1,0 +1,116 @@
+//! [`Watchers`]: the sessions that `watch`, and the snapshot that they are shown
+//! (docs/internals/decisions/0026).
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::Waker;
+use std::thread::Thread;
+
+use super::snapshot::Snapshot;
+use crate::base::sync::locked;
+use crate::daemon::locks::mailbox::{Mailboxes, Notice};
+use crate::limits::WATCHERS_MAX;
+use distrilock_engine::SessionId;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers {
+    subscriptions: Mutex<Subscriptions>,
+    /// What those who watch are shown.
+    snapshot: Mutex<Arc<Snapshot>>,
+    /// What they were shown before, as long as some still need it. Dropping it takes long, and is
+    /// left to the thread that takes snapshots.
+    old_snapshots: Mutex<Vec<Arc<Snapshot>>>,
+    /// The threads that have work when somebody begins or ceases to watch.
+    pub(crate) threads: OnceLock<[Thread; 2]>,
+}
+
+/// The sessions that watch.
+#[derive(Debug, Default)]
+struct Subscriptions {
+    sessions: Vec<SessionId>,
+    /// One of them waits for its first snapshot.
+    is_new: bool,
+}
+
+/// As many sessions watch as may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{WATCHERS_MAX} sessions watch the locks of this daemon, which is the limit; ask with list instead")]
+pub(crate) struct TooManyWatchersError;
+
+impl Watchers {
+    /// A session watches from now on: it gets [`Notice::NewSnapshot`] whenever there is one.
+    pub(crate) fn watch(&self, session: SessionId) -> Result<(), TooManyWatchersError> {
+        let mut watchers = locked(&self.subscriptions);
+        if !watchers.sessions.contains(&session) {
+            if watchers.sessions.len() >= WATCHERS_MAX {
+                return Err(TooManyWatchersError);
+            }
+            watchers.sessions.push(session);
+        }
+        watchers.is_new = true;
+        drop(watchers);
+        self.wake();
+        Ok(())
+    }
+
+    /// A session does not watch any more.
+    pub(crate) fn unwatch(&self, session: SessionId) {
+        let mut watchers = locked(&self.subscriptions);
+        watchers.sessions.retain(|watcher| *watcher != session);
+        if watchers.sessions.is_empty() {
+            watchers.is_new = false;
+            // Before anybody else can watch: that session's first snapshot must not be taken away.
+            self.replace_snapshot(Snapshot::default());
+            drop(watchers);
+            self.wake();
+        }
+    }
+
+    /// All locks, as those who watch see them.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&locked(&self.snapshot))
+    }
+
+    fn replace_snapshot(&self, new: Snapshot) {
+        let old = std::mem::replace(&mut *locked(&self.snapshot), Arc::new(new));
+        locked(&self.old_snapshots).push(old);
+    }
+
+    /// Drops what no session needs any more. Returns whether anything is left.
+    pub(crate) fn drop_old_snapshots(&self) -> bool {
+        self.snapshot().forget_old_pages();
+        let mut snapshots = locked(&self.old_snapshots);
+        let unused: Vec<_> = snapshots.extract_if(.., |snapshot| Arc::strong_count(snapshot) == 1).collect();
+        let are_left = !snapshots.is_empty();
+        drop(snapshots);
+        drop(unused);
+        are_left
+    }
+
+    pub(crate) fn is_watched(&self) -> bool {
+        !locked(&self.subscriptions).sessions.is_empty()
+    }
+
+    /// Whether somebody waits for the first snapshot.
+    pub(crate) fn has_new_watcher(&self) -> bool {
+        locked(&self.subscriptions).is_new
+    }
+
+    /// Shows a new snapshot to those who watch, if it differs or one of them has none yet.
+    pub(crate) fn show(&self, snapshot: Snapshot, mailboxes: &Mailboxes) {
+        let mut watchers = locked(&self.subscriptions);
+        let is_new = std::mem::take(&mut watchers.is_new);
+        if watchers.sessions.is_empty() || !is_new && !snapshot.differs(&self.snapshot()) {
+            return;
+        }
+        self.replace_snapshot(snapshot);
+        let notify = |session: &SessionId| mailboxes.post(*session, Notice::NewSnapshot);
+        let wakers: Vec<Waker> = watchers.sessions.iter().filter_map(notify).collect();
+        drop(watchers);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    pub(crate) fn wake(&self) {
+        self.threads.get().into_iter().flatten().for_each(Thread::unpark);
+    }
+}
