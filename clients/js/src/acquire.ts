@@ -6,13 +6,14 @@ import { type Acquire, copyOf, type Grant, isStop, newAcquire } from "./grant.js
 import { isJobDeadlock, type OuterRuns } from "./job.js";
 import { WaitLimit } from "./limit.js";
 import { grantOf, Lock } from "./lock.js";
+import { isObject } from "./message.js";
 import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
 import type { Session } from "./session.js";
 import { prepareControllers } from "./signal.js";
 import { checkFinished } from "./slips.js";
-import { isObject, messageOf } from "./wire.js";
+import { messageOf } from "./wire.js";
 
 /** Work under a lock. It has to stop when the signal aborts. */
 export type Work<T> = (signal: AbortSignal, lock: Lock) => T | PromiseLike<T>;

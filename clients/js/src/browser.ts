@@ -1,8 +1,9 @@
 // The package in browsers.
 
 import { parseServers } from "./address.js";
-import { CONNECT_RULES, type ConnectOptions } from "./connect.js";
+import { CONNECT_RULES } from "./connect.js";
 import { entry } from "./entry.js";
+import type { ConnectOptions } from "./route.js";
 import { WebSocketLink } from "./websocket.js";
 
 export * from "./exports.js";

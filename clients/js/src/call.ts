@@ -2,7 +2,6 @@
 // failed.
 
 import { monotonic } from "./clock.js";
-import type { Route } from "./connect.js";
 import type { Connection } from "./connection.js";
 import { BusyError, LockTimeoutError } from "./errors.js";
 import type { Resolvers } from "./grant.js";
@@ -10,6 +9,7 @@ import { WaitLimit } from "./limit.js";
 import type { Lock } from "./lock.js";
 import { rememberLast } from "./memo.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
+import type { Route } from "./route.js";
 
 /** The daemon queues a request as if it had arrived this much earlier for each step of priority. */
 const PRIORITY_MS = 600_000;

@@ -7,7 +7,6 @@ import {
   type WaitContext,
   workUnder,
 } from "./acquire.js";
-import type { Opened, Route } from "./connect.js";
 import type { Connection } from "./connection.js";
 import { outwaitCycle } from "./cycle.js";
 import { BusyError, type DisconnectedError, DistrilockError, IncompleteListError } from "./errors.js";
@@ -15,6 +14,7 @@ import { ExtraConnections } from "./extra-connections.js";
 import { type HistoryOptions, readHistory } from "./history.js";
 import { WaitLimit } from "./limit.js";
 import { connectionOf, grantOf, isHeld, Lock } from "./lock.js";
+import type { Message } from "./message.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, SIGNAL, TEXT } from "./options.js";
 import { asHolder } from "./own-holds.js";
@@ -26,6 +26,7 @@ import {
   type Names,
   withoutSelfReplace,
 } from "./params.js";
+import type { Opened, Route } from "./route.js";
 import { type Change, type Configured, configure, partsOf, readSettings, type Settings } from "./settings.js";
 import { checkSkip, refuseWork } from "./slips.js";
 import {
@@ -39,7 +40,6 @@ import {
   type Welcome,
 } from "./views.js";
 import { snapshots } from "./watch.js";
-import type { Message } from "./wire.js";
 
 export interface LookOptions {
   /** Includes what the other daemons of the lock directory show. */

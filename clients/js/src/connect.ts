@@ -2,42 +2,16 @@
 
 import type { Server } from "./address.js";
 import { every, monotonic } from "./clock.js";
-import { BYE, type Connection } from "./connection.js";
+import { BYE } from "./connection.js";
 import { ConnectError, DeniedError, DistrilockError } from "./errors.js";
-import type { Acquire } from "./grant.js";
 import { Handshake } from "./handshake.js";
-import type { OuterRuns } from "./job.js";
-import type { Link, LinkEvent } from "./link.js";
-import type { Lock } from "./lock.js";
+import type { LinkEvent } from "./link.js";
 import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options.js";
 import type { AcquireParams } from "./params.js";
+import type { ConnectOptions, Opened, Route } from "./route.js";
 import { checkStopTime } from "./slips.js";
 import { SILENCE_MS_MIN } from "./timing.js";
-import type { Welcome } from "./views.js";
-import { type Message, messageOf } from "./wire.js";
-
-export interface ConnectOptions {
-  /** One address, or several to try in turn. Default in Node: that of the command `distrilock`. */
-  server?: string | readonly string[] | undefined;
-  /** What others see of this program when they ask who holds a lock. Cut to 128 bytes. */
-  name?: string | undefined;
-  /** Shown beside the name. Cut to 256 bytes. */
-  note?: string | undefined;
-  /** A credential for the daemon. */
-  token?: string | undefined;
-  /** Allows sending the token to another host without TLS. */
-  tokenInClear?: boolean | undefined;
-  /**
-   * How long each server has to answer. Default: 10,000, or less in a call with a short `waitMs`.
-   */
-  connectTimeoutMs?: number | undefined;
-  /** After this much silence of the daemon, the locks count as lost. Default: 20,000. */
-  silenceMaxMs?: number | undefined;
-  /** How long the program needs to stop its work. Default: up to 10,000, as fits the daemon. */
-  stopWithinMs?: number | undefined;
-  /** Ends the attempt to connect. */
-  signal?: AbortSignal | undefined;
-}
+import { messageOf } from "./wire.js";
 
 const DAY_MS = 86_400_000;
 export const CONNECT_RULES: Rules<ConnectOptions> = {
@@ -57,45 +31,6 @@ const TIMEOUT_MS_DEFAULT = 10_000;
 const START_MS_MAX = 8000;
 /** The timeout is counted in this many parts, and a blocked event loop uses up only one. */
 const TIMEOUT_PARTS = 10;
-
-/** How a platform reaches daemons. */
-export interface Route {
-  servers: Server[];
-  options: ConnectOptions;
-  /** The default name, and the fields of hello that describe the process. */
-  process?: () => { name: string; fields: Message };
-  /** The names of this host, its own first. */
-  hostNames?: () => string[];
-  dial(server: Server): Link;
-  /** Whether to try the next server after a failure with this system error. Default: yes. */
-  triesNext?: (code: string | undefined) => boolean;
-  /** The same for routes that use the same certificates. */
-  certificates?: string;
-  /** Changes with whatever else decides who the daemon takes the process for. */
-  identity?: string;
-  outerRuns?: OuterRuns | undefined;
-  /** Whether a connection may serve several calls of the package's functions. Default: yes. */
-  reuses?: boolean;
-  /** Follows the work of `run` across its awaits, where the platform can. */
-  enclosingLocks?: {
-    run<T>(locks: readonly Lock[], work: () => T): T;
-    getStore(): readonly Lock[] | undefined;
-  };
-}
-
-/** A connection whose hello was answered. */
-export interface Opened {
-  connection: Connection;
-  welcome: Welcome;
-  /** A route that leads to this daemon only. */
-  route: Route;
-  /** The acquire that went along with the hello, if the daemon has taken it. */
-  asked: Acquire | undefined;
-  /**
-   * Whether it can stay open unused, without keeping the program alive or others from connecting.
-   */
-  mayLinger: boolean;
-}
 
 export function checkToken(token: string, source: string): string {
   if (/^[!-~]{1,256}$/.test(token)) return token;

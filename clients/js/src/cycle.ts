@@ -7,9 +7,9 @@ import { after, monotonic, type Timer } from "./clock.js";
 import type { Connection } from "./connection.js";
 import type { Grant } from "./grant.js";
 import type { Lock } from "./lock.js";
+import type { Message } from "./message.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
-import type { Message } from "./wire.js";
 
 const LASTING_MS = 10_000;
 const PAUSE_MS_MIN = 20;

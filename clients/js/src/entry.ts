@@ -2,12 +2,13 @@
 
 import { optionsAndWork, type RunArguments, workUnder } from "./acquire.js";
 import { Client } from "./client.js";
-import { type ConnectOptions, open, type Route } from "./connect.js";
+import { open } from "./connect.js";
 import { connectionOf } from "./lock.js";
 import { checkOptions, type Rules } from "./options.js";
 import { checkOwnHolds, noteHold, within } from "./own-holds.js";
 import { checkModeApplies, LOCK_RULES, type LockOptions, type Names } from "./params.js";
 import { acquireInTurn } from "./queue.js";
+import type { ConnectOptions, Route } from "./route.js";
 import { refuseWork } from "./slips.js";
 
 export function entry<Options extends ConnectOptions>(

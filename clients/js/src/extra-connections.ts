@@ -1,10 +1,11 @@
 // A client's further connections to its daemon. They end when the program closes the client, but
 // not with the client's own connection, which a proxy may end for being idle.
 
-import { type Opened, open } from "./connect.js";
+import { open } from "./connect.js";
 import type { Connection } from "./connection.js";
 import { ConnectError, type DisconnectedError } from "./errors.js";
 import { onAbort } from "./options.js";
+import type { Opened } from "./route.js";
 
 export class ExtraConnections {
   #closed: DisconnectedError | undefined;

@@ -2,15 +2,16 @@
 // one write, and the daemon takes the acquire only if it agrees to the rest (`if_agreed` in
 // docs/reference/protocol.md).
 
-import type { Opened, Route } from "./connect.js";
 import { Connection } from "./connection.js";
 import { newAcquire } from "./grant.js";
 import type { Link, LinkEvent } from "./link.js";
+import type { Message } from "./message.js";
 import type { AcquireParams } from "./params.js";
+import type { Opened, Route } from "./route.js";
 import { Session } from "./session.js";
 import { SILENCE_MS_DEFAULT, STOP_MS_DEFAULT, Timing, timingRequest } from "./timing.js";
 import { view } from "./views.js";
-import { decode, type Message, refused, truncated } from "./wire.js";
+import { decode, refused, truncated } from "./wire.js";
 
 export class Handshake {
   /** Whether the daemon may grant a lock. */

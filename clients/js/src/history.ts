@@ -1,11 +1,12 @@
 // Reads the history of the lock directory, which comes in pages.
 
 import { DistrilockError, IncompleteHistoryError } from "./errors.js";
+import type { Message } from "./message.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, milliseconds, type Rules, TEXT } from "./options.js";
 import { checkAge, checkTimestamp } from "./slips.js";
 import { type History, LIST_MAX, view } from "./views.js";
-import { type Ask, type Message, printable } from "./wire.js";
+import { type Ask, printable } from "./wire.js";
 
 /** Without options, the question is about all that is kept. */
 export interface HistoryOptions {

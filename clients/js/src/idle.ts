@@ -1,7 +1,7 @@
 // Connections that hold nothing, kept for the next call of the package's `lock` or `run`.
 
 import { after } from "./clock.js";
-import type { Opened } from "./connect.js";
+import type { Opened } from "./route.js";
 
 const IDLE_MAX = 64;
 /**

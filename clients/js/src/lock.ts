@@ -3,11 +3,11 @@
 import type { Connection } from "./connection.js";
 import { type LostError, NotHeldError, UnknownOpError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import type { Message } from "./message.js";
 import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
 import type { HeldLock } from "./params.js";
 import { checkAge, warn } from "./slips.js";
 import type { Member, SlotRange } from "./views.js";
-import type { Message } from "./wire.js";
 
 /** As the age of a stamp, this means that no run is remembered. */
 const AGE_MS_MAX = 2 ** 32 - 1;

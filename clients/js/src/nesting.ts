@@ -8,9 +8,9 @@ import { after, monotonic, type Timer } from "./clock.js";
 import type { Connection } from "./connection.js";
 import type { DeadlockError } from "./errors.js";
 import { jobDeadlock, type OuterRuns } from "./job.js";
+import type { Message } from "./message.js";
 import type { AcquireParams, Wanted } from "./params.js";
 import { type Party, type Peeked, view } from "./views.js";
-import type { Message } from "./wire.js";
 
 /** A free lock is granted within this time, so deadlock detection starts only afterwards. */
 const GRANTED_WITHIN_MS = 50;

@@ -1,6 +1,7 @@
 // Checks options at run time: in plain JavaScript, a misspelt `waitMs` would wait without limit.
 
-import { isObject, printable } from "./wire.js";
+import { isObject } from "./message.js";
+import { printable } from "./wire.js";
 
 /** What an option has to be, in words and as a test. */
 export type Rule = readonly [usage: string, fits: (value: unknown) => boolean];

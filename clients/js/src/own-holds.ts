@@ -5,10 +5,10 @@
 // or slot may be the caller's, so a pool does not wait for it either. Members that are held in that
 // way are waited for: that is how tasks take turns.
 
-import type { Route } from "./connect.js";
 import { DeadlockError, MismatchError } from "./errors.js";
 import { grantOf, isHeld, type Lock } from "./lock.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
+import type { Route } from "./route.js";
 import { decode } from "./selector.js";
 
 interface Hold {

@@ -2,13 +2,14 @@
 
 import { BadRequestError, type DistrilockError, LockTimeoutError } from "./errors.js";
 import { jobDeadlock, type OuterRuns } from "./job.js";
+import { isObject, type Message } from "./message.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, integer, milliseconds, type Rules, SIGNAL, TEXT } from "./options.js";
 import { encode, KINDS, SELECTOR, type Selector } from "./selector.js";
 import { shareOf } from "./share.js";
 import { warn } from "./slips.js";
 import type { Member, SlotRange } from "./views.js";
-import { isObject, type Message, printable, refused, unsigned } from "./wire.js";
+import { printable, refused, unsigned } from "./wire.js";
 
 const NAMES_MAX = 64;
 /** How daemons up to 0.3 refuse a request for a pool. */

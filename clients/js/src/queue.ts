@@ -11,7 +11,7 @@
 import { obtainDedicated } from "./acquire.js";
 import { Call, nextEvent } from "./call.js";
 import { monotonic } from "./clock.js";
-import { open, type Route } from "./connect.js";
+import { open } from "./connect.js";
 import { BusyError, ClosingError, ConnectError, DeniedError, DisconnectedError, RevokedError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { newPooled, type Pooled } from "./idle.js";
@@ -20,6 +20,7 @@ import type { Lock } from "./lock.js";
 import { onAbort } from "./options.js";
 import { type LockOptions, type Names, withoutSelfReplace } from "./params.js";
 import { Pool } from "./pool.js";
+import type { Route } from "./route.js";
 import { SilenceWatch } from "./silence.js";
 
 /**

@@ -1,8 +1,8 @@
 // Which members of a pool a call can use, and how `where` says that on the wire.
 
+import { isObject } from "./message.js";
 import { checkOptions, integer, listOf, type Rule, type Rules } from "./options.js";
 import type { Labels, Member } from "./views.js";
-import { isObject } from "./wire.js";
 
 /** The daemon takes this many kinds of member in one request. */
 const KINDS_MAX = 8;

@@ -13,8 +13,9 @@ import {
   TooSlowError,
 } from "./errors.js";
 import { copyOf, Grant, isStop, type PendingAcquire, type Resolvers } from "./grant.js";
+import type { Message } from "./message.js";
 import { type Timing, timingRequest } from "./timing.js";
-import { decode, encode, type Message, messageOf, printable, refused, unsigned } from "./wire.js";
+import { decode, encode, messageOf, printable, refused, unsigned } from "./wire.js";
 
 /** With this message, a daemon that stops confirms a release, although it calls the lock lost. */
 const STOPS = "the daemon stops";

@@ -1,10 +1,11 @@
 // Reads and changes the settings of names.
 
 import { DistrilockError, LimitError } from "./errors.js";
+import { isObject, type Message } from "./message.js";
 import { checkOptions, FLAG, integer, listOf, type Rule, TEXT } from "./options.js";
 import { isLabels, TAKE_MAX } from "./selector.js";
 import { type Labels, LIST_MAX, type Member, type Pause, view } from "./views.js";
-import { type Ask, isObject, LINE_BYTES_MAX, type Message } from "./wire.js";
+import { type Ask, LINE_BYTES_MAX } from "./wire.js";
 
 /** How much of a request its changes may fill. A longer line would cost the session its locks. */
 const PART_BYTES_MAX = LINE_BYTES_MAX - 256;

@@ -1,8 +1,9 @@
 // Checks that the grant of a pool is what was asked for.
 
+import { isObject, type Message } from "./message.js";
 import { decode, isAny, isLabels, matches } from "./selector.js";
 import type { Labels, Member, SlotRange } from "./views.js";
-import { isObject, type Message, unsigned } from "./wire.js";
+import { unsigned } from "./wire.js";
 
 function memberOf(value: unknown): Member {
   const { name, labels = {} }: Message = isObject(value) ? value : {};

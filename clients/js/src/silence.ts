@@ -2,9 +2,10 @@
 // The call then goes on as if that server had not answered the hello.
 
 import { after } from "./clock.js";
-import { answerMs, type Route } from "./connect.js";
+import { answerMs } from "./connect.js";
 import type { Connection } from "./connection.js";
 import { ConnectError } from "./errors.js";
+import type { Route } from "./route.js";
 
 /** A free lock is granted sooner, and needs no ping. */
 const PING_AFTER_MS = 50;

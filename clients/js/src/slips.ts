@@ -1,7 +1,7 @@
 // Checks for mistakes with which a call would end normally without doing what was meant.
 
 import type { BusyError } from "./errors.js";
-import { isObject } from "./wire.js";
+import { isObject } from "./message.js";
 
 const YEAR_MS = 365 * 86_400_000;
 /** No work stops this fast, so a smaller number was meant as seconds. */

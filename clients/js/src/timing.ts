@@ -1,7 +1,8 @@
 // How long a client relies on its locks without hearing from the daemon. The inequalities are in
 // docs/internals/mechanisms.md. All times are in milliseconds.
 
-import { type Message, unsigned } from "./wire.js";
+import type { Message } from "./message.js";
+import { unsigned } from "./wire.js";
 
 /** The rates of two hosts' clocks may differ by one part in this many. */
 const CLOCK_RATE = 1000;

@@ -1,6 +1,6 @@
 // What a daemon shows of itself and its locks: the protocol's members, in camel case.
 
-import { isObject, type Message } from "./wire.js";
+import { isObject, type Message } from "./message.js";
 
 /** In lists, a session of a pool has the mode "slots", and its lock has `pool`. */
 export type Mode = "exclusive" | "shared" | "slots";

@@ -1,11 +1,10 @@
 // The daemon's messages. An invalid one throws, and the caller ends the session.
 
 import * as errors from "./errors.js";
+import { isObject, type Message } from "./message.js";
 
 export const LINE_BYTES_MAX = 65_536;
 const TEXT_CHARS_MAX = 1000;
-
-export type Message = Record<string, unknown>;
 
 /** Sends a request, and resolves to its reply unless that is a refusal. */
 export type Ask = (request: Message) => Promise<Message>;
@@ -28,10 +27,6 @@ const REFUSALS = new Map<string, [kind: typeof errors.DistrilockError, remedy?: 
   ["wrong_host", [errors.WrongHostError]],
   ["lost", [errors.LostError]],
 ]);
-
-export function isObject(value: unknown): value is Message {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
-}
 
 /** Writes a request, which has at least an `op`. */
 export function encode(id: number, request: Message): string {
