@@ -1,5 +1,5 @@
-//! The watch over the mounts: when another file system comes to lie under the lock directory, the
-//! locks are on the wrong one, and the daemon has to end.
+//! The mount watch decides when the lock directory is no longer on the file system on which the
+//! daemon started. Its locks are then on the wrong file system, and the daemon has to end.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -15,57 +15,73 @@ use crate::daemon::storage::mount::Mount;
 use crate::daemon::telemetry::Telemetry;
 use crate::limits::MOUNT_UNKNOWN_MS_MAX;
 
-/// After how many milliseconds the daemon looks again at what is mounted, if it could not find out.
-const LOOK_AGAIN_MS: u16 = 1000;
+/// How long the watch waits before it repeats a check that has failed, in milliseconds.
+const RETRY_AFTER_MS: u16 = 1000;
 
-/// After how many milliseconds it looks again at a mount that can die without a change of the
-/// table.
-const LOOK_FOR_LIFE_MS: u16 = 5000;
+/// How often it checks a mount that can die without a change of the mount table, in milliseconds.
+const LIVENESS_CHECK_EVERY_MS: u16 = 5000;
 
-/// Sends a message when something else is mounted under the lock directory than at start. Without
-/// /proc it never does. The table of mounts is opened now and stays open: a later shortage of
-/// descriptors can neither hide a mount nor look like one.
+/// Starts a thread that watches whether `directory` is still on `mount`. The returned channel
+/// receives a description of the change once it is not. Without /proc it never receives one.
+///
+/// The mount table is opened here and stays open, so that a later shortage of descriptors can
+/// neither hide a change nor be mistaken for one.
+///
+/// # Errors
+/// If the system lacks the resources to open the table or to start the thread.
 pub(crate) fn remounted(
     telemetry: Arc<Telemetry>,
     directory: PathBuf,
     mount: Mount,
 ) -> std::io::Result<oneshot::Receiver<String>> {
-    let (tell, heard) = oneshot::channel();
-    let mounts = unless_short(File::open("/proc/self/mountinfo"))?;
-    let watch = move || {
-        let what = mounts.map(|mounts| await_remount(&telemetry, &directory, &mount, mounts));
-        // At the end of the daemon nobody listens.
-        what.map(|what| tell.send(what))
-    };
-    std::thread::Builder::new().name("mount-watch".into()).spawn(watch)?;
-    Ok(heard)
+    let (sender, receiver) = oneshot::channel();
+    let table = unless_short(File::open("/proc/self/mountinfo"))?;
+    std::thread::Builder::new().name("mount-watch".into()).spawn(move || {
+        let Some(table) = table else { return };
+        let change = await_remount(&telemetry, &directory, &mount, table);
+        // The receiver is gone only if the daemon is ending anyway.
+        let _ = sender.send(change);
+    })?;
+    Ok(receiver)
 }
 
-fn await_remount(telemetry: &Telemetry, directory: &Path, mount: &Mount, mut mounts: File) -> String {
-    // Since when the directory has not answered.
-    let mut silent_since: Option<Instant> = None;
+/// Blocks until `directory` is no longer on `mount`, or could not be checked for too long. Returns
+/// a description of what has happened. `table` is the open /proc/self/mountinfo.
+fn await_remount(telemetry: &Telemetry, directory: &Path, mount: &Mount, mut table: File) -> String {
+    let mut failing_since: Option<Instant> = None;
     loop {
-        let look_again = match mount.changed(directory, &mut mounts) {
+        let next_check = match mount.changed(directory, &mut table) {
+            Ok(Some(change)) => return change,
             Ok(None) => {
-                silent_since = None;
-                if mount.may_die() { PollTimeout::from(LOOK_FOR_LIFE_MS) } else { PollTimeout::NONE }
+                failing_since = None;
+                if mount.may_die() { PollTimeout::from(LIVENESS_CHECK_EVERY_MS) } else { PollTimeout::NONE }
             }
-            Ok(Some(what)) => return what,
             Err(error) => {
                 telemetry.log.mount_unknown(&error);
-                silent_since = (!is_shortage(&error)).then(|| silent_since.unwrap_or_else(Instant::now));
-                if silent_since.is_some_and(|since| since.elapsed() >= Duration::from_millis(MOUNT_UNKNOWN_MS_MAX)) {
-                    return format!("it can no longer be looked at: {error}");
+                if is_shortage(&error) {
+                    // A shortage says nothing about the mount, however long it lasts.
+                    failing_since = None;
+                } else {
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= Duration::from_millis(MOUNT_UNKNOWN_MS_MAX) {
+                        return format!("it can no longer be looked at: {error}");
+                    }
                 }
-                PollTimeout::from(LOOK_AGAIN_MS)
+                PollTimeout::from(RETRY_AFTER_MS)
             }
         };
-        // The kernel raises an exceptional condition when the table changes (proc(5)).
-        let mut changes = [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];
-        if poll(&mut changes, look_again).is_err() {
-            // Interrupted, or out of memory: the table may have changed.
-            std::thread::sleep(Duration::from_millis(LOOK_AGAIN_MS.into()));
-        }
+        await_table_change(&table, next_check);
+    }
+}
+
+/// Blocks until the mount table may have changed, or until the timeout.
+fn await_table_change(table: &File, timeout: PollTimeout) {
+    // The kernel raises an exceptional condition when the table changes (proc(5)).
+    let mut changes = [PollFd::new(table.as_fd(), PollFlags::POLLPRI)];
+    if poll(&mut changes, timeout).is_err() {
+        // The call was interrupted, or memory is short. The table may have changed, so the caller
+        // checks again, after a pause that keeps it from spinning.
+        std::thread::sleep(Duration::from_millis(RETRY_AFTER_MS.into()));
     }
 }
 

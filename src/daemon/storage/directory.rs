@@ -1,4 +1,4 @@
-//! The lock directory: where it is, and whether its file system can be trusted with locks.
+//! Decides where the lock directory is, and whether its file system can be trusted with locks.
 
 use std::borrow::Cow;
 use std::io;
@@ -14,7 +14,7 @@ use nix::unistd::{AccessFlags, access};
 use super::cleaners;
 use super::daemon_dir::DaemonDir;
 use super::lock_directory::Files;
-use super::mount::{Ceph, Doubt, Mount, MountError, Nfs4, has_died};
+use super::mount::{Ceph, Doubt, Mount, MountError, Nfs4, Recognized, has_died};
 use super::network::Network;
 use super::network::delegations;
 use super::network::earlier_releases;
@@ -25,8 +25,9 @@ use crate::settings::Settings;
 use crate::systemd::ids;
 use distrilock_client::shell;
 
-/// After how much silence of a host CephFS gives its locks away: `mds_reconnect_timeout`, which no
-/// client can read, has this default, and the other times are longer (docs/operating/nfs.md).
+/// After how much silence of a host CephFS is assumed to give its locks away. This is the default
+/// of `mds_reconnect_timeout`, which no client can read; the other timeouts are longer by default
+/// (docs/operating/cephfs.md).
 const CEPH_LEASE: Duration = Duration::from_secs(45);
 
 const RECONNECT_ASSUMED: &str = "the cluster's mds_reconnect_timeout cannot be read, and is assumed to be 45 s or more";
@@ -78,15 +79,15 @@ pub(crate) struct Directory {
     pub timing: Option<Timing>,
     /// Why a directory that looks local may not be.
     pub doubt: Option<Doubt>,
-    /// On CephFS: what the lease time takes for granted, unless `--storage-lease` says it.
+    /// On CephFS without `--storage-lease`: the assumption on which the lease time rests.
     pub assumed: Option<&'static str>,
     /// On NFSv4: the restarts of the server.
     restarts: Option<Arc<Restarts>>,
 }
 
 impl Directory {
-    /// Finds the directory that the settings mean. Creates the default one for a daemon, but not
-    /// for `--check`.
+    /// Finds the lock directory that the settings specify, and examines its file system. It creates
+    /// the default directory for a daemon, but not for `--check`.
     ///
     /// # Errors
     /// If it does not exist, cannot be written, or locks in it cannot be trusted.
@@ -94,59 +95,56 @@ impl Directory {
         if let Some(call) = system_calls::missing() {
             return Err(DirectoryError::Kernel(call));
         }
-        let path = usable(settings)?;
-        let (mount, doubt) = Mount::with_doubt(&path)
-            .map_err(|error| DirectoryError::Mount { path: path.clone(), error: error.into() })?;
-        let timing = timing(settings, &path, &mount)?;
+        let path = resolve_directory(&choose_path(settings)?)?;
+        check_writable(&path)?;
+        let Recognized { mount, doubt } = Mount::recognize(&path).map_err(|error| untrusted(&path, error))?;
+        let timing = checked_timing(settings, &path, &mount)?;
         let restarts = match (&mount, timing) {
-            // Other hosts may believe in their locks for as long as the server's own lease.
-            (Mount::Nfs4(nfs), Some(timing)) => {
-                let lease =
-                    nfs.lease_seconds.map_or(timing.lease, |seconds| timing.lease.max(Duration::from_secs(seconds)));
-                Restarts::of(&path, nfs, lease).map(Arc::new).map(Some)
-            }
-            _ => Ok(None),
+            (Mount::Nfs4(nfs), Some(timing)) => Some(watch_restarts(&path, nfs, timing)?),
+            _ => None,
         };
-        let restarts =
-            restarts.map_err(|error| DirectoryError::Mount { path: path.clone(), error: Box::new(error.into()) })?;
-        let is_assumed = matches!(mount, Mount::Ceph(_)) && settings.storage_lease.is_none();
-        let assumed = is_assumed.then(|| if Ceph::lease().is_some() { RECONNECT_ASSUMED } else { ALL_ASSUMED });
+        let assumed = lease_assumption(settings, &mount);
         Ok(Self { path, mount, timing, doubt, assumed, restarts })
     }
 
-    /// Whether it is on an NFS server whose restarts the kernel does not show.
+    /// Returns whether the directory is on an NFS server whose restarts the kernel does not show.
     #[must_use]
     pub(crate) fn hides_restarts(&self) -> bool {
         self.restarts.as_ref().is_some_and(|restarts| !restarts.are_counted())
     }
 
-    /// Its lock files.
+    /// Sets up access to the directory's lock files. Every file system that is not known to be
+    /// local gets the steps for a network.
     ///
     /// # Errors
-    /// If its mode cannot be read.
+    /// If the directory's mode cannot be read.
     pub(crate) fn files(&self) -> io::Result<Files> {
         if self.mount == Mount::Local {
             return Ok(Files::new(self.path.clone()));
         }
         let mode = std::fs::metadata(&self.path)?.mode();
-        Ok(Files::on(self.daemon_dir(), Some(Network::new(&self.mount, mode, self.timing, self.restarts.clone()))))
+        let dir = self.daemon_dir();
+        let network = Network::new(&self.mount, mode, self.timing, self.restarts.clone());
+        Ok(Files::on(dir, Some(network)))
     }
 
+    /// Returns `.distrilock/`, the subdirectory in which daemons keep their own files.
     pub(crate) fn daemon_dir(&self) -> DaemonDir {
         DaemonDir::new(&self.path, &self.mount)
     }
 
-    /// Keeps systemd-tmpfiles out until this process and its keeper have ended, and for as long as
-    /// copies of the returned descriptors are open. This may wait for a file server.
+    /// Keeps systemd-tmpfiles from deleting files here until this process and its keeper have
+    /// ended, and for as long as copies of the returned descriptors are open. This may wait for a
+    /// file server.
     pub(crate) fn exclude_cleaners(&self) -> Vec<BorrowedFd<'static>> {
         cleaners::lock_directories(&self.daemon_dir(), &self.mount)
     }
 
-    /// Makes sure that no daemon of an earlier release uses it, where that would grant the same
-    /// locks again.
+    /// On CephFS, makes sure that no daemon of an earlier release uses the directory. Those lock
+    /// other byte ranges there, and would grant the same locks again (decision 31).
     ///
     /// # Errors
-    /// If there is one.
+    /// If such a daemon uses it, or if that cannot be checked.
     pub(crate) fn exclude_earlier_releases(&self) -> Result<(), DirectoryError> {
         let Mount::Ceph(_) = self.mount else { return Ok(()) };
         earlier_releases::exclude(&self.daemon_dir())
@@ -154,6 +152,9 @@ impl Directory {
     }
 
     /// Logs what an administrator should know about the file system when the daemon starts.
+    ///
+    /// On NFSv4 this also starts the check for delegations, so a daemon must call it before it
+    /// grants anything. Until then, a restart of the server counts as harmless.
     pub(crate) fn log(&self) {
         if let Some(Doubt { found, remedy }) = &self.doubt {
             tracing::warn!(MESSAGE_ID = ids::STORAGE_UNPROVEN, "{found}; {remedy}");
@@ -166,135 +167,214 @@ impl Directory {
                 known.why,
                 known.remedy
             ),
-            Mount::Ceph(_) => {
-                if let Some(timing) = self.timing {
-                    tracing::info!("{}: {timing}", self.mount.describe());
-                }
-                if let Some(assumed) = self.assumed {
-                    tracing::warn!(MESSAGE_ID = ids::STORAGE_UNPROVEN, "{assumed}; {STATE_LEASE}");
-                }
-            }
+            Mount::Ceph(_) => self.log_ceph(),
             Mount::Nfs4(nfs) => {
-                if let Some(timing) = self.timing {
-                    tracing::info!("{} (NFS 4.{}): {timing}", nfs.source, nfs.minor);
-                }
-                if nfs.minor == 0 {
-                    tracing::warn!(
-                        MESSAGE_ID = ids::STORAGE_UNPROVEN,
-                        "the lock directory is on NFS 4.0: waiters are slow to notice a release there, and lock files \
-                         stay until distrilock gc runs on the server; mount it with vers=4.2"
-                    );
-                }
+                self.log_nfs_version(nfs);
                 if let Some(restarts) = &self.restarts {
-                    delegations::watch(restarts);
+                    delegations::start_check(restarts);
                 }
-                if self.hides_restarts() {
-                    tracing::warn!(
-                        MESSAGE_ID = ids::STORAGE_UNPROVEN,
-                        "{RESTARTS_HIDDEN}: if it grants delegations, a lock can be granted twice then; {}",
-                        delegations::remedy(nfs)
-                    );
-                }
-                if Nfs4::recovers_lost_locks() == Some(true) {
-                    tracing::warn!(
-                        MESSAGE_ID = ids::STORAGE_UNPROVEN,
-                        "the kernel silently takes lost locks again, so that a loss can go unnoticed; {STOP_RECOVERING}"
-                    );
-                }
-                if let Some(errors) = nfs.fatal_errors() {
-                    tracing::warn!(
-                        MESSAGE_ID = ids::STORAGE_UNPROVEN,
-                        "calls to the file server fail at once while the network is down ({errors}), and locks may be \
-                         lost that would otherwise be kept; mount it with fatal_neterrors=none"
-                    );
-                }
+                self.log_nfs_risks(nfs);
             }
+        }
+    }
+
+    /// Logs the timing on CephFS, and warns if it rests on an assumption.
+    fn log_ceph(&self) {
+        if let Some(timing) = self.timing {
+            tracing::info!("{}: {timing}", self.mount.describe());
+        }
+        if let Some(assumed) = self.assumed {
+            tracing::warn!(MESSAGE_ID = ids::STORAGE_UNPROVEN, "{assumed}; {STATE_LEASE}");
+        }
+    }
+
+    /// Logs the NFS version with the timing, and warns of the limits of NFS 4.0.
+    fn log_nfs_version(&self, nfs: &Nfs4) {
+        if let Some(timing) = self.timing {
+            tracing::info!("{} (NFS 4.{}): {timing}", nfs.source, nfs.minor);
+        }
+        if nfs.minor == 0 {
+            tracing::warn!(
+                MESSAGE_ID = ids::STORAGE_UNPROVEN,
+                "the lock directory is on NFS 4.0: waiters are slow to notice a release there, and lock files stay \
+                 until distrilock gc runs on the server; mount it with vers=4.2"
+            );
+        }
+    }
+
+    /// Warns of each trait of this host's NFS client that can hide the loss of a lock, or cause one
+    /// needlessly.
+    fn log_nfs_risks(&self, nfs: &Nfs4) {
+        if self.hides_restarts() {
+            tracing::warn!(
+                MESSAGE_ID = ids::STORAGE_UNPROVEN,
+                "{RESTARTS_HIDDEN}: if it grants delegations, a lock can be granted twice then; {}",
+                delegations::remedy(nfs)
+            );
+        }
+        if Nfs4::recovers_lost_locks() == Some(true) {
+            tracing::warn!(
+                MESSAGE_ID = ids::STORAGE_UNPROVEN,
+                "the kernel silently takes lost locks again, so that a loss can go unnoticed; {STOP_RECOVERING}"
+            );
+        }
+        if let Some(errors) = nfs.fatal_errors() {
+            tracing::warn!(
+                MESSAGE_ID = ids::STORAGE_UNPROVEN,
+                "calls to the file server fail at once while the network is down ({errors}), and locks may be lost \
+                 that would otherwise be kept; mount it with fatal_neterrors=none"
+            );
         }
     }
 }
 
-fn timing(settings: &Settings, path: &Path, mount: &Mount) -> Result<Option<Timing>, DirectoryError> {
-    let (shown, usual) = match mount {
-        Mount::Nfs4(nfs) => (nfs.lease_seconds.map(Duration::from_secs), None),
-        Mount::Ceph(_) => (Ceph::lease(), Some(CEPH_LEASE)),
+/// Works out the timing for a file server that grants leases, and checks that holders stop before
+/// their locks can be given away. Returns `None` on other file systems.
+///
+/// # Errors
+/// If the lease time is unknown, or the timing is unsafe.
+fn checked_timing(settings: &Settings, path: &Path, mount: &Mount) -> Result<Option<Timing>, DirectoryError> {
+    let shown = match mount {
+        Mount::Nfs4(nfs) => nfs.lease_seconds.map(Duration::from_secs),
+        Mount::Ceph(_) => Ceph::lease(),
         Mount::Local | Mount::Unknown { .. } => return Ok(None),
     };
-    let lease = shown.into_iter().chain(settings.storage_lease.or(usual)).min();
-    let lease = lease.ok_or_else(|| DirectoryError::NoLease { path: path.to_owned() })?;
-    let (silence, stop) = (settings.storage_silence, settings.stop_time);
-    let timing = Timing::of(lease, silence, stop, settings.dead_after);
+    let configured = match mount {
+        Mount::Ceph(_) => Some(settings.storage_lease.unwrap_or(CEPH_LEASE)),
+        _ => settings.storage_lease,
+    };
+    // Assuming too short a lease is safe, and assuming too long a one is not.
+    let lease = match (shown, configured) {
+        (Some(shown), Some(configured)) => shown.min(configured),
+        (Some(lease), None) | (None, Some(lease)) => lease,
+        (None, None) => return Err(DirectoryError::NoLease { path: path.to_owned() }),
+    };
+    let timing = Timing::of(lease, settings.storage_silence, settings.stop_time, settings.dead_after);
     timing.check().map_err(|error| DirectoryError::Timing { path: path.to_owned(), error })?;
     Ok(Some(timing))
 }
 
-fn usable(settings: &Settings) -> Result<PathBuf, DirectoryError> {
-    let unusable = |path: &Path, what, error, remedy: &'static str| DirectoryError::Unusable {
-        path: path.to_owned(),
-        what,
-        error,
-        remedy: remedy.into(),
+/// Starts to watch the NFS server under `path` for restarts.
+///
+/// # Errors
+/// If the kernel's statistics of mounts cannot be read.
+fn watch_restarts(path: &Path, nfs: &Nfs4, timing: Timing) -> Result<Arc<Restarts>, DirectoryError> {
+    // `--storage-lease` may have shortened our lease time, but other hosts may trust their locks
+    // for as long as the server's own.
+    let longest_lease = match nfs.lease_seconds {
+        Some(seconds) => timing.lease.max(Duration::from_secs(seconds)),
+        None => timing.lease,
     };
-    let path = match (&settings.directory, std::env::var_os("STATE_DIRECTORY")) {
-        (Some(path), _) => path.clone(),
+    let restarts = Restarts::of(path, nfs, longest_lease).map_err(|error| untrusted(path, error.into()))?;
+    Ok(Arc::new(restarts))
+}
+
+/// Returns the warning about what the lease time of a CephFS assumes. There is none on other file
+/// systems, or if `--storage-lease` states the time.
+fn lease_assumption(settings: &Settings, mount: &Mount) -> Option<&'static str> {
+    if !matches!(mount, Mount::Ceph(_)) || settings.storage_lease.is_some() {
+        return None;
+    }
+    Some(if Ceph::lease().is_some() { RECONNECT_ASSUMED } else { ALL_ASSUMED })
+}
+
+/// Chooses the path of the lock directory: the one in the settings, otherwise systemd's state
+/// directory, otherwise the user's [default](default_path). Only the last is created if it is
+/// missing, and not for `--check`.
+fn choose_path(settings: &Settings) -> Result<PathBuf, DirectoryError> {
+    if let Some(path) = &settings.directory {
+        return Ok(path.clone());
+    }
+    if let Some(paths) = std::env::var_os("STATE_DIRECTORY") {
         // systemd.exec(5): several directories are separated by colons.
-        (None, Some(paths)) => std::env::split_paths(&paths).next().ok_or(DirectoryError::Unknown)?,
-        (None, None) => {
-            let path = default_path().ok_or(DirectoryError::Unknown)?;
-            let unfit = |error| unusable(&path, "cannot be created", error, "set another one with -d");
-            if !settings.check {
-                std::fs::create_dir_all(&path).map_err(unfit)?;
-            } else if let Some(parent) = parent_of_missing(&path) {
-                // Looking at a directory does not create it.
-                access(parent, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| unfit(errno.into()))?;
-                return Err(DirectoryError::NotYet(path));
-            }
-            path
-        }
-    };
-    let unfound = |error: io::Error| {
-        let remedy = if has_died(&path) {
-            "mount it again".into()
-        } else {
-            format!("create it, as in: install -d -m 0755 {}", shell::word(&path.to_string_lossy())).into()
-        };
-        DirectoryError::Unusable { path: path.clone(), what: "cannot be found", error, remedy }
-    };
-    let resolved = std::fs::canonicalize(&path).map_err(unfound)?;
-    if !std::fs::metadata(&resolved).map_err(unfound)?.is_dir() {
+        return std::env::split_paths(&paths).next().ok_or(DirectoryError::Unknown);
+    }
+    let path = default_path().ok_or(DirectoryError::Unknown)?;
+    let cannot_create = |error| unusable(&path, "cannot be created", error, "set another one with -d");
+    if !settings.check {
+        std::fs::create_dir_all(&path).map_err(cannot_create)?;
+    } else if let Some(parent) = parent_of_missing(&path) {
+        // A check creates nothing. It only finds out whether a daemon could.
+        access(parent, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| cannot_create(errno.into()))?;
+        return Err(DirectoryError::NotYet(path));
+    }
+    Ok(path)
+}
+
+/// Resolves the symbolic links in `path`, and checks that it leads to a directory.
+fn resolve_directory(path: &Path) -> Result<PathBuf, DirectoryError> {
+    let resolved = std::fs::canonicalize(path).map_err(|error| not_found(path, error))?;
+    let metadata = std::fs::metadata(&resolved).map_err(|error| not_found(path, error))?;
+    if !metadata.is_dir() {
         let error = io::ErrorKind::NotADirectory.into();
         return Err(unusable(&resolved, "is not a directory", error, "set the directory with -d"));
     }
-    access(&resolved, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| {
-        // Other permissions would not help below a mount that is missing, or on a file system that
-        // is refused anyway.
-        match Mount::under(&resolved) {
-            Ok(_) | Err(MountError::Unreadable(_) | MountError::Nowhere(_)) => {}
-            // "Read-only file system" is plainer than the option `ro`.
-            Err(MountError::Option_ { .. }) if errno == Errno::EROFS => {}
-            Err(unfit) => return DirectoryError::Mount { path: resolved.clone(), error: unfit.into() },
-        }
-        let remedy = match errno {
-            Errno::EROFS => "mount it read-write",
-            _ => "run this as the user that it belongs to, or fix its owner or mode",
-        };
-        unusable(&resolved, "cannot be written", errno.into(), remedy)
-    })?;
     Ok(resolved)
 }
 
-/// The nearest ancestor of a missing directory; `None` if the directory exists.
-fn parent_of_missing(path: &Path) -> Option<&Path> {
-    path.ancestors().find(|place| place.exists()).filter(|place| *place != path)
+/// Checks that this user may list the directory and create files in it. If not, the error names the
+/// cause that has to be fixed first.
+fn check_writable(directory: &Path) -> Result<(), DirectoryError> {
+    let Err(errno) = access(directory, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK) else {
+        return Ok(());
+    };
+    match Mount::under(directory) {
+        Ok(_) | Err(MountError::Unreadable(_) | MountError::Nowhere(_)) => {}
+        // "Read-only file system" is plainer than the option `ro`.
+        Err(MountError::Option_ { .. }) if errno == Errno::EROFS => {}
+        // Other permissions would not help below a mount that is missing, or on a file system that
+        // is refused anyway.
+        Err(error) => return Err(untrusted(directory, error)),
+    }
+    let remedy = match errno {
+        Errno::EROFS => "mount it read-write",
+        _ => "run this as the user that it belongs to, or fix its owner or mode",
+    };
+    Err(unusable(directory, "cannot be written", errno.into(), remedy))
 }
 
-/// The directory of a daemon that was started by hand without one.
+/// Builds the error for a directory that cannot be found. If a mount on its path has died, the
+/// remedy is to mount that again, and otherwise to create the directory.
+fn not_found(path: &Path, error: io::Error) -> DirectoryError {
+    let remedy = if has_died(path) {
+        "mount it again".into()
+    } else {
+        format!("create it, as in: install -d -m 0755 {}", shell::word(&path.to_string_lossy())).into()
+    };
+    DirectoryError::Unusable { path: path.to_owned(), what: "cannot be found", error, remedy }
+}
+
+/// Builds the error "the lock directory PATH WHAT: ERROR; REMEDY".
+fn unusable(path: &Path, what: &'static str, error: io::Error, remedy: &'static str) -> DirectoryError {
+    DirectoryError::Unusable { path: path.to_owned(), what, error, remedy: remedy.into() }
+}
+
+/// Builds the error for a directory whose file system cannot be trusted with locks.
+fn untrusted(path: &Path, error: MountError) -> DirectoryError {
+    DirectoryError::Mount { path: path.to_owned(), error: Box::new(error) }
+}
+
+/// Returns the nearest existing ancestor of a missing directory, or `None` if the directory exists.
+fn parent_of_missing(path: &Path) -> Option<&Path> {
+    let nearest_existing = path.ancestors().find(|ancestor| ancestor.exists())?;
+    if nearest_existing == path { None } else { Some(nearest_existing) }
+}
+
+/// Returns the lock directory of a daemon that was started by hand without one: `distrilock` in the
+/// user's state directory. Returns `None` if the environment names no such directory.
 #[must_use]
 pub(crate) fn default_path() -> Option<PathBuf> {
-    Some(state_folder()?.join("distrilock"))
+    Some(user_state_directory()?.join("distrilock"))
 }
 
-fn state_folder() -> Option<PathBuf> {
-    let absolute = |path: &PathBuf| path.is_absolute();
-    let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(absolute);
-    state.or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/state")).filter(absolute))
+/// Returns `$XDG_STATE_HOME`, or otherwise `$HOME/.local/state`. Relative paths are ignored.
+fn user_state_directory() -> Option<PathBuf> {
+    if let Some(state_home) = std::env::var_os("XDG_STATE_HOME")
+        && Path::new(&state_home).is_absolute()
+    {
+        return Some(state_home.into());
+    }
+    let home = std::env::var_os("HOME")?;
+    let state_home = Path::new(&home).join(".local/state");
+    if state_home.is_absolute() { Some(state_home) } else { None }
 }

@@ -1,15 +1,17 @@
-//! CephFS, mounted by the kernel or by ceph-fuse, and what the kernel tells of its timing.
+//! CephFS, mounted by the kernel or by ceph-fuse, and the timeouts that the kernel shows for it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where the kernel's client shows what it knows of each cluster, for root only.
+use super::entry::Device;
+
+/// The directory in which the kernel shows what it knows of each cluster. Only root can read it.
 const CLIENTS: &str = "/sys/kernel/debug/ceph";
 
-/// The settings of the metadata servers after which the locks of a silent host go, as `mdsmap`
-/// shows them (mdsmap_show in fs/ceph/debugfs.c).
-const SETTINGS: [&str; 2] = ["session_timeout ", "session_autoclose "];
+/// The timeouts after which the metadata servers drop the locks of a silent host, as `mdsmap` shows
+/// them (mdsmap_show in fs/ceph/debugfs.c).
+const TIMEOUTS: [&str; 2] = ["session_timeout ", "session_autoclose "];
 
 /// A mount of CephFS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,31 +25,43 @@ pub(crate) struct Ceph {
     /// Whether the kernel is the client. Otherwise ceph-fuse is.
     pub by_kernel: bool,
     /// The device that the kernel has given the mount.
-    pub device: (u64, u64),
+    pub(super) device: Device,
 }
 
 impl Ceph {
-    /// Whether locks on both mean the same. ceph-fuse calls itself the source of every mount, and
-    /// locks end with it.
+    /// Returns whether locks on both mounts mean the same, so that going from one to the other is
+    /// no change.
     #[must_use]
     pub(crate) fn is_like(&self, other: &Self) -> bool {
-        let mounted = |mount: &Self| (!mount.by_kernel).then_some(mount.device);
-        (self.by_kernel, &self.source, mounted(self)) == (other.by_kernel, &other.source, mounted(other))
+        if self.by_kernel != other.by_kernel || self.source != other.source {
+            return false;
+        }
+        // ceph-fuse names itself as the source of every mount, and its locks end with its process.
+        // So it has to be the very same mount.
+        self.by_kernel || self.device == other.device
     }
 
-    /// For how long the cluster keeps the locks of a silent host, as far as the kernel tells: the
-    /// least time of all clusters that it is a client of.
+    /// Returns for how long the cluster keeps the locks of a silent host, as far as the kernel
+    /// shows it: the shortest timeout of all clusters of which it is a client. Returns `None` if
+    /// none can be read, as for any user but root.
     #[must_use]
     pub(crate) fn lease() -> Option<Duration> {
-        let clients = fs::read_dir(CLIENTS).into_iter().flatten().filter_map(Result::ok);
-        clients.filter_map(|client| lease_in(&client.path())).min()
+        let clients = fs::read_dir(CLIENTS).ok()?.filter_map(Result::ok);
+        clients.filter_map(|client| shortest_timeout(&client.path())).min()
     }
 }
 
-fn lease_in(client: &Path) -> Option<Duration> {
+/// Returns the shortest of the [`TIMEOUTS`] in the directory of one of the kernel's clients, or
+/// `None` if none can be read.
+fn shortest_timeout(client: &Path) -> Option<Duration> {
     let map = fs::read_to_string(client.join("mdsmap")).ok()?;
-    let settings = map.lines().filter_map(|line| SETTINGS.iter().find_map(|setting| line.strip_prefix(setting)));
-    settings.filter_map(|seconds| seconds.trim().parse().ok()).map(Duration::from_secs).min()
+    map.lines().filter_map(parse_timeout).min()
+}
+
+/// Parses a line of `mdsmap` that shows one of the [`TIMEOUTS`]. Returns `None` for other lines.
+fn parse_timeout(line: &str) -> Option<Duration> {
+    let seconds = TIMEOUTS.iter().find_map(|name| line.strip_prefix(name))?;
+    Some(Duration::from_secs(seconds.trim().parse().ok()?))
 }
 
 #[cfg(test)]
@@ -58,9 +72,9 @@ mod tests {
     #[test]
     fn the_kernel_tells_the_times() {
         let client = tempfile::tempdir().unwrap();
-        assert_eq!(lease_in(client.path()), None);
+        assert_eq!(shortest_timeout(client.path()), None);
         let map = "epoch 12\nroot 0\nmax_mds 1\nsession_timeout 60\nsession_autoclose 300\n\tmds0\t(1)10.0.0.1:6801\tup:active\n";
         fs::write(client.path().join("mdsmap"), map).unwrap();
-        assert_eq!(lease_in(client.path()), Some(Duration::from_secs(60)));
+        assert_eq!(shortest_timeout(client.path()), Some(Duration::from_secs(60)));
     }
 }

@@ -1,126 +1,163 @@
-//! What the kernel says of mounts, in /proc/self/mountinfo and /proc/self/mountstats.
-//! procfs-core takes only UTF-8, and leaves the `\040` of a path with a space as it is.
+//! Parses what the kernel reports about mounts, in /proc/self/mountinfo and /proc/self/mountstats.
+//!
+//! The crate procfs-core would not do: it takes only UTF-8, and does not decode the `\040` in a
+//! path with a space.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Read, Seek};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The mounts in the kernel's table.
+/// Parses the content of /proc/self/mountinfo, and skips lines that describe no mount.
 pub(super) fn entries(table: &[u8]) -> Vec<MountEntry> {
     table.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect()
 }
 
-/// The entries of an open /proc/self/mountinfo, read from its beginning.
-pub(super) fn entries_of(table: &mut fs::File) -> io::Result<Vec<MountEntry>> {
+/// Reads an open /proc/self/mountinfo from its beginning, and parses it.
+pub(super) fn reread_entries(table: &mut fs::File) -> io::Result<Vec<MountEntry>> {
     let mut bytes = Vec::new();
     table.rewind()?;
     table.read_to_end(&mut bytes)?;
     Ok(entries(&bytes))
 }
 
+/// The device number that the kernel has given a mounted file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Device {
+    major: u64,
+    minor: u64,
+}
+
 /// A line of /proc/self/mountinfo (proc(5)).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MountEntry {
-    pub(super) device: (u64, u64),
-    /// What is mounted of the file system: a path in it.
+    pub(super) device: Device,
+    /// The directory within the file system that appears at the mount point.
     pub(super) root: PathBuf,
     pub(super) mount_point: PathBuf,
+    /// The type of the file system.
     pub(super) kind: String,
     pub(super) source: String,
+    /// The options of the mount, followed by those of the file system.
     pub(super) options: Vec<String>,
 }
 
 impl MountEntry {
+    /// Parses a line, or returns `None` if it does not have this form:
+    ///
+    /// ```text
+    /// ID PARENT MAJOR:MINOR ROOT MOUNT_POINT MOUNT_OPTIONS [TAG...] - TYPE SOURCE OPTIONS
+    /// ```
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
         let dash = fields.iter().position(|field| *field == b"-")?;
-        let text = |at: usize| fields.get(at).map(|field| String::from_utf8_lossy(&unescaped(field)).into_owned());
-        let device = text(2)?;
+        let device = field_as_text(fields.get(2)?);
         let (major, minor) = device.split_once(':')?;
-        let (own, all) = (text(5)?, text(dash + 3)?);
-        let options = own.split(',').chain(all.split(',')).map(str::to_owned).collect();
+        let mount_options = field_as_text(fields.get(5)?);
+        let file_system_options = field_as_text(fields.get(dash + 3)?);
         Some(Self {
-            device: (major.parse().ok()?, minor.parse().ok()?),
-            root: std::ffi::OsString::from_vec(unescaped(fields.get(3)?)).into(),
-            mount_point: std::ffi::OsString::from_vec(unescaped(fields.get(4)?)).into(),
-            kind: text(dash + 1)?,
-            source: text(dash + 2)?,
-            options,
+            device: Device { major: major.parse().ok()?, minor: minor.parse().ok()? },
+            root: field_as_path(fields.get(3)?),
+            mount_point: field_as_path(fields.get(4)?),
+            kind: field_as_text(fields.get(dash + 1)?),
+            source: field_as_text(fields.get(dash + 2)?),
+            options: mount_options.split(',').chain(file_system_options.split(',')).map(str::to_owned).collect(),
         })
     }
 
+    /// Returns the value of the first option that begins with `prefix`, such as `vers=`.
     pub(super) fn option(&self, prefix: &str) -> Option<&str> {
         self.options.iter().find_map(|option| option.strip_prefix(prefix))
     }
 }
 
-/// The mount that a directory is on: of those on the path to it, the deepest one that has its
-/// device. Of several at the same place it is the last one, which hides the others.
+/// Returns the mount that a directory is on, given the directory's `st_dev`. Of the mounts on the
+/// path to it, that is the deepest one with this device.
 pub(super) fn entry_of<'a>(directory: &Path, device: u64, entries: &'a [MountEntry]) -> Option<&'a MountEntry> {
-    let device = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
-    let on_the_path = |entry: &&MountEntry| directory.starts_with(&entry.mount_point);
+    let device = Device { major: nix::sys::stat::major(device), minor: nix::sys::stat::minor(device) };
+    let with_device = entries.iter().filter(|entry| entry.device == device);
+    if let Some(entry) = deepest(directory, with_device) {
+        return Some(entry);
+    }
     // btrfs gives each subvolume a device of its own, which mountinfo does not list.
-    let longest = |entries: &mut dyn Iterator<Item = &'a MountEntry>| {
-        entries.enumerate().max_by_key(|(n, entry)| (entry.mount_point.as_os_str().len(), *n)).map(|(_, entry)| entry)
-    };
-    longest(&mut entries.iter().filter(on_the_path).filter(|entry| entry.device == device))
-        .or_else(|| longest(&mut entries.iter().filter(on_the_path)))
+    deepest(directory, entries.iter())
 }
 
-/// The mount that a path leads to, by its name alone.
+/// Returns the mount that a path leads to, judging by the path alone: the one with the longest
+/// mount point on that path. Of several at the same place it is the last, which hides the others.
 pub(super) fn deepest<'a>(path: &Path, entries: impl Iterator<Item = &'a MountEntry>) -> Option<&'a MountEntry> {
-    entries.filter(|entry| path.starts_with(&entry.mount_point)).max_by_key(|entry| entry.mount_point.as_os_str().len())
+    let on_the_path = entries.filter(|entry| path.starts_with(&entry.mount_point));
+    // `max_by_key` returns the last of equal elements.
+    on_the_path.max_by_key(|entry| entry.mount_point.as_os_str().len())
 }
 
-/// The lease time of an NFSv4 mount, in seconds.
+/// Returns the lease time of an NFSv4 mount in seconds, from the content of /proc/self/mountstats.
 pub(crate) fn lease_seconds(stats: &[u8], mount_point: &Path) -> Option<u64> {
+    let seconds = number_after("lease_time=", stats, mount_point)?;
     // The kernel shows 0 until it has asked the server.
-    number_after("lease_time=", stats, mount_point).filter(|seconds| *seconds > 0)
+    if seconds == 0 { None } else { Some(seconds) }
 }
 
-/// How often a call was made to the server of an NFSv4 mount.
+/// Returns how often an NFSv4 mount has made the call `name`, such as `LOCK`, to its server, from
+/// the content of /proc/self/mountstats.
 pub(crate) fn calls(name: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
     number_after(&format!(" {name}: "), stats, mount_point)
 }
 
-/// A number that the kernel reports about an NFS mount. /proc/self/mountstats has a paragraph for
-/// each.
-fn number_after(word: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
+/// Returns the number that follows `label` in the statistics of the NFS mount at `mount_point`.
+/// `stats` is the content of /proc/self/mountstats, which has a paragraph for each mount that
+/// begins with "device".
+fn number_after(label: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
     let stats = String::from_utf8_lossy(stats);
-    let head = format!(" mounted on {} with fstype nfs", mount_point.display());
+    let heading = format!(" mounted on {} with fstype nfs", mount_point.display());
     let mut found = None;
-    let mut within = false;
+    let mut is_our_paragraph = false;
     for line in stats.lines() {
         if line.starts_with("device ") {
-            within = String::from_utf8_lossy(&unescaped(line.as_bytes())).contains(&head);
-        } else if within && let Some((_, rest)) = line.split_once(word) {
+            is_our_paragraph = String::from_utf8_lossy(&unescaped(line.as_bytes())).contains(&heading);
+        } else if is_our_paragraph && let Some((_, rest)) = line.split_once(label) {
+            let number = rest.split([',', ' ']).next().unwrap_or_default();
             // A later mount hides an earlier one, so the last one counts.
-            found = rest.split([',', ' ']).next().and_then(|number| number.parse().ok());
+            found = number.parse().ok();
         }
     }
     found
 }
 
-/// mountinfo and mountstats have spaces and some other characters in octal, as in `\040`.
-pub(super) fn unescaped(field: &[u8]) -> Vec<u8> {
+/// Decodes a field of a mount table as text, and replaces bytes that are not UTF-8.
+pub(super) fn field_as_text(field: &[u8]) -> String {
+    String::from_utf8_lossy(&unescaped(field)).into_owned()
+}
+
+/// Decodes a field of a mount table as a path, which need not be UTF-8.
+fn field_as_path(field: &[u8]) -> PathBuf {
+    OsString::from_vec(unescaped(field)).into()
+}
+
+/// Decodes the octal escapes, such as `\040`, with which mountinfo, mountstats and fstab write
+/// spaces and some other characters.
+fn unescaped(field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field;
     while let [first, tail @ ..] = rest {
-        let octal =
-            |digits: &[u8]| std::str::from_utf8(digits).ok().and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match tail.get(..3).and_then(octal) {
-            Some(byte) if *first == b'\\' => {
-                bytes.push(byte);
-                rest = &tail[3..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = tail;
-            }
+        if *first == b'\\'
+            && let Some(byte) = leading_octal_byte(tail)
+        {
+            bytes.push(byte);
+            rest = &tail[3..];
+        } else {
+            bytes.push(*first);
+            rest = tail;
         }
     }
     bytes
+}
+
+/// Parses the first three characters of `text` as a byte in octal.
+fn leading_octal_byte(text: &[u8]) -> Option<u8> {
+    let digits = std::str::from_utf8(text.get(..3)?).ok()?;
+    u8::from_str_radix(digits, 8).ok()
 }
 
 #[cfg(test)]

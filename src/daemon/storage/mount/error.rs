@@ -36,7 +36,7 @@ pub enum MountError {
     NotMountedByFstab { mount_point: PathBuf },
 }
 
-/// Why a directory that looks local may not be. It is served with a warning.
+/// Why a directory that looks local may not be. The daemon serves it with a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
     /// What could not be found out.
@@ -45,9 +45,10 @@ pub(crate) struct Doubt {
     pub remedy: String,
 }
 
-/// nfs-ganesha 4 does not know how newer kernels ask for a delegation of a directory, and they do
-/// not understand its answer.
+/// Returns what to do about an error that keeps us from finding out what is mounted.
 fn remedy(error: &io::Error) -> &'static str {
+    // nfs-ganesha 4 does not know the request by which newer kernels ask for a delegation of a
+    // directory. They do not understand its answer, and report EREMOTEIO.
     if error.raw_os_error() == Some(nix::libc::EREMOTEIO) {
         "if the server is an nfs-ganesha, set nfsv4.directory_delegations=N on this host (docs/operating/nfs-heads.md)"
     } else {

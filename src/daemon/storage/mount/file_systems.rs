@@ -1,22 +1,22 @@
-//! Which file systems keep locks: one table, from which the daemon, the doctor and
-//! docs/reference/file-systems.md speak.
+//! Decides which types of file system can be trusted with locks. The daemon, the doctor and
+//! docs/reference/file-systems.md all use this one table.
 //!
 //! The kernel itself keeps the locks of a file system that has no `lock` operation
-//! (`vfs_lock_file` in fs/locks.c), and of FUSE if the program behind it answers none
+//! (`vfs_lock_file` in fs/locks.c), and of FUSE if the program behind it implements no locks
 //! (`fuse_file_lock` in fs/fuse/file.c). That is right where no other host can reach the files, and
-//! grants a lock twice where one can. So a type is local only if it is known to be. What is known
-//! to grant locks twice is refused, and everything else is served with a warning.
+//! grants a lock twice where one can. So a type is local only if it is known to be. Types that are
+//! known to grant locks twice are refused, and all others are served with a warning.
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FileSystem {
     /// Its types in /proc/self/mountinfo; for FUSE, what follows `fuse.` there.
     types: &'static [&'static str],
-    /// It is meant only if it is mounted with one of these options. None: in any case.
+    /// The row applies only to mounts with one of these options. If it is empty, it applies to all.
     options: &'static [&'static str],
     /// Whether it may be under a lock directory.
     pub verdict: Verdict,
-    /// Why.
+    /// The reason for the verdict, for messages.
     pub why: &'static str,
     /// What to do about it; after `RefusedOption`, how to mount it instead.
     pub remedy: &'static str,
@@ -27,7 +27,7 @@ pub(crate) struct FileSystem {
 pub(crate) enum Verdict {
     /// It belongs to this host alone.
     Local,
-    /// The kernel shows itself in it, and nobody can create a lock file.
+    /// It is an interface of the kernel, such as /proc, in which no lock file can be created.
     NoFiles,
     /// NFSv4, which has steps of its own.
     Nfs4,
@@ -35,7 +35,7 @@ pub(crate) enum Verdict {
     Ceph,
     /// NFS before version 4.
     OldNfs,
-    /// It is served with a warning.
+    /// Its locks may or may not hold, so it is served with a warning.
     Unproven,
     /// A lock could be granted twice.
     Refused,
@@ -45,7 +45,7 @@ pub(crate) enum Verdict {
     Unless(Setting),
 }
 
-/// What makes a file system share its locks, but is no mount option.
+/// A setting that makes a file system's locks hold across hosts, but is not a mount option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Setting {
     /// The volume option `client.strict-locks` of GlusterFS.
@@ -55,13 +55,13 @@ pub(crate) enum Setting {
 }
 
 const NFS: &[&str] = &["nfs", "nfs4"];
-const STAYS: &str = "locks stay on each host, so two hosts can be granted the same one";
-pub(super) const ELSEWHERE: &str =
+const LOCKS_STAY_ON_HOST: &str = "locks stay on each host, so two hosts can be granted the same one";
+pub(super) const USE_ANOTHER: &str =
     "use NFSv4, or a directory on a disk of this host if no other host takes these locks";
 
 const CEPH: &str = "the metadata servers keep the locks, and daemons notice when they drop one";
 
-/// The first row that fits counts.
+/// The table. The first row that applies counts, so rows with options precede those without.
 static FILE_SYSTEMS: &[FileSystem] = &[
     FileSystem {
         // Disks, memory, and what is stacked on them (see `stacked`). None has a `lock` operation.
@@ -189,7 +189,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
     FileSystem { types: &["ceph"], options: &["recover_session=clean"], verdict: Verdict::Ceph, why: CEPH, remedy: "" },
     FileSystem {
         // Measured: once its session was ended, the mount refused everything until it was mounted
-        // anew.
+        // again.
         types: &["ceph"],
         options: &[],
         verdict: Verdict::Refused,
@@ -202,7 +202,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["ocfs2"],
         options: &["localflocks"],
         verdict: Verdict::RefusedOption,
-        why: STAYS,
+        why: LOCKS_STAY_ON_HOST,
         remedy: "without localflocks",
     },
     FileSystem {
@@ -220,7 +220,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["gfs2"],
         options: &["localflocks"],
         verdict: Verdict::RefusedOption,
-        why: STAYS,
+        why: LOCKS_STAY_ON_HOST,
         remedy: "without localflocks",
     },
     FileSystem {
@@ -235,7 +235,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["lustre"],
         options: &["localflock"],
         verdict: Verdict::RefusedOption,
-        why: STAYS,
+        why: LOCKS_STAY_ON_HOST,
         remedy: "with flock",
     },
     FileSystem {
@@ -250,7 +250,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["cifs", "smb3", "smbfs"],
         options: &["nobrl"],
         verdict: Verdict::RefusedOption,
-        why: STAYS,
+        why: LOCKS_STAY_ON_HOST,
         remedy: "without nobrl",
     },
     FileSystem {
@@ -259,7 +259,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         options: &[],
         verdict: Verdict::Refused,
         why: "locks stay on this host, or nothing can be locked",
-        remedy: ELSEWHERE,
+        remedy: USE_ANOTHER,
     },
     FileSystem {
         // There is no `lock` in coda_file_operations (fs/coda/file.c) and vboxsf_reg_fops
@@ -267,8 +267,8 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["coda", "vboxsf"],
         options: &[],
         verdict: Verdict::Refused,
-        why: STAYS,
-        remedy: ELSEWHERE,
+        why: LOCKS_STAY_ON_HOST,
+        remedy: USE_ANOTHER,
     },
     FileSystem {
         // "byte-range locks only enforced for processes on this machine" (afs_vnop_flock.c of
@@ -277,7 +277,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         options: &[],
         verdict: Verdict::Refused,
         why: "only whole files can be locked on the server: other locks stay on this host, or fail",
-        remedy: ELSEWHERE,
+        remedy: USE_ANOTHER,
     },
     FileSystem {
         // v9fs_file_lock in fs/9p/vfs_file.c reports success and does nothing.
@@ -288,9 +288,9 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         remedy: "with version=9p2000.L",
     },
     FileSystem {
-        // Folders of the machine around this one. QEMU's server for 9p grants every lock (v9fs_lock
-        // in hw/9pfs/9p.c), and virtiofsd leaves locks to the guest. WSL and Docker Desktop use
-        // both.
+        // Directories that a virtual machine gets from its host. QEMU's server for 9p grants every
+        // lock (v9fs_lock in hw/9pfs/9p.c), and virtiofsd leaves locks to the guest. WSL and Docker
+        // Desktop use both.
         types: &["9p", "virtiofs", "drvfs", "fakeowner", "grpcfuse"],
         options: &[],
         verdict: Verdict::Unproven,
@@ -314,14 +314,14 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         remedy: "set tuneUseGlobalFileLocks = true in beegfs-client.conf on every host, and mount it again",
     },
     FileSystem {
-        // Programs behind FUSE that answer no locks: there is no `lock` in sshfs_oper (sshfs.c) and
-        // s3fs_oper (s3fs.cpp), and the others are for buckets, whose mounts do not know of each
-        // other.
+        // Programs behind FUSE that implement no locks: there is no `lock` in sshfs_oper (sshfs.c)
+        // and s3fs_oper (s3fs.cpp), and the others are for buckets, whose mounts do not know of
+        // each other.
         types: &["sshfs", "s3fs", "gcsfuse", "rclone", "mountpoint-s3"],
         options: &[],
         verdict: Verdict::Refused,
-        why: STAYS,
-        remedy: ELSEWHERE,
+        why: LOCKS_STAY_ON_HOST,
+        remedy: USE_ANOTHER,
     },
     FileSystem {
         // NTFS and others, where a program reads the disk. libfuse may rename an open file that is
@@ -341,7 +341,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
     },
 ];
 
-/// Every other file system, and what is known of none.
+/// The row for every file system that the table does not list.
 pub(super) static UNTESTED: FileSystem = FileSystem {
     types: &[],
     options: &[],
@@ -361,42 +361,55 @@ pub(super) static UNCONFIRMED: FileSystem = FileSystem {
 };
 
 impl FileSystem {
-    /// The file system of a mount by its type, its source and its options, and the option that
-    /// matters.
-    pub(super) fn of<'a>(kind: &str, source: &str, options: &'a [String]) -> (&'static Self, Option<&'a str>) {
-        let program = program(kind, source);
-        let fits = |row: &&'static Self| match program {
-            // A program may call itself what it likes, also ext4.
-            Some(program) => row.verdict != Verdict::Local && row.types.contains(&program),
-            None => row.types.contains(&kind),
-        };
-        let option = |row: &Self| options.iter().map(String::as_str).find(|option| row.options.contains(option));
-        let found = FILE_SYSTEMS.iter().filter(fits).find_map(|row| match option(row) {
-            None if !row.options.is_empty() => None,
-            option => Some((row, option)),
-        });
-        found.unwrap_or((&UNTESTED, None))
+    /// Returns the first row of the table that applies to a mount with this type, source and
+    /// options, or [`UNTESTED`] if none does.
+    pub(super) fn of(kind: &str, source: &str, options: &[String]) -> &'static Self {
+        let program = fuse_program(kind, source);
+        for row in FILE_SYSTEMS {
+            let is_type_listed = match program {
+                // A FUSE program may call itself anything, even ext4, so it never counts as local.
+                Some(program) => row.verdict != Verdict::Local && row.types.contains(&program),
+                None => row.types.contains(&kind),
+            };
+            if !is_type_listed {
+                continue;
+            }
+            if row.options.is_empty() || row.matching_option(options).is_some() {
+                return row;
+            }
+        }
+        &UNTESTED
     }
 
-    /// Whether a type, as in a mount unit or in /etc/fstab, is known to belong to this host alone.
-    /// Any other may be that of a mount helper, such as `efs` or `aznfs`.
+    /// Returns the first of a mount's options that this row lists, if there is one.
+    pub(super) fn matching_option<'a>(&self, options: &'a [String]) -> Option<&'a str> {
+        options.iter().map(String::as_str).find(|option| self.options.contains(option))
+    }
+
+    /// Returns whether a type, as in a mount unit or in /etc/fstab, is known to belong to this host
+    /// alone. Any other may be that of a mount helper, such as `efs` or `aznfs`.
     pub(super) fn is_local(kind: &str) -> bool {
-        matches!(Self::of(kind, "", &[]).0.verdict, Verdict::Local | Verdict::NoFiles)
+        matches!(Self::of(kind, "", &[]).verdict, Verdict::Local | Verdict::NoFiles)
     }
 
-    /// Whether a type that is served with a warning is made for several hosts.
+    /// Returns whether a type whose verdict is [`Verdict::Unproven`] is made for several hosts.
     pub(super) fn is_shared(kind: &str) -> bool {
         ["cifs", "smb3", "smbfs", "ncpfs", "gfs2", "ocfs2", "gpfs", "lustre"].contains(&kind)
     }
 }
 
-/// The program behind a FUSE mount. Its type is `fuse.sshfs`, say; or `fuse`, if the program names
-/// itself in the source: `sshfs#host:/path` or `mountpoint-s3`.
-fn program<'a>(kind: &'a str, source: &'a str) -> Option<&'a str> {
-    match kind.split_once('.') {
-        Some(("fuse" | "fuseblk", program)) => Some(program),
-        _ => (kind == "fuse").then(|| source.split('#').next().unwrap_or_default()),
+/// Returns the program behind a FUSE mount, or `None` if the type and source name none.
+///
+/// The program is either part of the type, as in `fuse.sshfs`, or the type is `fuse` and the source
+/// begins with the program, as in `sshfs#host:/path` or `mountpoint-s3`.
+fn fuse_program<'a>(kind: &'a str, source: &'a str) -> Option<&'a str> {
+    if let Some(("fuse" | "fuseblk", program)) = kind.split_once('.') {
+        return Some(program);
     }
+    if kind == "fuse" {
+        return source.split('#').next();
+    }
+    None
 }
 
 #[cfg(test)]
@@ -455,7 +468,7 @@ mod tests {
         ] {
             let mounts = entries(format!("30 22 0:40 / /srv/locks rw,relatime shared:1 - {line}").as_bytes());
             let [mount] = &*mounts else { panic!("{line} is not read") };
-            let (found, _) = FileSystem::of(&mount.kind, &mount.source, &mount.options);
+            let found = FileSystem::of(&mount.kind, &mount.source, &mount.options);
             assert_eq!(found.verdict, verdict, "{line}");
         }
     }

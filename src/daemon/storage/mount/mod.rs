@@ -1,7 +1,9 @@
-//! What kind of file system is under the lock directory, and whether locks on it can be trusted.
+//! Decides what kind of file system is under the lock directory, and whether locks on it can be
+//! trusted.
 //!
-//! `entry` reads the kernel's tables, and `file_systems` judges each type. `setting` looks for what
-//! makes some of them safe, `stacked` beneath eCryptfs, and `unit` for mounts that are missing.
+//! `entry` reads the kernel's tables, and `file_systems` judges each type. `setting` checks the
+//! settings that make some types safe, `stacked` checks what lies beneath eCryptfs, and `unit`
+//! finds mounts that are missing.
 
 mod ceph;
 mod entry;
@@ -21,13 +23,13 @@ use nix::fcntl::OFlag;
 
 use crate::base::shortage::unless_short;
 pub(crate) use ceph::Ceph;
-use entry::{MountEntry, entries, entries_of, entry_of};
+use entry::{MountEntry, entries, entry_of, reread_entries};
 pub(crate) use entry::{calls, lease_seconds};
 pub(crate) use error::{Doubt, MountError};
 pub(crate) use file_systems::FileSystem;
 use file_systems::{UNCONFIRMED, UNTESTED, Verdict};
 use setting::IsSet;
-use unit::missing;
+use unit::check_missing_mounts;
 
 /// Every file in a lock directory on NFSv4 that any of our programs locks, or opens to read and
 /// write, is opened with this flag. That is a rule, not a detail (decision 19): with it, the client
@@ -36,8 +38,11 @@ use unit::missing;
 /// server has given to another. On CephFS it makes reads bypass the caches.
 pub const NO_DELEGATION: OFlag = OFlag::O_DIRECT;
 
-/// Where the kernel shows the lease time of each NFS mount, and counts its calls.
+/// The file in which the kernel shows the lease time of each NFS mount, and counts its calls.
 pub(crate) const STATISTICS: &str = "/proc/self/mountstats";
+
+/// The kernel's table of mounts.
+const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 
 /// The file system under a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,9 +57,16 @@ pub(crate) enum Mount {
     Unknown {
         /// Its type, as in /proc/self/mountinfo.
         kind: String,
-        /// What is known of it.
+        /// Its row in the table of file systems.
         known: &'static FileSystem,
     },
+}
+
+/// The result of [`Mount::recognize`].
+pub(super) struct Recognized {
+    pub(super) mount: Mount,
+    /// Why a directory that looks local may not be.
+    pub(super) doubt: Option<Doubt>,
 }
 
 /// An NFSv4 mount.
@@ -73,119 +85,148 @@ pub(crate) struct Nfs4 {
 }
 
 impl Nfs4 {
-    /// The network errors that end calls, although the mount is hard: so it is by default for
-    /// mounts that are made in a container's network, from Linux 6.15 on (nfs(5),
-    /// `fatal_neterrors`).
+    /// Returns the network errors that make calls fail although the mount is hard, if there are
+    /// any. From Linux 6.15 on, mounts that are made in a container's network have some by default
+    /// (nfs(5), `fatal_neterrors`).
     #[must_use]
     pub(crate) fn fatal_errors(&self) -> Option<&str> {
-        let option = self.options.iter().find_map(|option| option.strip_prefix("fatal_neterrors="));
-        option.filter(|errors| *errors != "none")
+        let errors = self.options.iter().find_map(|option| option.strip_prefix("fatal_neterrors="))?;
+        if errors == "none" { None } else { Some(errors) }
     }
 
-    /// Whether the kernel silently takes lost locks again. `None` where that
-    /// cannot be read, as in some containers.
+    /// Returns whether the kernel silently takes lost locks again, so that a loss can go unnoticed.
+    /// Returns `None` if that setting cannot be read, as in some containers.
     #[must_use]
     pub(crate) fn recovers_lost_locks() -> Option<bool> {
-        fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks").ok().map(|text| text.trim() != "N")
+        let setting = fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks").ok()?;
+        Some(setting.trim() != "N")
     }
 }
 
 impl Mount {
-    /// The address of the NFS server, if it is one and the kernel reports it.
+    /// Returns the address of the NFS server. It is empty on other file systems, and if the kernel
+    /// does not report it.
     #[must_use]
     pub(crate) fn server(&self) -> &str {
         let Self::Nfs4(nfs) = self else { return "" };
         nfs.options.iter().find_map(|option| option.strip_prefix("addr=")).unwrap_or_default()
     }
 
-    /// The flag with which every file on it is opened to read and write.
+    /// Returns the flag to add whenever a file on this mount is opened to read and write.
     #[must_use]
     pub(crate) fn open_flags(&self) -> OFlag {
         match self {
             Self::Nfs4(_) | Self::Ceph(_) => NO_DELEGATION,
-            // There are no such delegations, and O_DIRECT may be refused.
+            // These have no delegations to decline, and may refuse O_DIRECT.
             Self::Local | Self::Unknown { .. } => OFlag::empty(),
         }
     }
 
-    /// Whether it can be of no use any more although nothing has changed in the table of mounts.
+    /// Returns whether the mount can become unusable without a change of the mount table. That is
+    /// true of ceph-fuse, which may end or lose its session.
     #[must_use]
     pub(crate) fn may_die(&self) -> bool {
         matches!(self, Self::Ceph(ceph) if !ceph.by_kernel)
     }
 
-    /// Recognises what is mounted under a directory, a path without symbolic links.
+    /// Recognises what is mounted under a directory, which is a path without symbolic links.
     ///
     /// # Errors
     /// If locks there cannot be trusted.
     pub(crate) fn under(directory: &Path) -> Result<Self, MountError> {
-        Self::with_doubt(directory).map(|(mount, _)| mount)
+        Ok(Self::recognize(directory)?.mount)
     }
 
-    /// Recognises what is mounted under a directory, and why it may not be what it seems.
+    /// Recognises what is mounted under a directory, which is a path without symbolic links. If it
+    /// looks local, this also reports a reason why other hosts might share it all the same.
     ///
     /// # Errors
-    /// If locks there cannot be trusted.
-    pub(crate) fn with_doubt(directory: &Path) -> Result<(Self, Option<Doubt>), MountError> {
-        let entries = entries(&fs::read("/proc/self/mountinfo")?);
-        let doubt = missing(directory, &entries)?;
+    /// If locks there cannot be trusted, or a shared file system should be mounted and is not.
+    pub(super) fn recognize(directory: &Path) -> Result<Recognized, MountError> {
+        let entries = entries(&fs::read(MOUNT_TABLE)?);
+        let missing_mount_doubt = check_missing_mounts(directory, &entries)?;
+        // Without the statistics, only the lease time of NFS is unknown.
         let stats = unless_short(fs::read(STATISTICS))?.unwrap_or_default();
-        let entry = mounted(directory, &entries)?;
-        let doubt = stacked::beneath(entry, &entries)?.or(doubt);
+        let entry = entry_under(directory, &entries)?;
+        let stacked_doubt = stacked::check_lower_file_system(entry, &entries)?;
+
         let mut mount = judge(entry, &stats)?;
+        // Some types share their locks only with a setting that the mount table does not show.
         if let Self::Unknown { known, .. } = &mut mount
             && let Verdict::Unless(setting) = known.verdict
         {
-            *known = match setting.seen(entry)? {
+            *known = match setting.is_set(entry)? {
                 IsSet::Yes => &UNTESTED,
                 IsSet::Perhaps => &UNCONFIRMED,
-                IsSet::No => return Err(refused(entry, known)),
+                IsSet::No => return Err(refusal(entry, known)),
             };
         }
-        // Where other hosts' files are mounted, none are missing.
-        let doubt = doubt.filter(|_| mount == Self::Local);
-        Ok((mount, doubt))
+        // Both doubts are about a directory that only looks local.
+        let doubt = if mount == Self::Local { stacked_doubt.or(missing_mount_doubt) } else { None };
+        Ok(Recognized { mount, doubt })
     }
 
-    /// Looks again whether this is still what is mounted under a directory. Returns what else it is
-    /// if it is not. `table` is /proc/self/mountinfo, open: this takes no descriptor.
+    /// Checks whether this is still what is mounted under a directory. Returns `None` if it is, and
+    /// otherwise a description of the change. `table` is the open /proc/self/mountinfo, so that
+    /// noticing a change needs no new descriptor.
     ///
     /// # Errors
-    /// If that cannot be found out just now: the system has no resources for it, or the directory
-    /// does not answer.
+    /// If that cannot be found out at the moment: the system is short of resources, or the
+    /// directory does not answer.
     pub(crate) fn changed(&self, directory: &Path, table: &mut fs::File) -> io::Result<Option<String>> {
-        let looked = entries_of(table).map_err(MountError::from).and_then(|entries| {
-            let now = judge(mounted(directory, &entries)?, &[])?;
-            Ok((now, entries))
-        });
-        let unfit = match looked {
-            Ok((now, _)) if now.is_like(self) => return Ok(None),
-            // A mount unit explains best what is wrong.
-            Ok((now, entries)) => match missing(directory, &entries) {
-                Err(unfit @ (MountError::NotMounted { .. } | MountError::NotMountedByFstab { .. })) => unfit,
-                _ => return Ok(Some(format!("it was {} and is {} now", self.describe(), now.describe()))),
-            },
-            // An error says nothing about the mount, unless it is that the directory is gone.
-            Err(MountError::Unreadable(error)) if !(is_gone(&error) || self.may_die() && is_dead(&error)) => {
-                return Err(error);
-            }
-            Err(unfit) => unfit,
+        let entries = match reread_entries(table) {
+            Ok(entries) => entries,
+            Err(error) => return self.error_as_change(error.into()).map(Some),
         };
-        Ok(Some(unfit.to_string()))
+        // The comparison ignores the lease time, so it needs no statistics.
+        let current = match entry_under(directory, &entries).and_then(|entry| judge(entry, &[])) {
+            Ok(current) => current,
+            Err(error) => return self.error_as_change(error).map(Some),
+        };
+        if current.is_like(self) {
+            return Ok(None);
+        }
+        let change = match check_missing_mounts(directory, &entries) {
+            // A mount unit or a line in /etc/fstab explains best what is wrong.
+            Err(missing @ (MountError::NotMounted { .. } | MountError::NotMountedByFstab { .. })) => {
+                missing.to_string()
+            }
+            _ => format!("it was {} and is {} now", self.describe(), current.describe()),
+        };
+        Ok(Some(change))
     }
 
-    /// Whether locks on both mean the same.
+    /// Interprets a failure to recognise this mount again. Returns its text if it shows that the
+    /// mount has changed.
+    ///
+    /// # Errors
+    /// If it is an I/O error that says nothing about the mount.
+    fn error_as_change(&self, error: MountError) -> io::Result<String> {
+        let MountError::Unreadable(cause) = error else {
+            // Something is there on which the daemon would not have started.
+            return Ok(error.to_string());
+        };
+        let mount_has_died = self.may_die() && means_dead_mount(&cause);
+        if means_missing_directory(&cause) || mount_has_died {
+            return Ok(MountError::Unreadable(cause).to_string());
+        }
+        Err(cause)
+    }
+
+    /// Returns whether locks on both mounts mean the same, so that going from one to the other is
+    /// no change. Mount options are ignored, and all local file systems are alike.
     #[must_use]
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Nfs4(one), Self::Nfs4(two)) => (one.minor, &one.source) == (two.minor, &two.source),
+            (Self::Local, Self::Local) => true,
+            (Self::Nfs4(one), Self::Nfs4(two)) => one.minor == two.minor && one.source == two.source,
             (Self::Ceph(one), Self::Ceph(two)) => one.is_like(two),
             (Self::Unknown { kind: one, .. }, Self::Unknown { kind: two, .. }) => one == two,
-            (one, two) => one == two,
+            _ => false,
         }
     }
 
-    /// Describes it for people.
+    /// Describes the mount for messages.
     #[must_use]
     pub(crate) fn describe(&self) -> String {
         match self {
@@ -197,7 +238,7 @@ impl Mount {
         }
     }
 
-    /// The word for it in the protocol and in logs.
+    /// Returns the word for this kind of file system in the protocol and in logs.
     #[must_use]
     pub(crate) fn word(&self) -> &'static str {
         match self {
@@ -209,39 +250,49 @@ impl Mount {
     }
 }
 
-fn is_gone(error: &io::Error) -> bool {
+/// Returns whether the path leads through a mount that no longer answers, that is, one whose mount
+/// point cannot be examined with stat(2). Returns false if the mount table cannot be read.
+#[must_use]
+pub(crate) fn has_died(path: &Path) -> bool {
+    let table = fs::read(MOUNT_TABLE).unwrap_or_default();
+    for entry in entries(&table) {
+        if path.starts_with(&entry.mount_point) && fs::metadata(&entry.mount_point).is_err() {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether an error means that the directory does not exist any more.
+fn means_missing_directory(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// Whether the path leads through a mount that cannot be looked at itself.
-#[must_use]
-pub(crate) fn has_died(path: &Path) -> bool {
-    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let is_dead =
-        |entry: &MountEntry| path.starts_with(&entry.mount_point) && fs::metadata(&entry.mount_point).is_err();
-    entries(&table).iter().any(is_dead)
-}
-
-/// Whether an error means that a mount is of no use any more: FUSE says so when the program behind
-/// it is gone, and ceph-fuse when the cluster has ended its session.
-fn is_dead(error: &io::Error) -> bool {
+/// Returns whether an error means that a mount is unusable. FUSE returns ENOTCONN once the program
+/// behind it is gone, and ceph-fuse returns ESHUTDOWN once the cluster has ended its session.
+fn means_dead_mount(error: &io::Error) -> bool {
     matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::ENOTCONN | Errno::ESHUTDOWN))
 }
 
-/// The mount that a directory is on.
-fn mounted<'a>(directory: &Path, entries: &'a [MountEntry]) -> Result<&'a MountEntry, MountError> {
+/// Finds the entry of the mount that a directory is on. This calls stat(2) on the directory, and
+/// may therefore wait for a file server.
+fn entry_under<'a>(directory: &Path, entries: &'a [MountEntry]) -> Result<&'a MountEntry, MountError> {
     let device = fs::metadata(directory)?.dev();
     entry_of(directory, device, entries).ok_or_else(|| MountError::Nowhere(directory.to_owned()))
 }
 
-/// Whether locks on a mount can be trusted, as far as the kernel's tables tell. `stats` is the
-/// content of /proc/self/mountstats.
+/// Classifies a mount by the kernel's tables alone. `stats` is the content of
+/// /proc/self/mountstats.
+///
+/// # Errors
+/// If those tables show that locks on it cannot be trusted.
 fn judge(entry: &MountEntry, stats: &[u8]) -> Result<Mount, MountError> {
-    let (known, option) = FileSystem::of(&entry.kind, &entry.source, &entry.options);
+    let known = FileSystem::of(&entry.kind, &entry.source, &entry.options);
     let mount_point = entry.mount_point.clone();
     match known.verdict {
         Verdict::Local => Ok(Mount::Local),
-        Verdict::Nfs4 | Verdict::OldNfs => nfs4(entry, stats).map(Mount::Nfs4),
+        // `parse_nfs4` refuses the old versions, with a message that names the version.
+        Verdict::Nfs4 | Verdict::OldNfs => parse_nfs4(entry, stats).map(Mount::Nfs4),
         Verdict::Ceph => Ok(Mount::Ceph(Ceph {
             source: entry.source.clone(),
             mount_point,
@@ -251,29 +302,38 @@ fn judge(entry: &MountEntry, stats: &[u8]) -> Result<Mount, MountError> {
         })),
         Verdict::Unproven | Verdict::Unless(_) => Ok(Mount::Unknown { kind: entry.kind.clone(), known }),
         Verdict::NoFiles => Err(MountError::NoFiles { mount_point, kind: entry.kind.clone() }),
-        Verdict::Refused => Err(refused(entry, known)),
+        Verdict::Refused => Err(refusal(entry, known)),
         Verdict::RefusedOption => Err(MountError::Option_ {
             source_: entry.source.clone(),
             mount_point,
-            option: option.unwrap_or_default().to_owned(),
+            option: known.matching_option(&entry.options).unwrap_or_default().to_owned(),
             why: known.why,
             remedy: known.remedy,
         }),
     }
 }
 
-fn nfs4(entry: &MountEntry, stats: &[u8]) -> Result<Nfs4, MountError> {
-    let (source, mount_point) = (entry.source.clone(), entry.mount_point.clone());
+/// Reads the version of an NFS mount from its options, and its lease time from `stats`, the content
+/// of /proc/self/mountstats.
+///
+/// # Errors
+/// If it is not version 4. A mount that shows no version counts as version 3.
+fn parse_nfs4(entry: &MountEntry, stats: &[u8]) -> Result<Nfs4, MountError> {
+    let source = entry.source.clone();
+    let mount_point = entry.mount_point.clone();
     let version = entry.option("vers=").or_else(|| entry.option("nfsvers=")).unwrap_or("3");
-    let Some(rest) = version.strip_prefix('4') else {
+    let Some(after_major) = version.strip_prefix('4') else {
         return Err(MountError::OldNfs { source_: source, mount_point, version: version.into() });
     };
-    let minor = rest.trim_start_matches('.').parse().unwrap_or(0);
+    // A plain "4" is 4.0.
+    let minor = after_major.trim_start_matches('.').parse().unwrap_or(0);
     let lease_seconds = lease_seconds(stats, &mount_point);
     Ok(Nfs4 { minor, source, mount_point, options: entry.options.clone(), lease_seconds })
 }
 
-fn refused(entry: &MountEntry, known: &FileSystem) -> MountError {
+/// Builds the error that refuses a mount, with the reason and remedy from its row in the table of
+/// file systems.
+fn refusal(entry: &MountEntry, known: &FileSystem) -> MountError {
     MountError::Refused {
         source_: entry.source.clone(),
         mount_point: entry.mount_point.clone(),

@@ -1,4 +1,5 @@
-//! Settings that make some file systems share their locks, where this host can see them.
+//! Decides whether GlusterFS or BeeGFS has the setting that makes its locks hold across hosts, as
+//! far as this host can see it.
 
 use std::fs;
 use std::io;
@@ -8,79 +9,107 @@ use super::entry::MountEntry;
 use super::file_systems::Setting;
 use crate::base::shortage::unless_short;
 
-/// Where each mount of BeeGFS has a directory, whose file `config` shows the settings that it was
+/// Each mount of BeeGFS has a directory here, whose file `config` shows the settings that it was
 /// mounted with (`ProcFsHelper_readV2_config` in its client module).
 const BEEGFS_CLIENTS: &str = "/proc/fs/beegfs";
+
+/// The configuration file of a BeeGFS mount whose options name none.
+const BEEGFS_DEFAULT_CONFIG: &str = "/etc/beegfs/beegfs-client.conf";
 
 /// Whether a mount has a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IsSet {
     Yes,
-    /// Only a configuration file says so, or only some of the mounts that it could be have it.
+    /// Only a configuration file says so, or only some of the clients that may belong to the mount
+    /// have it.
     Perhaps,
     No,
 }
 
 impl Setting {
-    /// Whether it is set. What cannot be seen at all is not.
+    /// Returns whether the mount `entry` has this setting. A setting that cannot be seen at all
+    /// counts as off.
     ///
     /// # Errors
-    /// If the system has no resources to look.
-    pub(super) fn seen(self, entry: &MountEntry) -> io::Result<IsSet> {
+    /// If the system is short of resources.
+    pub(super) fn is_set(self, entry: &MountEntry) -> io::Result<IsSet> {
         match self {
-            // What the mount was made with: the client shows it below its root (xlators/meta).
             Self::GlusterStrictLocks => {
-                let graph = readable(&entry.mount_point.join(".meta/graphs/active/volfile"))?.unwrap_or_default();
-                Ok(if strict_locks(&graph) { IsSet::Yes } else { IsSet::No })
+                // The client shows the settings of the mount below its root (xlators/meta).
+                let volfile = entry.mount_point.join(".meta/graphs/active/volfile");
+                let graph = read_if_possible(&volfile)?.unwrap_or_default();
+                Ok(if has_strict_locks(&graph) { IsSet::Yes } else { IsSet::No })
             }
             Self::BeegfsGlobalLocks => {
-                beegfs(Path::new(BEEGFS_CLIENTS), entry.option("cfgFile=").unwrap_or("/etc/beegfs/beegfs-client.conf"))
+                let config_file = entry.option("cfgFile=").unwrap_or(BEEGFS_DEFAULT_CONFIG);
+                beegfs_global_locks(Path::new(BEEGFS_CLIENTS), config_file)
             }
         }
     }
 }
 
-/// The running clients count, since the file may have been edited after the mount. Only an ioctl
-/// says which client is that of a mount, so all count that were mounted with its file.
-fn beegfs(clients: &Path, file: &str) -> io::Result<IsSet> {
-    let clients = unless_short(fs::read_dir(clients))?.into_iter().flatten().flatten();
-    let (mut on, mut off, mut unread) = (false, false, false);
-    for client in clients {
-        match readable(&client.path().join("config"))? {
-            Some(shown) if value(&shown, "cfgFile").is_some_and(|other| !other.is_empty() && other != file) => {}
-            Some(shown) if global_locks(&shown) => on = true,
-            Some(_) => off = true,
-            None => unread = true,
+/// Returns whether a BeeGFS that was mounted with `config_file` has global locks. `clients` is the
+/// directory in which the running clients show their settings.
+///
+/// The running clients decide, since the file may have been edited after the mount. Only an ioctl
+/// says which client belongs to a mount, so we consider all that may have used the same file.
+fn beegfs_global_locks(clients: &Path, config_file: &str) -> io::Result<IsSet> {
+    let mut any_on = false;
+    let mut any_off = false;
+    let mut any_unreadable = false;
+    if let Some(clients) = unless_short(fs::read_dir(clients))? {
+        for client in clients.flatten() {
+            match read_if_possible(&client.path().join("config"))? {
+                Some(shown) if names_another_file(&shown, config_file) => {}
+                Some(shown) if has_global_locks(&shown) => any_on = true,
+                Some(_) => any_off = true,
+                None => any_unreadable = true,
+            }
         }
     }
-    Ok(match (on, off) {
-        (true, false) if !unread => IsSet::Yes,
-        (true, _) => IsSet::Perhaps,
-        (false, true) if !unread => IsSet::No,
-        _ if global_locks(&readable(Path::new(file))?.unwrap_or_default()) => IsSet::Perhaps,
-        _ => IsSet::No,
-    })
+    if any_on {
+        let are_all_on = !any_off && !any_unreadable;
+        return Ok(if are_all_on { IsSet::Yes } else { IsSet::Perhaps });
+    }
+    if any_off && !any_unreadable {
+        return Ok(IsSet::No);
+    }
+    // The clients do not settle it. The file can only suggest that the setting is on.
+    let configured = read_if_possible(Path::new(config_file))?.unwrap_or_default();
+    Ok(if has_global_locks(&configured) { IsSet::Perhaps } else { IsSet::No })
 }
 
-fn readable(path: &Path) -> io::Result<Option<String>> {
+/// Returns whether the settings of a running BeeGFS client show that it was mounted with another
+/// file than `config_file`, and so belongs to another mount.
+fn names_another_file(shown: &str, config_file: &str) -> bool {
+    last_value(shown, "cfgFile").is_some_and(|other| !other.is_empty() && other != config_file)
+}
+
+/// Reads a text file, or returns `None` if it cannot be read. Only a shortage of resources is an
+/// error, because it says nothing about the file.
+fn read_if_possible(path: &Path) -> io::Result<Option<String>> {
     unless_short(fs::read_to_string(path))
 }
 
-/// Every server that a GlusterFS client speaks to is a section of its own in the graph.
-fn strict_locks(graph: &str) -> bool {
-    let lines = |wanted: &str| graph.lines().filter(|line| line.trim() == wanted).count();
-    let servers = lines("type protocol/client");
-    servers > 0 && lines("option strict-locks on") == servers
+/// Returns whether a GlusterFS client has strict locks with every one of its servers. `graph` is
+/// its volfile, which has a section for each server.
+fn has_strict_locks(graph: &str) -> bool {
+    let count_lines = |wanted: &str| graph.lines().filter(|line| line.trim() == wanted).count();
+    let servers = count_lines("type protocol/client");
+    let strict_servers = count_lines("option strict-locks on");
+    servers > 0 && strict_servers == servers
 }
 
-fn global_locks(configuration: &str) -> bool {
-    matches!(value(configuration, "tuneUseGlobalFileLocks"), Some("true" | "1" | "yes" | "on"))
+/// Returns whether the configuration of a BeeGFS client makes its locks hold across hosts.
+fn has_global_locks(configuration: &str) -> bool {
+    matches!(last_value(configuration, "tuneUseGlobalFileLocks"), Some("true" | "1" | "yes" | "on"))
 }
 
-/// The last value that lines of the form `name = value` give a name.
-pub(super) fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut values = text.lines().filter_map(|line| line.split_once('='));
-    values.rfind(|(key, _)| key.trim() == name).map(|(_, value)| value.trim())
+/// Returns the value in the last line of `text` that has the form `name = value`.
+pub(super) fn last_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut assignments = text.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = assignments.rfind(|(key, _)| key.trim() == name)?;
+    Some(value.trim())
 }
 
 #[cfg(test)]
@@ -99,18 +128,18 @@ mod tests {
             };
             server(0, one) + &server(1, two) + "volume locks-dht\n    type cluster/distribute\nend-volume\n"
         };
-        assert!(strict_locks(&graph("on", "on")));
-        assert!(!strict_locks(&graph("on", "off")));
-        assert!(!strict_locks(&graph("off", "off")));
-        assert!(!strict_locks(""));
+        assert!(has_strict_locks(&graph("on", "on")));
+        assert!(!has_strict_locks(&graph("on", "off")));
+        assert!(!has_strict_locks(&graph("off", "off")));
+        assert!(!has_strict_locks(""));
     }
 
     /// The last line of a configuration that sets global locks counts.
     #[test]
     fn global_locks_are_seen() {
-        assert!(global_locks("logLevel = 3\ntuneUseGlobalFileLocks        = true\n"));
+        assert!(has_global_locks("logLevel = 3\ntuneUseGlobalFileLocks        = true\n"));
         for not in ["", "tuneUseGlobalFileLocks = false", "#tuneUseGlobalFileLocks = true", "tuneUseGlobalFileLocks"] {
-            assert!(!global_locks(not), "{not}");
+            assert!(!has_global_locks(not), "{not}");
         }
     }
 
@@ -120,7 +149,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (clients, file) = (folder.path().join("clients"), folder.path().join("client.conf"));
         let file = file.to_str().unwrap();
-        let seen = || beegfs(&clients, file).unwrap();
+        let seen = || beegfs_global_locks(&clients, file).unwrap();
         let mount = |client: &str, file: &str, global: u8| {
             fs::create_dir_all(clients.join(client)).unwrap();
             let shown = format!("cfgFile = {file}\nlogLevel = 3\ntuneUseGlobalFileLocks = {global}\n");

@@ -1,41 +1,55 @@
-//! eCryptfs, which lies on another file system. It has no `lock` operation (`ecryptfs_main_fops` in
-//! fs/ecryptfs/file.c), so its locks stay on this host whatever lies beneath.
+//! Decides whether an eCryptfs, which lies on another file system, is really local. It has no
+//! `lock` operation (`ecryptfs_main_fops` in fs/ecryptfs/file.c), so its locks stay on this host
+//! whatever lies beneath.
 
 use std::fs;
 use std::path::Path;
 
 use super::entry::{MountEntry, deepest};
 use super::error::{Doubt, MountError};
-use super::file_systems::{ELSEWHERE, FileSystem, Verdict};
+use super::file_systems::{FileSystem, USE_ANOTHER, Verdict};
 
-/// Fails if the mount is an eCryptfs on files that other hosts share.
-pub(super) fn beneath(entry: &MountEntry, entries: &[MountEntry]) -> Result<Option<Doubt>, MountError> {
+/// If `entry` is an eCryptfs, checks that the file system beneath it is local. Returns a doubt if
+/// that cannot be found out, and `None` if it is local or `entry` has another type.
+///
+/// # Errors
+/// If other hosts share the file system beneath, or it is refused in its own right.
+pub(super) fn check_lower_file_system(entry: &MountEntry, entries: &[MountEntry]) -> Result<Option<Doubt>, MountError> {
     if entry.kind != "ecryptfs" {
         return Ok(None);
     }
-    // The source is the lower directory. The mount may hide it, and a container need not have it.
-    let source = Path::new(&entry.source);
-    let lower =
-        if source.starts_with(&entry.mount_point) { Some(source.to_owned()) } else { fs::canonicalize(source).ok() };
-    let lower = lower.and_then(|lower| deepest(&lower, entries.iter().filter(|other| other.kind != entry.kind)));
-    match lower.map(|lower| FileSystem::of(&lower.kind, &lower.source, &lower.options).0.verdict).zip(lower) {
-        Some((Verdict::Local, _)) => Ok(None),
-        Some((verdict, lower)) if verdict != Verdict::Unproven || FileSystem::is_shared(&lower.kind) => {
-            Err(MountError::Refused {
-                source_: entry.source.clone(),
-                mount_point: entry.mount_point.clone(),
-                kind: format!("ecryptfs on {}", lower.kind),
-                why: "locks do not reach the file system beneath, so two hosts can be granted the same one",
-                remedy: ELSEWHERE,
-            })
-        }
-        _ => Ok(Some(Doubt {
-            found: format!(
-                "the ecryptfs at {} keeps its locks on this host, and may lie on files of others",
-                entry.mount_point.display()
-            ),
-            remedy: "use it only if no other host takes these locks".into(),
-        })),
+    let Some(lower) = lower_mount(entry, entries) else { return Ok(Some(doubt_about(entry))) };
+    match FileSystem::of(&lower.kind, &lower.source, &lower.options).verdict {
+        Verdict::Local => Ok(None),
+        Verdict::Unproven if !FileSystem::is_shared(&lower.kind) => Ok(Some(doubt_about(entry))),
+        _ => Err(MountError::Refused {
+            source_: entry.source.clone(),
+            mount_point: entry.mount_point.clone(),
+            kind: format!("ecryptfs on {}", lower.kind),
+            why: "locks do not reach the file system beneath, so two hosts can be granted the same one",
+            remedy: USE_ANOTHER,
+        }),
+    }
+}
+
+/// Finds the mount that has the encrypted files of an eCryptfs. Returns `None` if their directory
+/// cannot be found, as in a container that does not have it.
+fn lower_mount<'a>(ecryptfs: &MountEntry, entries: &'a [MountEntry]) -> Option<&'a MountEntry> {
+    let source = Path::new(&ecryptfs.source);
+    // The source is the lower directory. If the eCryptfs itself hides it, it cannot be resolved.
+    let is_hidden = source.starts_with(&ecryptfs.mount_point);
+    let lower_directory = if is_hidden { source.to_owned() } else { fs::canonicalize(source).ok()? };
+    deepest(&lower_directory, entries.iter().filter(|other| other.kind != ecryptfs.kind))
+}
+
+/// Builds the warning for an eCryptfs that may lie on files that other hosts share.
+fn doubt_about(ecryptfs: &MountEntry) -> Doubt {
+    Doubt {
+        found: format!(
+            "the ecryptfs at {} keeps its locks on this host, and may lie on files of others",
+            ecryptfs.mount_point.display()
+        ),
+        remedy: "use it only if no other host takes these locks".into(),
     }
 }
 
@@ -53,7 +67,7 @@ mod tests {
                  31 30 0:41 / /srv/plain rw - ecryptfs {source} rw,ecryptfs_cipher=aes"
             );
             let entries = entries(table.as_bytes());
-            beneath(&entries[2], &entries)
+            check_lower_file_system(&entries[2], &entries)
         };
         assert_eq!(on("xfs /dev/vdb rw", "/srv/plain/.Private").unwrap(), None);
         for lower in ["nfs4 files:/x rw,vers=4.2,hard", "cifs //files/x rw", "fuse.sshfs host:/x rw"] {

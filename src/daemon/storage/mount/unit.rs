@@ -1,5 +1,8 @@
-//! Mount units: where nothing is mounted although something should be, the directory is empty and
-//! local, and only the unit, or its line in /etc/fstab, gives it away.
+//! Decides whether a mount is missing on the path to the lock directory.
+//!
+//! If a shared file system is not mounted, its mount point is an empty local directory, and locks
+//! there exclude no other host. Only its systemd mount unit, or its line in /etc/fstab, shows that
+//! something should be there. We call either of these a **plan**.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -8,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use libsystemd::unit::escape_path;
 
-use super::entry::{MountEntry, deepest, unescaped};
+use super::entry::{MountEntry, deepest, field_as_text};
 use super::error::{Doubt, MountError};
 use super::file_systems::FileSystem;
-use super::setting::value;
+use super::setting::last_value;
 use crate::base::shortage::is_shortage;
 
 /// Where systemd keeps its units, including those that it generates from /etc/fstab
@@ -28,116 +31,162 @@ const UNIT_FOLDERS: [&str; 9] = [
     "/run/systemd/generator.late",
 ];
 
+/// How the source of a mount begins if it is a disk.
+const DISK_PREFIXES: [&str; 5] = ["/dev/", "UUID=", "LABEL=", "PARTUUID=", "PARTLABEL="];
+
 /// How many bind mounts of bind mounts are followed.
 const BINDS_MAX: u8 = 4;
 
 /// Where mounts are planned, and what is mounted.
 struct Plans<'a> {
+    /// The directories of systemd's units.
     folders: &'a [PathBuf],
     fstab: &'a Path,
     entries: &'a [MountEntry],
 }
 
-/// Whose files a mount that is missing would have shown.
+/// Whose files a missing mount would have shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShownFiles {
-    /// Those of this host, or none is planned. The daemons of this host exclude each other in the
-    /// empty directory as well, and units such as tmp.mount exist without being wanted.
+    /// This host's own, or no mount is planned. That is harmless: the daemons of this host exclude
+    /// each other in the empty directory as well, and units such as tmp.mount exist without being
+    /// wanted.
     Own,
+    /// It cannot be found out. The daemon starts with a warning.
     Unknown,
+    /// Other hosts share them, or we have to assume so. The daemon does not start.
     Shared,
 }
 
-/// Fails if something that other hosts may share should be mounted on the path to the directory,
-/// but is not. Returns a doubt if that cannot be found out.
-pub(super) fn missing(directory: &Path, entries: &[MountEntry]) -> Result<Option<Doubt>, MountError> {
+/// The result of reading a unit or /etc/fstab.
+enum PlanFile {
+    Text(String),
+    Absent,
+    Unreadable,
+}
+
+/// Checks that no shared file system is missing on the path to a directory. Returns a doubt if that
+/// cannot be found out.
+///
+/// # Errors
+/// If something that other hosts may share should be mounted on that path, but is not, or if the
+/// system is short of resources.
+pub(super) fn check_missing_mounts(directory: &Path, entries: &[MountEntry]) -> Result<Option<Doubt>, MountError> {
     let folders = &UNIT_FOLDERS.map(PathBuf::from);
-    Plans { folders, fstab: Path::new("/etc/fstab"), entries }.missing(directory, BINDS_MAX)
+    Plans { folders, fstab: Path::new("/etc/fstab"), entries }.check(directory, BINDS_MAX)
 }
 
 impl Plans<'_> {
-    fn missing(&self, directory: &Path, binds: u8) -> Result<Option<Doubt>, MountError> {
-        let mut doubt = None;
-        let is_bare = |mount_point: &&Path| mount_point.parent().is_some() && !is_mounted(mount_point, self.entries);
-        for mount_point in directory.ancestors().filter(is_bare) {
+    /// Checks the plans for `directory` and each of its ancestors at which nothing is mounted.
+    /// Returns the first doubt, if there is one. `binds_left` limits how many more bind mounts are
+    /// followed to their source.
+    ///
+    /// # Errors
+    /// If a missing mount would have shown shared files, or if the system is short of resources.
+    fn check(&self, directory: &Path, binds_left: u8) -> Result<Option<Doubt>, MountError> {
+        let mut first_doubt = None;
+        for mount_point in directory.ancestors() {
+            let is_root = mount_point.parent().is_none();
+            if is_root || is_mounted(mount_point, self.entries) {
+                continue;
+            }
             let unit = unit_of(mount_point);
-            for file in self.folders.iter().map(|folder| folder.join(&unit)) {
-                match self.by_unit(&file, binds)? {
+            for folder in self.folders {
+                let unit_file = folder.join(&unit);
+                match self.judge_unit(&unit_file, binds_left)? {
                     ShownFiles::Own => {}
-                    ShownFiles::Unknown => doubt = doubt.or(Some((mount_point, file))),
+                    ShownFiles::Unknown => {
+                        first_doubt.get_or_insert_with(|| doubt_about(mount_point, &unit_file));
+                    }
                     ShownFiles::Shared => {
                         return Err(MountError::NotMounted { mount_point: mount_point.to_owned(), unit });
                     }
                 }
             }
-            match self.by_fstab(mount_point, binds)? {
+            match self.judge_fstab(mount_point, binds_left)? {
                 ShownFiles::Own => {}
-                ShownFiles::Unknown => doubt = doubt.or(Some((mount_point, self.fstab.to_owned()))),
+                ShownFiles::Unknown => {
+                    first_doubt.get_or_insert_with(|| doubt_about(mount_point, self.fstab));
+                }
                 ShownFiles::Shared => {
                     return Err(MountError::NotMountedByFstab { mount_point: mount_point.to_owned() });
                 }
             }
         }
-        Ok(doubt.map(|(mount_point, file)| Doubt {
-            found: format!(
-                "nothing is mounted at {}, and {} does not rule out that files of other hosts should be",
-                mount_point.display(),
-                file.display()
-            ),
-            remedy: "mount what belongs there; otherwise let this user read that file, and name a local type in it"
-                .into(),
-        }))
+        Ok(first_doubt)
     }
 
-    fn by_unit(&self, file: &Path, binds: u8) -> io::Result<ShownFiles> {
-        Ok(match text_of(file)? {
-            // An empty unit is masked (systemd.unit(5)).
-            Some(text) if text.is_empty() => ShownFiles::Own,
-            Some(text) => {
-                let [what, kind, options] =
-                    ["What", "Type", "Options"].map(|key| value(&text, key).unwrap_or_default());
-                self.files(what, kind, options, binds)
-            }
-            None if fs::symlink_metadata(file).is_ok() => ShownFiles::Shared,
+    /// Returns whose files the mount unit in `file` would show, if there is such a unit.
+    fn judge_unit(&self, file: &Path, binds_left: u8) -> io::Result<ShownFiles> {
+        let text = match read_plan(file)? {
+            PlanFile::Text(text) => text,
+            PlanFile::Absent => return Ok(ShownFiles::Own),
+            // There is a unit, and nothing shows that its mount is local.
+            PlanFile::Unreadable if fs::symlink_metadata(file).is_ok() => return Ok(ShownFiles::Shared),
             // Its directory cannot be searched, so there may be no unit at all.
-            None => ShownFiles::Unknown,
-        })
+            PlanFile::Unreadable => return Ok(ShownFiles::Unknown),
+        };
+        // An empty unit is masked (systemd.unit(5)).
+        if text.is_empty() {
+            return Ok(ShownFiles::Own);
+        }
+        let source = last_value(&text, "What").unwrap_or_default();
+        let kind = last_value(&text, "Type").unwrap_or_default();
+        let options = last_value(&text, "Options").unwrap_or_default();
+        Ok(self.judge_plan(source, kind, options, binds_left))
     }
 
-    /// Hosts without systemd have nothing else (fstab(5)).
-    fn by_fstab(&self, mount_point: &Path, binds: u8) -> io::Result<ShownFiles> {
-        let Some(text) = text_of(self.fstab)? else { return Ok(ShownFiles::Unknown) };
-        let plain = |field: &str| String::from_utf8_lossy(&unescaped(field.as_bytes())).into_owned();
-        for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
-            let mut fields = line.split_whitespace();
-            let [what, at, kind, options] = [(); 4].map(|()| plain(fields.next().unwrap_or_default()));
-            if Path::new(&at) == mount_point {
-                return Ok(self.files(&what, &kind, &options, binds));
+    /// Returns whose files the first line for `mount_point` in /etc/fstab would show, if there is
+    /// one (fstab(5)). Hosts without systemd have no other plans.
+    fn judge_fstab(&self, mount_point: &Path, binds_left: u8) -> io::Result<ShownFiles> {
+        let text = match read_plan(self.fstab)? {
+            PlanFile::Text(text) => text,
+            PlanFile::Absent => return Ok(ShownFiles::Own),
+            PlanFile::Unreadable => return Ok(ShownFiles::Unknown),
+        };
+        for line in text.lines() {
+            if line.trim_start().starts_with('#') {
+                continue;
+            }
+            let mut fields = line.split_whitespace().map(|field| field_as_text(field.as_bytes()));
+            let source = fields.next().unwrap_or_default();
+            let target = fields.next().unwrap_or_default();
+            let kind = fields.next().unwrap_or_default();
+            let options = fields.next().unwrap_or_default();
+            if Path::new(&target) == mount_point {
+                return Ok(self.judge_plan(&source, &kind, &options, binds_left));
             }
         }
         Ok(ShownFiles::Own)
     }
 
-    fn files(&self, what: &str, kind: &str, options: &str, binds: u8) -> ShownFiles {
-        let has = |wanted: &str| options.split(',').any(|option| option == wanted);
-        let is_disk =
-            ["/dev/", "UUID=", "LABEL=", "PARTUUID=", "PARTLABEL="].iter().any(|start| what.starts_with(start));
-        match kind {
-            _ if has("bind") || has("rbind") => self.bound(Path::new(what), binds),
-            _ if FileSystem::is_local(kind) => ShownFiles::Own,
-            // A disk may have the file system of a cluster.
-            "" | "auto" | "none" if is_disk && !has("_netdev") => ShownFiles::Unknown,
-            _ => ShownFiles::Shared,
+    /// Returns whose files a planned mount would show, given its source, its type and its
+    /// comma-separated options. Whatever is not known to be local or a disk counts as shared.
+    fn judge_plan(&self, source: &str, kind: &str, options: &str, binds_left: u8) -> ShownFiles {
+        let has_option = |wanted: &str| options.split(',').any(|option| option == wanted);
+        if has_option("bind") || has_option("rbind") {
+            return self.judge_bind_source(Path::new(source), binds_left);
         }
+        if FileSystem::is_local(kind) {
+            return ShownFiles::Own;
+        }
+        let has_no_type = matches!(kind, "" | "auto" | "none");
+        let is_disk = DISK_PREFIXES.iter().any(|prefix| source.starts_with(prefix));
+        if has_no_type && is_disk && !has_option("_netdev") {
+            // Even a disk may have the file system of a cluster.
+            return ShownFiles::Unknown;
+        }
+        ShownFiles::Shared
     }
 
-    /// A bind mount shows the files of its source, whose own mount may be missing as well.
-    fn bound(&self, source: &Path, binds: u8) -> ShownFiles {
-        let (Ok(source), Some(binds)) = (fs::canonicalize(source), binds.checked_sub(1)) else {
-            return ShownFiles::Shared;
-        };
+    /// Returns whose files a bind mount of the directory `source` would show. A source that cannot
+    /// be traced counts as shared.
+    fn judge_bind_source(&self, source: &Path, binds_left: u8) -> ShownFiles {
+        let Ok(source) = fs::canonicalize(source) else { return ShownFiles::Shared };
+        let Some(binds_left) = binds_left.checked_sub(1) else { return ShownFiles::Shared };
         let is_local = deepest(&source, self.entries.iter()).is_some_and(|entry| FileSystem::is_local(&entry.kind));
-        match self.missing(&source, binds) {
+        // The source may look local only because its own mount is missing as well.
+        match self.check(&source, binds_left) {
             Ok(None) if is_local => ShownFiles::Own,
             Ok(Some(_)) if is_local => ShownFiles::Unknown,
             _ => ShownFiles::Shared,
@@ -145,42 +194,65 @@ impl Plans<'_> {
     }
 }
 
-/// The text of a file: empty if there is none, `None` if it cannot be read.
-fn text_of(file: &Path) -> io::Result<Option<String>> {
-    match fs::read(file) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if is_shortage(&error) => Err(error),
-        // The name of a unit for a long path may be too long for a file.
-        Err(error)
-            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename) =>
-        {
-            Ok(Some(String::new()))
-        }
-        Err(_) => Ok(None),
+/// Builds the warning that nothing is mounted at `mount_point`, and that `plan_file` may plan a
+/// shared file system there.
+fn doubt_about(mount_point: &Path, plan_file: &Path) -> Doubt {
+    Doubt {
+        found: format!(
+            "nothing is mounted at {}, and {} does not rule out that files of other hosts should be",
+            mount_point.display(),
+            plan_file.display()
+        ),
+        remedy: "mount what belongs there; otherwise let this user read that file, and name a local type in it".into(),
     }
 }
 
-/// Whether something is mounted at a place. systemd also mounts a directory on itself, so that a
-/// service can write there (ReadWritePaths=, systemd.exec(5)). That does not count.
-fn is_mounted(mount_point: &Path, entries: &[MountEntry]) -> bool {
-    let around = deepest(mount_point, entries.iter().filter(|entry| mount_point != entry.mount_point));
-    let is_itself = |entry: &MountEntry| {
-        around.is_some_and(|around| {
-            let inside = mount_point.strip_prefix(&around.mount_point).unwrap_or(mount_point);
-            entry.device == around.device && entry.root == around.root.join(inside)
-        })
-    };
-    entries.iter().any(|entry| entry.mount_point == mount_point && !is_itself(entry))
+/// Reads a unit or /etc/fstab. Only a shortage of resources is an error, because it says nothing
+/// about the file.
+fn read_plan(file: &Path) -> io::Result<PlanFile> {
+    match fs::read(file) {
+        Ok(bytes) => Ok(PlanFile::Text(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if is_shortage(&error) => Err(error),
+        Err(error) => match error.kind() {
+            // The name of the unit for a long path may be too long for a file.
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => Ok(PlanFile::Absent),
+            _ => Ok(PlanFile::Unreadable),
+        },
+    }
 }
 
-/// The name of the unit that mounts a path (systemd.unit(5), "String escaping for inclusion in unit
-/// names").
+/// Returns whether something is mounted at `mount_point`.
+///
+/// systemd also mounts a directory on itself, so that a service can write there (ReadWritePaths=,
+/// systemd.exec(5)). That does not count, since it shows the same files as before.
+fn is_mounted(mount_point: &Path, entries: &[MountEntry]) -> bool {
+    let enclosing = deepest(mount_point, entries.iter().filter(|entry| mount_point != entry.mount_point));
+    let mut mounted_here = entries.iter().filter(|entry| entry.mount_point == mount_point);
+    match enclosing {
+        Some(enclosing) => mounted_here.any(|entry| !is_mounted_on_itself(entry, enclosing)),
+        None => mounted_here.next().is_some(),
+    }
+}
+
+/// Returns whether `entry` shows the very directory that the mount around it, `enclosing`, has at
+/// that place anyway.
+fn is_mounted_on_itself(entry: &MountEntry, enclosing: &MountEntry) -> bool {
+    let inner_path = entry.mount_point.strip_prefix(&enclosing.mount_point).unwrap_or(&entry.mount_point);
+    entry.device == enclosing.device && entry.root == enclosing.root.join(inner_path)
+}
+
+/// Returns the name of the systemd unit that mounts a path (systemd.unit(5), "String escaping for
+/// inclusion in unit names").
 fn unit_of(mount_point: &Path) -> String {
     // libsystemd takes only UTF-8, so NUL, which no path has, stands in for bytes beyond ASCII.
     let path = mount_point.as_os_str().as_bytes();
     let ascii: String = path.iter().map(|byte| if byte.is_ascii() { char::from(*byte) } else { '\0' }).collect();
-    let restore = |unit: String, byte| unit.replacen(r"\x00", &format!(r"\x{byte:02x}"), 1);
-    path.iter().filter(|byte| !byte.is_ascii()).fold(escape_path(&ascii), restore) + ".mount"
+    let mut unit = escape_path(&ascii);
+    // Each escaped NUL, in order, becomes the escape of the byte that it stands for.
+    for byte in path.iter().filter(|byte| !byte.is_ascii()) {
+        unit = unit.replacen(r"\x00", &format!(r"\x{byte:02x}"), 1);
+    }
+    unit + ".mount"
 }
 
 #[cfg(test)]
@@ -206,10 +278,10 @@ mod tests {
               32 22 254:1 /@/srv/gone /srv/gone rw - btrfs /dev/vda1 rw",
         );
         let plans = Plans { folders: &folders, fstab: &folder.path().join("fstab"), entries: &mounted };
-        let message = plans.missing(Path::new("/srv/gone/locks"), BINDS_MAX).unwrap_err().to_string();
+        let message = plans.check(Path::new("/srv/gone/locks"), BINDS_MAX).unwrap_err().to_string();
         assert!(message.contains("systemctl start srv-gone.mount"), "{message}");
-        assert_eq!(plans.missing(Path::new("/srv/locks/ci"), BINDS_MAX).unwrap(), None);
-        assert_eq!(plans.missing(Path::new("/tmp/locks"), BINDS_MAX).unwrap(), None);
+        assert_eq!(plans.check(Path::new("/srv/locks/ci"), BINDS_MAX).unwrap(), None);
+        assert_eq!(plans.check(Path::new("/tmp/locks"), BINDS_MAX).unwrap(), None);
     }
 
     /// What the plans in a directory say about /srv/locks, on a host whose directory `nfs` is a
@@ -220,7 +292,7 @@ mod tests {
             folder.display()
         );
         let (folders, entries) = (&[folder.join("units")], &entries(table.as_bytes()));
-        match (Plans { folders, fstab: &folder.join("fstab"), entries }).missing(Path::new("/srv/locks"), BINDS_MAX) {
+        match (Plans { folders, fstab: &folder.join("fstab"), entries }).check(Path::new("/srv/locks"), BINDS_MAX) {
             Ok(None) => ShownFiles::Own,
             Ok(Some(_)) => ShownFiles::Unknown,
             Err(_) => ShownFiles::Shared,
