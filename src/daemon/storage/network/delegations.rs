@@ -1,4 +1,6 @@
-//! Whether an NFS server grants this host write delegations, under which locks stay on the host.
+//! Decides whether an NFS server grants this host write delegations, under which locks stay on the
+//! host.
+//!
 //! Daemons open their files so that they get none. But when the server has restarted, hosts get
 //! them for files that were open, and then take locks that others hold ([`Restarts`]). On NFS 4.0
 //! a host cannot decline them at all: OPEN has no flag for that before RFC 8881, section 18.16.
@@ -7,7 +9,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -19,28 +20,30 @@ use crate::daemon::storage::ranges::ALL;
 use crate::systemd::ids;
 use distrilock_engine::Mode;
 
-/// The server does not grant them to a host that has just mounted it.
-const TRIES: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(100);
+/// How many trials must show no delegation, and how many may fail. One is not enough, because the
+/// server grants none to a host that has just mounted it.
+const TRIALS: u32 = 10;
 
-/// How many times a try locks its file once the calls of others have been seen. Under a delegation
-/// these take microseconds, in which the others make far fewer calls.
+/// The pause after each trial.
+const TRIAL_PAUSE: Duration = Duration::from_millis(100);
+
+/// How many times a trial locks its file once other programs' calls have been seen on the mount.
+/// Under a delegation these locks take microseconds, in which the others make far fewer calls.
 const LOCKS_IF_BUSY: u64 = 32;
 
-/// What to do about it.
-const REMEDY: &str = "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/operating/nfs.md)";
-
-/// What to do about delegations on a mount, whose server is not Linux if it grants them on NFS 4.0.
+/// Returns what an administrator should do about delegations on a mount. A server that grants them
+/// on NFS 4.0 is not Linux, so Linux's setting would not help there.
 #[must_use]
 pub(crate) fn remedy(nfs: &Nfs4) -> &'static str {
     if nfs.minor == 0 {
         "turn delegations off on the server: NFS 4.0 cannot decline them (docs/operating/nfs.md)"
     } else {
-        REMEDY
+        "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/operating/nfs.md)"
     }
 }
 
-/// Whether it does. This takes a second if not.
+/// Returns whether the server grants delegations. It locks scratch files and checks whether those
+/// locks reach the server, which takes a second if they all do.
 ///
 /// # Errors
 /// If files cannot be created or locked.
@@ -48,69 +51,85 @@ pub(crate) fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     let dir = DaemonDir::new(directory, &Mount::Nfs4(nfs.clone()));
     dir.create()?;
     let name = daemon_dir::unique_name(daemon_dir::DELEGATION_PREFIX);
-    let mut number = 0;
-    saves_calls(PAUSE, |locks| {
-        number += 1;
-        let path = dir.path.join(format!("{name}-{number}"));
-        let counted = calls_during(locks, &path, &nfs.mount_point);
+    let mut trial_number = 0;
+    locks_stay_on_host(TRIAL_PAUSE, |locks| {
+        trial_number += 1;
+        let path = dir.path.join(format!("{name}-{trial_number}"));
+        let calls = count_calls_while_locking(locks, &path, &nfs.mount_point);
         daemon_dir::remove(&path);
-        counted
+        calls
     })
 }
 
-/// Whether any try makes fewer calls than locks. `count` locks a new file that many times, and
-/// returns the mount's calls meanwhile, which include those of other threads and programs.
-fn saves_calls(pause: Duration, mut count: impl FnMut(u64) -> io::Result<u64>) -> io::Result<bool> {
-    let (mut answered, mut failed, mut locks) = (0, 0, 1);
-    while answered < TRIES {
-        match count(locks) {
+/// Returns true if any trial sends fewer LOCK calls than it takes locks, which shows a delegation.
+///
+/// `trial` locks a new file the given number of times, and returns the LOCK calls of the mount in
+/// that time. These include the calls of other threads and programs.
+///
+/// # Errors
+/// If more than [`TRIALS`] trials fail.
+fn locks_stay_on_host(pause: Duration, mut trial: impl FnMut(u64) -> io::Result<u64>) -> io::Result<bool> {
+    let mut completed_trials = 0;
+    let mut failed_trials = 0;
+    let mut locks = 1;
+    while completed_trials < TRIALS {
+        match trial(locks) {
             Ok(calls) if calls < locks => return Ok(true),
             Ok(calls) => {
-                answered += 1;
+                completed_trials += 1;
+                // Others use the mount too, and their calls could hide a single missing one.
                 if calls > locks {
                     locks = LOCKS_IF_BUSY;
                 }
             }
-            Err(error) if failed == TRIES => return Err(error),
-            Err(_) => failed += 1,
+            Err(error) if failed_trials == TRIALS => return Err(error),
+            Err(_) => failed_trials += 1,
         }
         thread::sleep(pause);
     }
     Ok(false)
 }
 
-/// Looks again if the server has restarted: it may have another kernel, or have lost its setting.
-/// The answer comes after the grace period, in time for the next restart only.
-pub(super) fn look_again(restarts: &Arc<Restarts>) {
-    if restarts.notice_harmless() {
-        watch(restarts);
+/// Checks for delegations again if a server without them has restarted: it may have another kernel,
+/// or have lost its setting. The result comes after the grace period, so it protects only against
+/// the next restart.
+pub(super) fn recheck_after_restart(restarts: &Arc<Restarts>) {
+    if restarts.handle_harmless_restart() {
+        start_check(restarts);
     }
 }
 
-/// Finds out whether the server's restarts matter, in a thread of its own.
-pub(in crate::daemon::storage) fn watch(restarts: &Arc<Restarts>) {
-    restarts.is_asked.store(true, Ordering::SeqCst);
+/// Starts a thread that finds out whether the server grants delegations, and records the result in
+/// `restarts`. If no thread can be started, the server is assumed to grant them.
+pub(in crate::daemon::storage) fn start_check(restarts: &Arc<Restarts>) {
+    // This is set before the thread starts, so that a restart in between is not taken as harmless.
+    restarts.begin_delegation_check();
     let shared = Arc::clone(restarts);
-    let work = move || {
-        find_out(&shared, shared.lease(), || granted(&shared.directory, &shared.nfs));
-        shared.is_asked.store(false, Ordering::SeqCst);
+    let check = move || {
+        check_until_answered(&shared, shared.longest_lease(), || granted(&shared.directory, &shared.nfs));
+        shared.end_delegation_check();
     };
-    if let Err(error) = thread::Builder::new().name("delegations".into()).spawn(work) {
+    if let Err(error) = thread::Builder::new().name("delegations".into()).spawn(check) {
         assume_granted(restarts, &error);
     }
 }
 
-/// Asks until there is an answer, with a pause after each failure.
-fn find_out(restarts: &Restarts, pause: Duration, mut ask: impl FnMut() -> io::Result<bool>) {
-    let mut answer = ask().inspect_err(|error| assume_granted(restarts, error));
+/// Repeats `check` until it says whether the server grants delegations, with a pause after each
+/// failure, and records the result. From the first failure until then, we assume that it does.
+fn check_until_answered(restarts: &Restarts, pause: Duration, mut check: impl FnMut() -> io::Result<bool>) {
+    let mut answer = check();
+    // Only the first failure is logged.
+    if let Err(error) = &answer {
+        assume_granted(restarts, error);
+    }
     let is_granted = loop {
         if let Ok(is_granted) = answer {
             break is_granted;
         }
         thread::sleep(pause);
-        answer = ask();
+        answer = check();
     };
-    restarts.set_matter(is_granted);
+    restarts.set_may_delegate(is_granted);
     if is_granted {
         tracing::warn!(
             MESSAGE_ID = ids::STORAGE_UNPROVEN,
@@ -120,9 +139,10 @@ fn find_out(restarts: &Restarts, pause: Duration, mut ask: impl FnMut() -> io::R
     }
 }
 
-/// Losing locks at a restart is better than granting one twice.
+/// Assumes that the server grants delegations, because the check has failed, and logs that. Losing
+/// locks at a restart is better than granting one twice.
 fn assume_granted(restarts: &Restarts, error: &io::Error) {
-    restarts.set_matter(true);
+    restarts.set_may_delegate(true);
     tracing::warn!(
         MESSAGE_ID = ids::STORAGE_UNPROVEN,
         "cannot find out whether the file server grants delegations: {error}; until that is known, all locks are lost \
@@ -130,20 +150,25 @@ fn assume_granted(restarts: &Restarts, error: &io::Error) {
     );
 }
 
-/// Locks a new file, opened plainly, several times; returns the mount's LOCK calls meanwhile.
-fn calls_during(locks: u64, path: &Path, place: &Path) -> io::Result<u64> {
-    let so_far = || {
-        let counted = calls("LOCK", &fs::read(STATISTICS)?, place);
-        counted.ok_or_else(|| io::Error::other("the kernel does not report the mount's calls"))
-    };
+/// Creates a file at `path` and locks it `locks` times. Returns how many LOCK calls the mount has
+/// sent to the server in that time.
+fn count_calls_while_locking(locks: u64, path: &Path, mount_point: &Path) -> io::Result<u64> {
+    // Unlike lock files, this one is opened without the flag that declines a delegation.
     let file = File::options().read(true).write(true).create_new(true).open(path)?;
-    let before = so_far()?;
+    let before = lock_calls(mount_point)?;
     for _ in 0..locks {
         if !ofd_lock::set(&file, Some(Mode::Exclusive), ALL)? {
             return Err(io::Error::other("another process has locked a new file"));
         }
     }
-    Ok(so_far()?.saturating_sub(before))
+    let after = lock_calls(mount_point)?;
+    Ok(after.saturating_sub(before))
+}
+
+/// Returns how many LOCK calls the kernel has counted for an NFS mount so far.
+fn lock_calls(mount_point: &Path) -> io::Result<u64> {
+    let counted = calls("LOCK", &fs::read(STATISTICS)?, mount_point);
+    counted.ok_or_else(|| io::Error::other("the kernel does not report the mount's calls"))
 }
 
 #[cfg(test)]
@@ -170,8 +195,8 @@ mod tests {
     #[test]
     fn a_busy_mount_gives_the_same_answer() {
         for of_others in [0, 2, 20] {
-            assert!(saves_calls(Duration::ZERO, |_| Ok(of_others)).unwrap(), "{of_others}");
-            assert!(!saves_calls(Duration::ZERO, |locks| Ok(locks + of_others)).unwrap(), "{of_others}");
+            assert!(locks_stay_on_host(Duration::ZERO, |_| Ok(of_others)).unwrap(), "{of_others}");
+            assert!(!locks_stay_on_host(Duration::ZERO, |locks| Ok(locks + of_others)).unwrap(), "{of_others}");
         }
     }
 
@@ -182,11 +207,11 @@ mod tests {
             let (restarts, stats) = counted(2, " EXCHANGE_ID: 1 1 0");
             show(&stats, " EXCHANGE_ID: 2 2 0");
             let mut mattered = Vec::new();
-            find_out(&restarts, Duration::ZERO, || {
-                mattered.push(restarts.unnoticed().is_some());
+            check_until_answered(&restarts, Duration::ZERO, || {
+                mattered.push(restarts.unhandled().is_some());
                 if mattered.len() < 3 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(is_granted) }
             });
-            mattered.push(restarts.unnoticed().is_some());
+            mattered.push(restarts.unhandled().is_some());
             assert_eq!(mattered, [false, true, true, is_granted]);
         }
     }

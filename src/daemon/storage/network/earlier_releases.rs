@@ -1,5 +1,5 @@
-//! Daemons of earlier releases on CephFS: they lock ranges that do not exclude those of today, so
-//! nobody may run beside them.
+//! Keeps this daemon and those of earlier releases from sharing a directory on CephFS. Earlier
+//! releases lock other byte ranges there, so both could grant the same lock (decision 31).
 
 use std::fs;
 use std::io;
@@ -13,64 +13,77 @@ use distrilock_engine::Mode;
 /// How long a new daemon takes at most to replace the gate of earlier releases.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What today's daemons never lock on CephFS.
+/// The byte that a daemon of an earlier release locks shared while it has its gate open.
+const OLD_GATE_ANCHOR: Range = (0, 1);
+
+/// The part of a lock file that only earlier releases lock on CephFS.
 const HIGH: Range = (1 << 31, 0);
 
 const EARLIER_RELEASE: &str = "a distrilockd of an earlier release runs on it, and would grant the same locks; \
                                stop it on every host, and start this one again";
 
-/// Replaces the gate of earlier releases by a directory, so that they cannot use it.
+/// Replaces the gate file of earlier releases by a directory. They need their gate to open any lock
+/// file, so they grant nothing afterwards. Several new daemons may do this at once.
 ///
 /// # Errors
-/// If a daemon of such a release uses the directory: its locks exclude nobody here.
+/// If a daemon of such a release uses the lock directory, or if a call fails.
 pub(in crate::daemon::storage) fn exclude(dir: &DaemonDir) -> io::Result<()> {
-    let place = dir.path.join(GATE);
-    let begun = Instant::now();
+    let gate_path = dir.path.join(GATE);
+    let started_at = Instant::now();
     loop {
         dir.create_subfolder(GATE)?;
-        if if_exists(fs::symlink_metadata(&place))?.is_some_and(|found| found.is_dir()) {
+        let found = if_exists(fs::symlink_metadata(&gate_path))?;
+        if found.is_some_and(|found| found.is_dir()) {
             return Ok(());
         }
-        let gate = match dir.open(GATE) {
+        let old_gate = match dir.open(GATE) {
+            Ok(file) => file,
             Err(error) if is_replaced(&error) => continue,
-            opened => opened?,
+            Err(error) => return Err(error),
         };
-        // Whoever uses it has locked this byte, and whoever opens it now cannot. Another new daemon
-        // has it for a moment, and replaces the file as well.
-        let is_used = !gate.lock_range(Mode::Exclusive, (0, 1))? || has_high_locks(dir)?;
-        if is_used && begun.elapsed() > REPLACED_WITHIN {
-            return Err(io::Error::other(EARLIER_RELEASE));
-        }
-        if is_used {
-            drop(gate);
+        // This fails while an earlier release has the gate open. Once it has succeeded, none can
+        // begin to use the gate, so none can open a lock file while we check those.
+        let has_gate_alone = old_gate.lock_range(Mode::Exclusive, OLD_GATE_ANCHOR)?;
+        if !has_gate_alone || has_high_locks(dir)? {
+            if started_at.elapsed() > REPLACED_WITHIN {
+                return Err(io::Error::other(EARLIER_RELEASE));
+            }
+            // It may be another new daemon, which has the lock for a moment to replace the file.
+            drop(old_gate);
             thread::sleep(REPLACED_WITHIN / 20);
             continue;
         }
-        match fs::remove_file(&place) {
-            // It stays locked: an earlier release may have opened it just before, to lock it now.
-            Ok(()) => std::mem::forget(gate),
+        match fs::remove_file(&gate_path) {
+            // The deleted file stays open and locked: an earlier release may have opened it just
+            // before, and be about to lock it.
+            Ok(()) => std::mem::forget(old_gate),
             Err(error) if is_replaced(&error) => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Whether another new daemon has just deleted the gate, or made the directory in its place.
+/// Returns whether an error means that another new daemon has just deleted the old gate, or has
+/// created the directory in its place.
 fn is_replaced(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory)
 }
 
-/// Whether a lock file is locked where only daemons of earlier releases lock it: they have the gate
-/// open only from time to time.
+/// Returns whether any lock file is locked in the range that only earlier releases use. Checking
+/// their gate is not enough, because they have it open only from time to time.
 fn has_high_locks(dir: &DaemonDir) -> io::Result<bool> {
     for entry in fs::read_dir(&dir.lock_directory)? {
         let entry = entry?;
         let path = entry.path();
-        if path.extension().is_none_or(|extension| extension != "lck") || !entry.file_type()?.is_file() {
+        let has_lock_file_name = path.extension().is_some_and(|extension| extension == "lck");
+        if !has_lock_file_name || !entry.file_type()?.is_file() {
             continue;
         }
-        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let Some(file) = if_exists(safe_options(dir.open_flags).open(&path)).map_err(with_path)? else { continue };
+        let file = match if_exists(safe_options(dir.open_flags).open(&path)) {
+            Ok(Some(file)) => file,
+            Ok(None) => continue,
+            Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        };
         if SharedFile(file).is_locked(HIGH)? {
             return Ok(true);
         }

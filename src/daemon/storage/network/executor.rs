@@ -1,4 +1,6 @@
-//! Makes the system calls for which the steps in [`distrilock_engine::steps::nfs4`] ask.
+//! Makes the system calls for which the steps in [`distrilock_engine::steps::nfs4`] ask, on every
+//! network file system. That module decides their order, and explains the anchor, the gate and the
+//! dead mark.
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -12,9 +14,9 @@ use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::steps::nfs4::{Call, Next, Start, Steps};
 use distrilock_engine::{FileOp, Outcome};
 
-use super::Network;
 use super::backend::Backend;
 use super::unlink_helper;
+use super::{Network, Proof};
 use crate::base::clock::now_ms;
 use crate::daemon::storage::daemon_dir::refresh;
 use crate::daemon::storage::file_id::FileId;
@@ -25,24 +27,31 @@ use crate::limits::UNLINK_MS_MAX;
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
 
-/// Where the anchor is. The main lock ends before it.
-const ANCHOR: i64 = 1 << 61;
+/// The offset of the anchor. The main lock ends before it.
+const ANCHOR_OFFSET: i64 = 1 << 61;
 
-/// What a holder locks.
-const MAIN: Range = (0, ANCHOR);
+/// The byte that every process locks shared while it has the file open, which prevents deletion.
+const ANCHOR: Range = (ANCHOR_OFFSET, 1);
 
-/// What shared holders lock as well, so that nobody takes slots beside them.
-const BESIDE: Range = (TURN.0, FENCE.0 - TURN.0);
+/// The range that a holder locks.
+const MAIN: Range = (0, ANCHOR_OFFSET);
 
-/// Everything that is locked for slots lies here.
-const BEYOND_ANCHOR: Range = (ANCHOR + 1, 0);
+/// The bytes with which slots are taken. Shared holders lock them too, so that nobody takes slots
+/// beside them.
+const SLOT_BYTES: Range = (TURN.0, FENCE.0 - TURN.0);
+
+/// The rest of the file after the anchor. Everything that is locked for slots lies here.
+const BEYOND_ANCHOR: Range = (ANCHOR_OFFSET + 1, 0);
 
 /// The size of a file that is marked dead. No daemon writes that much into a lock file, and another
 /// program is unlikely to write exactly this much.
 const DEAD_BYTES: i64 = 57_005;
 
-/// How soon a peek is repeated that has met a deletion.
-const PEEK_AGAIN: std::time::Duration = std::time::Duration::from_millis(10);
+/// The pause before a peek that has met a deletion is repeated.
+const PEEK_RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// For how many milliseconds such a peek is repeated: twice as long as a deletion may take.
+const PEEK_RETRY_MS_MAX: u64 = 2 * UNLINK_MS_MAX;
 
 /// Makes the calls of one operation.
 pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
@@ -51,17 +60,17 @@ pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
     name: &'a LockName,
     file: Option<OpenFile>,
     before: HeldBefore,
-    /// When the last call was sent that the server could only answer because it knows our locks. A
-    /// deletion has to be over soon after.
-    proven_ms: u64,
-    /// The lease's epoch when the gate was about to be locked: a deletion relies on the gate as
-    /// well.
-    gated_in: u64,
-    /// Whether the operation takes slots, so that more than [0, 2^61) may be locked.
-    takes: bool,
+    /// The monotonic moment at which the last call was sent that succeeded only because the server
+    /// knows our locks. A deletion has to be over soon after it.
+    proven_at_ms: u64,
+    /// The lease's epoch just before the gate was locked. A deletion relies on that lock too.
+    gate_epoch: u64,
+    /// Whether the operation has made a call for slots, so that more than [`MAIN`] may be locked.
+    has_touched_slots: bool,
 }
 
 impl<'a> NetworkExecutor<'a> {
+    /// Prepares one operation on a name. `file` is the name's lock file, if it is open already.
     pub(in crate::daemon::storage) fn new(
         files: &'a Files,
         network: &'a Network,
@@ -69,45 +78,46 @@ impl<'a> NetworkExecutor<'a> {
         file: Option<OpenFile>,
     ) -> Self {
         let before = HeldBefore::of(file.as_ref());
-        Self { files, network, name, file, before, proven_ms: 0, gated_in: 0, takes: false }
+        Self { files, network, name, file, before, proven_at_ms: 0, gate_epoch: 0, has_touched_slots: false }
     }
 
+    /// Runs a file operation to its end: makes each call that the steps ask for, and passes the
+    /// result back to them. `search` chooses the parts if the operation takes from a pool.
     pub(in crate::daemon::storage) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
-        // Who joins other holders of slots loses them together with these.
-        let joins = op.joins();
-        if op.tries() && !joins && self.network.is_in_doubt() {
-            // Whoever waits tries again until it is over.
-            if self.file.as_ref().is_some_and(OpenFile::is_locked) {
-                self.close();
-            }
-            let leaves_file = self.file.is_none() && self.network.deletes();
-            return Performed { leaves_file, ..self.before.end(self.file, Outcome::Disturbed) };
+        // A try that joins this daemon's holders of slots is exempt: it loses its slots with them.
+        let is_new_lock = op.tries() && !op.joins();
+        if is_new_lock && self.network.is_in_doubt() {
+            return self.refuse_in_doubt();
         }
-        let start = Start {
-            open: self.file.is_some(),
-            locked: self.file.as_ref().and_then(|file| file.locked),
-            lost: self.file.as_ref().is_some_and(|file| file.lost),
-            deletes: self.network.deletes(),
-            locks_twice: self.network.backend() != Backend::Ceph,
-            probe_locks: !(matches!(self.network.backend(), Backend::Nfs4(_)) && self.network.proves()),
-        };
+        let start = self.start();
         let (mut steps, mut next) = Steps::begin(op, start);
         let mut disturbed_since_ms = None;
         loop {
             match next {
-                Next::Call(call) => next = steps.returned(self.make(call, search)),
-                // The engine repeats only tries.
+                Next::Call(call) => {
+                    let result = self.make(call, search);
+                    next = steps.returned(result);
+                }
+                // The peek has met a deletion. The engine repeats only tries, so we repeat it here.
                 Next::End(Outcome::Disturbed) if op == FileOp::Peek => {
-                    if now_ms() > *disturbed_since_ms.get_or_insert_with(now_ms) + 2 * UNLINK_MS_MAX {
+                    let checked_at_ms = now_ms();
+                    let since_ms = *disturbed_since_ms.get_or_insert_with(now_ms);
+                    if checked_at_ms > since_ms + PEEK_RETRY_MS_MAX {
                         let stalled = Fault { cause: Cause::StalledDeletion, path: self.name.as_str().into() };
                         next = Next::End(Outcome::Failed(stalled));
                     } else {
-                        std::thread::sleep(PEEK_AGAIN);
-                        (steps, next) = Steps::begin(op, Start { open: false, locked: None, lost: false, ..start });
+                        std::thread::sleep(PEEK_RETRY_PAUSE);
+                        let without_file = Start { open: false, locked: None, lost: false, ..start };
+                        let (new_steps, first) = Steps::begin(op, without_file);
+                        steps = new_steps;
+                        next = first;
                     }
                 }
                 Next::End(outcome) => {
-                    if let (Some(file), Outcome::Lost(_)) = (&mut self.file, &outcome) {
+                    // The next operation on this file has to know that its locks are gone.
+                    if matches!(outcome, Outcome::Lost(_))
+                        && let Some(file) = &mut self.file
+                    {
                         file.lost = true;
                     }
                     let leaves_file = steps.leaves_file();
@@ -117,8 +127,40 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Asks about the locks on the name's file, if there is one, and takes none. As in a peek, the
-    /// gate keeps the file from being deleted while it is open.
+    /// Ends a try without locking anything, because no lock is trusted at the moment. The outcome
+    /// makes the engine try again for its waiters until the doubt is over.
+    fn refuse_in_doubt(mut self) -> Performed {
+        if self.file.as_ref().is_some_and(OpenFile::is_locked) {
+            self.close();
+        }
+        // With the file closed, the duty to delete it remains with this daemon.
+        let leaves_file = self.file.is_none() && self.network.deletes();
+        Performed { leaves_file, ..self.before.end(self.file, Outcome::Disturbed) }
+    }
+
+    /// Describes the state of the file and the ways of the file system, from which the steps begin.
+    fn start(&self) -> Start {
+        let backend = self.network.backend();
+        // Linux unlocks the range of an NFS lock call whose caller is killed, so a probe must not
+        // lock again where a read can prove the lock (decision 9).
+        let probes_by_reading = matches!(backend, Backend::Nfs4(_)) && self.network.proves();
+        Start {
+            open: self.file.is_some(),
+            locked: self.file.as_ref().and_then(|file| file.locked),
+            lost: self.file.as_ref().is_some_and(|file| file.lost),
+            deletes: self.network.deletes(),
+            // knfsd may drop the first lock on a file that was just opened; CephFS does not.
+            locks_twice: backend != Backend::Ceph,
+            probe_locks: !probes_by_reading,
+        }
+    }
+
+    /// Opens the name's file and lets `read` query the locks on it, without taking any. Returns
+    /// `None` if there is no file. As in a peek, the gate keeps the file from being deleted while
+    /// it is open.
+    ///
+    /// # Errors
+    /// `No` if the gate is busy or no lock is trusted; otherwise the result of the failed call.
     pub(in crate::daemon::storage) fn read_locks<T>(
         mut self,
         read: impl FnOnce(&OpenFile) -> Result<T, CallResult>,
@@ -127,164 +169,191 @@ impl<'a> NetworkExecutor<'a> {
         if self.network.is_in_doubt() {
             return Err(CallResult::No);
         }
-        match self.make(Call::Gate(Some(Mode::Shared)), None) {
-            CallResult::Yes => {}
-            answer => return Err(answer),
+        let gated = self.make(Call::Gate(Some(Mode::Shared)), None);
+        if gated != CallResult::Yes {
+            return Err(gated);
         }
         let found = match self.make(Call::OpenToRead, None) {
             CallResult::Yes => read(self.file()).map(Some),
             CallResult::Gone => Ok(None),
-            answer => Err(answer),
+            failure => Err(failure),
         };
+        // The file must be closed before the gate lets a deletion in.
         self.close();
+        // If this fails, a shared lock may stay on the gate, which only holds up deletions.
         self.make(Call::Gate(None), None);
         found
     }
 
+    /// Makes one call of the steps. [`Call`] documents what each one asks.
     fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
+        let network = self.network;
         match call {
             Call::Gate(mode) => {
-                self.gated_in = self.network.epoch();
-                self.network.gate(&self.files.dir, self.name, mode)
+                // The epoch is read first, so that a lease that expires during the call is noticed.
+                self.gate_epoch = network.epoch();
+                network.set_gate(&self.files.dir, self.name, mode)
             }
-            Call::Gated => self.unbroken_since(self.gated_in),
-            Call::Open { again } => self.open(again),
-            Call::OpenOld => {
-                self.refresh();
-                match self.open_with(OFlag::O_RDWR) {
-                    CallResult::Failed(fault) if fault.errno() == Some(Errno::ENOENT as i32) => CallResult::Gone,
-                    answer => answer,
+            Call::Gated => self.unbroken_since(self.gate_epoch),
+            Call::Open { again } => {
+                // The cache may still show the dead or lost file that was found just before.
+                if again {
+                    self.refresh_directory();
                 }
+                self.open(OFlag::O_RDWR | OFlag::O_CREAT)
             }
+            Call::OpenOld => self.open_existing(),
             Call::OpenToRead => {
-                self.refresh();
-                self.open_with(OFlag::O_RDONLY)
+                self.refresh_directory();
+                self.open(OFlag::O_RDONLY)
             }
-            Call::Anchor => self.set(Some(Mode::Shared), (ANCHOR, 1)),
-            Call::Alive => self.alive(),
+            Call::Anchor => self.lock_range(Mode::Shared, ANCHOR),
+            Call::Alive => self.check_alive(),
             Call::Lock(mode) => self.lock(mode),
             Call::Recent => {
                 let epoch = self.file().epoch;
                 self.unbroken_since(epoch)
             }
-            Call::Prove => self.proving(Self::prove),
-            Call::Check => self.check(),
-            Call::Held(mode) => self.held(mode),
+            Call::Prove => self.record_as_proof(Self::prove),
+            Call::Check => self.check_name(),
+            Call::Held(mode) => self.query_holder(mode),
             Call::Yield => {
                 std::thread::yield_now();
                 CallResult::Yes
             }
-            Call::LockToDelete => self.proving(|executor| executor.set(Some(Mode::Exclusive), DELETION)),
-            Call::Named => self.named(),
-            Call::MarkDead => self.proving(Self::mark_dead),
-            Call::Unlink => {
-                let deadline_ms = self.proven_ms + self.network.unlink_ms();
-                unlink_helper::unlink(&self.files.c_path(self.name), deadline_ms, self.network.share_gate(self.name))
-            }
+            Call::LockToDelete => self.record_as_proof(|executor| executor.lock_range(Mode::Exclusive, DELETION)),
+            Call::Named => self.check_name_by_creating(),
+            Call::MarkDead => self.record_as_proof(Self::mark_dead),
+            Call::Unlink => self.unlink(),
             Call::Unlock => self.unlock(),
-            Call::Uses => stale_is_gone(self.network, self.file().uses()),
+            Call::Uses => lost_as_gone(network, self.file().uses()),
             Call::Fence(mode) => {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
             }
             Call::Stamp(run) => self.files.stamp(self.name, run),
-            Call::LockTurn => stale_is_gone(self.network, self.taking().lock_turn()),
-            Call::UnlockTurn => stale_is_gone(self.network, self.taking().unlock_turn()),
-            Call::LockHeld => stale_is_gone(self.network, self.taking().lock_held()),
-            Call::LockNumber(of) => stale_is_gone(self.network, self.taking().lock_number(of)),
-            Call::LockSlots(of, take) => stale_is_gone(self.network, self.taking().lock_slots(of, take, search)),
-            Call::UnlockSlots(first, count) => stale_is_gone(self.network, self.taking().unlock_slots(first, count)),
+            Call::LockTurn => lost_as_gone(network, self.file_for_slots().lock_turn()),
+            Call::UnlockTurn => lost_as_gone(network, self.file_for_slots().unlock_turn()),
+            Call::LockHeld => lost_as_gone(network, self.file_for_slots().lock_held()),
+            Call::LockNumber(of) => lost_as_gone(network, self.file_for_slots().lock_number(of)),
+            Call::LockSlots(of, take) => lost_as_gone(network, self.file_for_slots().lock_slots(of, take, search)),
+            Call::UnlockSlots(first, count) => lost_as_gone(network, self.file_for_slots().unlock_slots(first, count)),
             Call::Close => self.close(),
         }
     }
 
-    /// The file, for a call that takes slots or gives them back.
-    fn taking(&mut self) -> &mut OpenFile {
-        self.takes = true;
+    /// Returns the open file for a call that takes slots or gives them back, and records that
+    /// [`Self::unlock`] has to unlock their bytes too.
+    fn file_for_slots(&mut self) -> &mut OpenFile {
+        self.has_touched_slots = true;
         self.file()
     }
 
-    /// Makes a call that the server grants only to a client whose locks it knows.
-    fn proving(&mut self, call: impl FnOnce(&mut Self) -> CallResult) -> CallResult {
-        let sent_ms = now_ms();
-        let answer = call(self);
-        if answer == CallResult::Yes {
-            self.proven_ms = sent_ms;
+    /// Makes a call that succeeds only if the server knows our locks. On success it records when
+    /// the call was sent, since the deadline of a deletion counts from that moment.
+    fn record_as_proof(&mut self, call: impl FnOnce(&mut Self) -> CallResult) -> CallResult {
+        let sent_at_ms = now_ms();
+        let result = call(self);
+        if result == CallResult::Yes {
+            self.proven_at_ms = sent_at_ms;
         }
-        answer
+        result
     }
 
+    /// Returns the lock file, which has to be open.
     fn file(&mut self) -> &mut OpenFile {
         self.file.as_mut().expect("the steps use a file only while it is open")
     }
 
-    /// Asks the server for the directory's state, so that the kernel drops what it has cached of
-    /// it.
-    fn refresh(&self) {
+    /// Asks the server for the state of the lock directory, so that the kernel drops the names that
+    /// it has cached if the directory has changed.
+    fn refresh_directory(&self) {
         // If it fails, the next call fails as well.
         let _ = refresh(CWD, self.files.directory());
     }
 
-    fn open(&mut self, again: bool) -> CallResult {
-        if again {
-            self.refresh();
+    /// Opens the name's file for reading and writing without creating it. Returns `Gone` if there
+    /// is none.
+    fn open_existing(&mut self) -> CallResult {
+        self.refresh_directory();
+        match self.open(OFlag::O_RDWR) {
+            CallResult::Failed(fault) if fault.errno() == Some(Errno::ENOENT as i32) => CallResult::Gone,
+            result => result,
         }
-        self.open_with(OFlag::O_RDWR | OFlag::O_CREAT)
     }
 
-    fn open_with(&mut self, flags: OFlag) -> CallResult {
+    /// Opens the name's file with these flags, and with the one that declines delegations (decision
+    /// 19). Locks on the file are trusted without a proof while the current epoch lasts.
+    fn open(&mut self, flags: OFlag) -> CallResult {
         let flags = flags | self.files.dir.open_flags;
-        let (file, answer) = OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions());
+        let (file, result) = OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions());
         self.file = file;
         if let Some(file) = &mut self.file {
             file.epoch = self.network.epoch();
+            // CephFS needs all ranges below 2^31 (decision 31).
             file.low = self.network.backend() == Backend::Ceph;
         }
-        stale_is_gone(self.network, answer)
+        lost_as_gone(self.network, result)
     }
 
-    /// Locks or unlocks a range.
-    fn set(&mut self, mode: Option<Mode>, range: Range) -> CallResult {
-        stale_is_gone(self.network, self.file().set(mode, range))
+    /// Locks a range without waiting. Returns `Gone` if the server has dropped the file's locks.
+    fn lock_range(&mut self, mode: Mode, range: Range) -> CallResult {
+        lost_as_gone(self.network, self.file().set(Some(mode), range))
     }
 
+    /// Unlocks a range. Returns `Gone` if the server has dropped the file's locks.
+    fn unlock_range(&mut self, range: Range) -> CallResult {
+        lost_as_gone(self.network, self.file().set(None, range))
+    }
+
+    /// Locks the name in `mode`, or converts the lock that the file has. That takes the main range
+    /// first, and then brings the bytes for slots in line with the new mode.
     fn lock(&mut self, mode: Mode) -> CallResult {
-        let before = self.file().locked;
-        match self.set(Some(mode), MAIN) {
-            CallResult::Yes => {}
-            answer => return answer,
+        let previous_mode = self.file().locked;
+        let main = self.lock_range(mode, MAIN);
+        if main != CallResult::Yes {
+            return main;
         }
-        // This keeps shared holders and holders of slots apart.
-        let beside = match (before, mode) {
+        let slot_bytes = match (previous_mode, mode) {
             (Some(Mode::Shared), Mode::Shared) => CallResult::Yes,
-            (_, Mode::Shared) => self.set(Some(Mode::Shared), BESIDE),
-            // An exclusive lock is given back without what lies there.
-            (Some(Mode::Shared | Mode::Slots(_)), Mode::Exclusive) => self.set(None, BEYOND_ANCHOR),
-            (Some(Mode::Shared), _) => self.set(None, BESIDE),
+            // Shared holders and holders of slots both lock the main range for reading. Only this
+            // lock keeps them apart.
+            (_, Mode::Shared) => self.lock_range(Mode::Shared, SLOT_BYTES),
+            // Unlocking an exclusive lock covers only the main range, so the rest has to go here.
+            (Some(Mode::Shared | Mode::Slots(_)), Mode::Exclusive) => self.unlock_range(BEYOND_ANCHOR),
+            // From shared to slots: our lock on these bytes would keep others from taking any.
+            (Some(Mode::Shared), _) => self.unlock_range(SLOT_BYTES),
             _ => CallResult::Yes,
         };
-        if beside == CallResult::Yes {
+        if slot_bytes == CallResult::Yes {
             self.file().locked = Some(mode);
-        } else if before.is_none() {
-            self.set(None, MAIN);
+        } else if previous_mode.is_none() {
+            // Undo the first half. The steps get the first failure, whatever becomes of this call.
+            self.unlock_range(MAIN);
         }
-        beside
+        slot_bytes
     }
 
+    /// Unlocks everything but the anchor. If both of its calls fail, it returns the failure on the
+    /// main range, which decides whether the name is held.
     fn unlock(&mut self) -> CallResult {
-        let exclusive = matches!(self.file().locked, Some(Mode::Exclusive)) && !self.takes;
-        let beyond = if exclusive { CallResult::Yes } else { self.set(None, BEYOND_ANCHOR) };
-        let main = self.set(None, MAIN);
-        if main == CallResult::Yes {
-            self.before.given_up();
-            let file = self.file();
-            file.locked = None;
-            file.slots = LockedSlots::default();
+        // A plain exclusive lock has nothing beyond the anchor, which saves a call to the server.
+        let has_only_main = self.file().locked == Some(Mode::Exclusive) && !self.has_touched_slots;
+        let beyond = if has_only_main { CallResult::Yes } else { self.unlock_range(BEYOND_ANCHOR) };
+        let main = self.unlock_range(MAIN);
+        if main != CallResult::Yes {
+            return main;
         }
-        if main == CallResult::Yes { beyond } else { main }
+        self.before.given_up();
+        let file = self.file();
+        file.locked = None;
+        file.slots = LockedSlots::default();
+        beyond
     }
 
-    fn alive(&mut self) -> CallResult {
+    /// Asks the server, bypassing the caches, whether the open file is alive (`Yes`), marked dead
+    /// (`No`), or deleted (`Gone`). A lock on a dead or deleted file would exclude nobody.
+    fn check_alive(&mut self) -> CallResult {
         let file = self.file();
         match statx(&file.descriptor, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS) {
             Ok(stat) if stat.stx_nlink == 0 => CallResult::Gone,
@@ -295,32 +364,37 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Whether what was locked in that epoch has certainly been locked ever since.
+    /// Returns `Yes` if what was locked in `epoch` has certainly been locked ever since.
     fn unbroken_since(&self, epoch: u64) -> CallResult {
         if self.network.is_unbroken_since(epoch) { CallResult::Yes } else { CallResult::No }
     }
 
+    /// Asks the server whether it still knows the file's locks, by way of the anchor, which every
+    /// open file has. If it does, they are trusted again for the epoch of this proof.
     fn prove(&mut self) -> CallResult {
         let network = self.network;
         let file = self.file();
+        // Where a read proves nothing, locks are never declared lost (decision 9).
         if !network.proves() {
             return CallResult::Yes;
         }
         if network.is_in_doubt() {
             return CallResult::No;
         }
-        match network.prove(&file.descriptor, Mode::Shared, (ANCHOR, 1)) {
-            Ok(Some(epoch)) => {
+        match network.prove(&file.descriptor, Mode::Shared, ANCHOR) {
+            Ok(Proof::Held { epoch }) => {
                 file.epoch = epoch;
                 CallResult::Yes
             }
-            Ok(None) => CallResult::No,
+            Ok(Proof::Lost) => CallResult::No,
             Err(errno) => failed(Operation::Read, &file.path, errno),
         }
     }
 
-    fn check(&mut self) -> CallResult {
-        self.refresh();
+    /// Checks whether the path still leads to the open file (`Yes`), to another one (`No`), or to
+    /// none (`Gone`). A lock counts only on the file that other daemons find under the name.
+    fn check_name(&mut self) -> CallResult {
+        self.refresh_directory();
         let file = self.file();
         let found = match lstat(&*file.path) {
             Ok(stat) if FileId::from(&stat) == file.id => CallResult::Yes,
@@ -332,26 +406,30 @@ impl<'a> NetworkExecutor<'a> {
         found
     }
 
-    fn named(&mut self) -> CallResult {
-        self.refresh();
+    /// Answers like [`Self::check_name`], but first tries to create the file exclusively, so that
+    /// the server itself says whether the name exists.
+    fn check_name_by_creating(&mut self) -> CallResult {
+        self.refresh_directory();
         let permissions = Permissions::from_bits_truncate(self.network.permissions());
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
         // The file may be new, and a delegation on it would outlive this descriptor.
         let flags = flags | self.files.dir.open_flags;
         let file = self.file();
         match open(&*file.path, flags, permissions) {
-            // There was none: this is a new file, for the next process that opens it.
+            // There was no file. The new one stays for the next process that opens it.
             Ok(_) => CallResult::Gone,
-            Err(Errno::EEXIST) => self.check(),
+            Err(Errno::EEXIST) => self.check_name(),
             Err(errno) => failed(Operation::Open, &file.path, errno),
         }
     }
 
+    /// Marks the file dead by setting its size, so that nobody who opens it from here on trusts a
+    /// lock on it. Returns `Yes` only if the server still knows our lock.
     fn mark_dead(&mut self) -> CallResult {
         let network = self.network;
         let file = self.file();
         match ftruncate(&file.descriptor, DEAD_BYTES) {
-            // CephFS does that for hosts without locks, too.
+            // CephFS also lets a host without locks change the size, so success proves nothing.
             Ok(()) if network.backend() == Backend::Ceph => self.prove(),
             Ok(()) => CallResult::Yes,
             Err(errno) if network.means_lost(errno) => CallResult::No,
@@ -359,30 +437,44 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    fn held(&mut self, mode: Mode) -> CallResult {
+    /// Deletes the name's file from a helper process, which is killed before the lease can expire.
+    fn unlink(&self) -> CallResult {
+        // The kernel turns the deletion of an open file into a rename that outlives the helper.
+        debug_assert!(self.file.is_none(), "the steps close a file before they delete it");
+        let deadline_ms = self.proven_at_ms + self.network.unlink_ms();
+        unlink_helper::unlink(&self.files.c_path(self.name), deadline_ms, self.network.share_gate(self.name))
+    }
+
+    /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This
+    /// takes no lock.
+    fn query_holder(&mut self, mode: Mode) -> CallResult {
         match self.file().ask(mode, HELD) {
             Ok(None) => CallResult::No,
             Ok(Some(_)) => CallResult::Yes,
-            Err(answer) => stale_is_gone(self.network, answer),
+            Err(failure) => lost_as_gone(self.network, failure),
         }
     }
 
+    /// Unlocks everything, the anchor included, and closes the file if it is open.
     fn close(&mut self) -> CallResult {
         self.before.given_up();
         if let Some(file) = self.file.take() {
-            // A descriptor whose locks were lost refuses everything until it is unlocked; closing
-            // it would drop the locks as well.
+            // A descriptor whose locks were lost refuses everything until it is unlocked. A failure
+            // does not matter, since closing the file drops the locks as well.
             file.set(None, ALL);
         }
         CallResult::Yes
     }
 }
 
-/// Some errors mean that the server has forgotten the file, or this descriptor's locks.
-fn stale_is_gone(network: &Network, answer: CallResult) -> CallResult {
-    let lost = |errno: Option<i32>| errno.is_some_and(|errno| network.means_lost(Errno::from_raw(errno)));
-    match answer {
-        CallResult::Failed(fault) if lost(fault.errno()) => CallResult::Gone,
-        answer => answer,
+/// Turns a failure into `Gone` if its errno means that the server has forgotten the file or this
+/// descriptor's locks. Every other result passes unchanged.
+fn lost_as_gone(network: &Network, result: CallResult) -> CallResult {
+    if let CallResult::Failed(fault) = &result
+        && let Some(errno) = fault.errno()
+        && network.means_lost(Errno::from_raw(errno))
+    {
+        return CallResult::Gone;
     }
+    result
 }

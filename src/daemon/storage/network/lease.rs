@@ -1,10 +1,15 @@
-//! [`Lease`]: when the file server was last heard for certain, and whether this host's lease can
-//! have run out since.
+//! [`Lease`] records when the file server last answered, and decides whether this host's lease can
+//! have expired since.
 //!
 //! A server may give an NFSv4 lock away once its client has been silent for the lease time, and the
-//! kernel does not report that (RFC 8881, section 8.3). A read past every cache, through a
-//! descriptor that has a lock, proves that the lease has not run out: the server refuses the read
+//! kernel does not report that (RFC 8881, section 8.3). A read that bypasses every cache, through a
+//! descriptor that has a lock, proves that the lease has not expired: the server refuses the read
 //! if the lock is gone. Time counts from when such a read was *sent*.
+//!
+//! An **epoch** is a stretch of time in which the lease certainly did not expire. A proof of a lock
+//! holds only within its epoch.
+//!
+//! `now_ms` and every `_at_ms` and `_until_ms` are monotonic moments of [`crate::base::clock`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,14 +18,13 @@ use serde::{Deserialize, Serialize};
 /// What is known of this host's lease on the file server of one lock directory.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    /// When the last read that was answered had been sent, on the clock of
-    /// [`crate::base::clock`].
-    heard_ms: AtomicU64,
-    /// Increases whenever the lease may have run out: earlier proofs mean nothing then.
+    /// When the latest read that the server has answered was sent.
+    heard_at_ms: AtomicU64,
+    /// Increases whenever the lease may have expired, which invalidates all earlier proofs.
     epoch: AtomicU64,
-    /// After this many milliseconds of silence the lease is no longer relied on.
+    /// The tolerated silence, a duration: after it, the lease is no longer relied on.
     silence_ms: AtomicU64,
-    /// Until then no lock is believed, whatever the server says.
+    /// Until this moment no lock is trusted, whatever the server answers.
     doubted_until_ms: AtomicU64,
 }
 
@@ -29,9 +33,9 @@ pub(crate) struct Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct HandedLease {
-    /// When the server was last heard.
+    /// The monotonic moment at which the latest read that the server has answered was sent.
     pub heard_ms: u64,
-    /// The epoch at that time.
+    /// The epoch at the time of the hand-over.
     pub epoch: u64,
 }
 
@@ -48,104 +52,114 @@ impl From<HandedLease> for (u64, u64) {
 }
 
 impl Lease {
-    /// Begins now: the server has just been heard. `silence_ms` has to be less than the server's
-    /// lease time, by a margin that docs/internals/mechanisms.md gives.
+    /// Starts a lease whose server has just answered. `silence_ms`, the tolerated silence, has to
+    /// be less than the server's lease time, by a margin that docs/internals/mechanisms.md gives.
     #[must_use]
     pub(crate) fn new(now_ms: u64, silence_ms: u64) -> Self {
         Self {
-            heard_ms: AtomicU64::new(now_ms),
+            heard_at_ms: AtomicU64::new(now_ms),
             epoch: AtomicU64::new(0),
             silence_ms: AtomicU64::new(silence_ms),
             doubted_until_ms: AtomicU64::new(0),
         }
     }
 
-    /// After how many milliseconds of silence the lease is no longer relied on.
+    /// Returns after how many milliseconds of silence the lease is no longer relied on.
     #[must_use]
     pub(crate) fn silence_ms(&self) -> u64 {
         self.silence_ms.load(Ordering::SeqCst)
     }
 
-    /// The server's lease time has changed, and earlier proofs mean nothing. With 0, the lease is
-    /// not relied on at all.
+    /// Changes the tolerated silence, and invalidates all earlier proofs, which rest on the old
+    /// timing. With 0, the lease is not relied on at all.
     pub(crate) fn set_silence_ms(&self, silence_ms: u64) {
-        // Before, so that a longer time revives no proof; after, so that none that was made in
-        // between outlasts a shorter one.
-        self.broken();
+        // A longer time must not revive a proof that has expired.
+        self.start_new_epoch();
         self.silence_ms.store(silence_ms, Ordering::SeqCst);
-        self.broken();
+        // A proof that another thread has made in between must not outlast a shorter time.
+        self.start_new_epoch();
     }
 
-    /// Whether any silence is tolerated.
+    /// Returns false while no silence at all is tolerated, because the server's lease time is too
+    /// short or unknown.
     #[must_use]
     pub(crate) fn is_relied_on(&self) -> bool {
         self.silence_ms() > 0
     }
 
-    /// Continues where the previous process stopped. If the lease can have run out in between, the
-    /// next read shows it.
+    /// Continues the lease of the previous process, so that the proofs of its files stay valid. If
+    /// the lease can have expired in between, the next answer starts a new epoch.
     pub(crate) fn take_over(&self, handed: HandedLease) {
-        self.heard_ms.store(handed.heard_ms, Ordering::SeqCst);
+        self.heard_at_ms.store(handed.heard_ms, Ordering::SeqCst);
         self.epoch.store(handed.epoch, Ordering::SeqCst);
     }
 
-    /// What the next process has to know.
+    /// Returns what the next process needs to [continue](Self::take_over) this lease.
     #[must_use]
     pub(crate) fn hand_over(&self) -> HandedLease {
-        HandedLease { heard_ms: self.heard_ms.load(Ordering::SeqCst), epoch: self.epoch() }
+        HandedLease { heard_ms: self.heard_at_ms.load(Ordering::SeqCst), epoch: self.epoch() }
     }
 
-    /// A read through a locked descriptor, sent at `sent_ms`, has been answered.
-    pub(crate) fn heard(&self, sent_ms: u64) {
-        // The break comes first: a thread that sees the end of a silence must also see that earlier
-        // proofs mean nothing.
-        if self.silent_ms(sent_ms) > self.silence_ms() {
-            self.broken();
+    /// Records that the server has answered a read through a locked descriptor. If more than the
+    /// tolerated silence went before it, the lease may have expired, and a new epoch starts.
+    pub(crate) fn record_answer(&self, sent_at_ms: u64) {
+        // The new epoch comes first: a thread that sees the end of a silence must also see that
+        // earlier proofs are invalid.
+        if self.silent_ms(sent_at_ms) > self.silence_ms() {
+            self.start_new_epoch();
         }
-        self.heard_ms.fetch_max(sent_ms, Ordering::SeqCst);
+        // A late answer to an older read must not turn the time back.
+        self.heard_at_ms.fetch_max(sent_at_ms, Ordering::SeqCst);
     }
 
-    /// A lock turned out to be gone: whatever was locked before is in doubt.
-    pub(crate) fn broken(&self) {
+    /// Invalidates all proofs made so far: each lock has to be proven again before it is trusted.
+    pub(crate) fn start_new_epoch(&self) {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The server may give locks to two hosts at once until this time: none is believed before it,
-    /// and those from before this call have to be proven again.
-    pub(crate) fn doubt_until(&self, time_ms: u64) {
-        self.doubted_until_ms.fetch_max(time_ms, Ordering::SeqCst);
-        self.broken();
+    /// Trusts no lock before `until_ms`, because the server may give a lock to two hosts until
+    /// then. Afterwards, locks from before this call have to be proven again.
+    pub(crate) fn doubt_until(&self, until_ms: u64) {
+        self.doubted_until_ms.fetch_max(until_ms, Ordering::SeqCst);
+        self.start_new_epoch();
     }
 
-    /// For how many more milliseconds no lock is believed, whatever the server says.
+    /// Returns for how many more milliseconds no lock is trusted, whatever the server answers.
     #[must_use]
     pub(crate) fn doubted_ms(&self, now_ms: u64) -> u64 {
         self.doubted_until_ms.load(Ordering::SeqCst).saturating_sub(now_ms)
     }
 
-    /// The number of the current stretch of time in which the lease did not run out.
+    /// Returns the number of the current stretch of time in which the lease did not expire.
     #[must_use]
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
 
-    /// For how many milliseconds the server has not been heard.
+    /// Returns how many milliseconds ago the latest read that the server has answered was sent.
     #[must_use]
     pub(crate) fn silent_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.heard_ms.load(Ordering::SeqCst))
+        now_ms.saturating_sub(self.heard_at_ms.load(Ordering::SeqCst))
     }
 
-    /// For how many more milliseconds locks that were proven in this epoch are certainly held.
+    /// Returns for how many more milliseconds the locks proven in this epoch are certainly held.
     #[must_use]
     pub(crate) fn valid_ms(&self, now_ms: u64) -> u64 {
-        if self.doubted_ms(now_ms) > 0 { 0 } else { self.silence_ms().saturating_sub(self.silent_ms(now_ms)) }
+        if self.doubted_ms(now_ms) > 0 {
+            return 0;
+        }
+        self.silence_ms().saturating_sub(self.silent_ms(now_ms))
     }
 
-    /// Whether a lock that was proven in that epoch is certainly still held now.
+    /// Returns whether a lock that was proven in `epoch` is certainly still held at `now_ms`.
     #[must_use]
     pub(crate) fn is_unbroken_since(&self, epoch: u64, now_ms: u64) -> bool {
-        // In this order: a break between the two is seen, and so is one that a silence has caused.
-        self.valid_ms(now_ms) > 0 && self.epoch() == epoch
+        if self.valid_ms(now_ms) == 0 {
+            return false;
+        }
+        // The epoch is read last. `record_answer` starts a new one before it ends a silence, so we
+        // see either the silence above or the new epoch here.
+        self.epoch() == epoch
     }
 }
 
@@ -160,7 +174,7 @@ mod tests {
         let lease = Lease::new(0, 60_000);
         let epoch = lease.epoch();
         lease.doubt_until(90_000);
-        lease.heard(80_000);
+        lease.record_answer(80_000);
         assert_eq!((lease.valid_ms(80_000), lease.doubted_ms(80_000)), (0, 10_000));
         assert!(!lease.is_unbroken_since(lease.epoch(), 80_000));
         assert_eq!((lease.valid_ms(90_000), lease.doubted_ms(90_000)), (50_000, 0));
@@ -174,10 +188,10 @@ mod tests {
         let epoch = lease.epoch();
         assert!(lease.is_unbroken_since(epoch, 1099));
         assert!(!lease.is_unbroken_since(epoch, 1100));
-        lease.heard(1080);
+        lease.record_answer(1080);
         assert!(lease.is_unbroken_since(epoch, 1170));
         assert_eq!(lease.valid_ms(1170), 10);
-        lease.heard(1181);
+        lease.record_answer(1181);
         assert!(!lease.is_unbroken_since(epoch, 1182), "101 ms lie between the two reads");
         assert!(lease.is_unbroken_since(lease.epoch(), 1182));
     }
@@ -189,7 +203,7 @@ mod tests {
         for _ in 0..2000 {
             let lease = Lease::new(1000, 100);
             std::thread::scope(|scope| {
-                let noted = scope.spawn(|| lease.heard(1200));
+                let noted = scope.spawn(|| lease.record_answer(1200));
                 while !noted.is_finished() {
                     assert!(!lease.is_unbroken_since(0, 1200), "a lock of before the silence counts as held");
                 }
@@ -202,10 +216,10 @@ mod tests {
     #[test]
     fn counts_from_the_sending() {
         let lease = Lease::new(1000, 100);
-        lease.heard(1050);
-        lease.heard(1020);
+        lease.record_answer(1050);
+        lease.record_answer(1020);
         assert_eq!(lease.silent_ms(1100), 50);
-        lease.broken();
+        lease.start_new_epoch();
         assert!(!lease.is_unbroken_since(0, 1100));
     }
 

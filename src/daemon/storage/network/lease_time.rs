@@ -1,8 +1,9 @@
-//! [`LeaseTime`]: the times of a running daemon, which follow the server's lease time.
+//! [`LeaseTime`] decides how the timing of a running daemon follows the server's lease time.
 //!
 //! A server may have another lease time after its restart, and the kernel then asks for it
 //! (`nfs4_setup_state_renewal` in fs/nfs/nfs4state.c). Sessions were told once, in the reply to
-//! hello, how long they may take to stop. So that time stays, and the tolerated silence gives way.
+//! hello, how long they may take to stop. So the stop time stays, and the tolerated silence
+//! shrinks.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,81 +16,99 @@ use crate::systemd::ids;
 
 /// For how long the last reading of the lease time counts when there is no new one, in
 /// milliseconds: less than any lease that a daemon accepts with its defaults.
-const READING_MS_MAX: u64 = 5000;
+const READING_AGE_MS_MAX: u64 = 5000;
 
-/// The times in force.
+/// The timing that is in force.
 #[derive(Debug)]
 pub(super) struct LeaseTime {
-    /// The times at the start, which are never exceeded: the options are part of them.
+    /// The timing at the start. It includes the options, so its lease and silence are never
+    /// exceeded.
     start: Timing,
     state: Mutex<LeaseTimeState>,
 }
 
 #[derive(Debug)]
 struct LeaseTimeState {
-    /// `None` if it cannot be read any more.
+    /// The server's lease time, or `None` if it can no longer be read.
     lease: Option<Duration>,
-    /// When it was last read, if ever.
-    read_ms: Option<u64>,
-    /// The longest time to stop that a session may have been told.
+    /// The monotonic moment at which the kernel last showed the lease time, if it ever did.
+    read_at_ms: Option<u64>,
+    /// The longest stop time that a session may have been told.
     stop: Duration,
-    /// The last times that were safe.
+    /// The last timing that was safe.
     timing: Timing,
 }
 
 impl LeaseTime {
-    pub(in crate::daemon::storage) fn new(start: Timing) -> Self {
-        let state = LeaseTimeState { lease: Some(start.lease), read_ms: None, stop: start.stop, timing: start };
+    /// Begins with the timing that the daemon has checked at its start.
+    pub(super) fn new(start: Timing) -> Self {
+        let state = LeaseTimeState { lease: Some(start.lease), read_at_ms: None, stop: start.stop, timing: start };
         Self { start, state: Mutex::new(state) }
     }
 
-    pub(in crate::daemon::storage) fn timing(&self) -> Timing {
+    /// Returns the last timing that was safe, with the longest stop time that was promised.
+    pub(super) fn timing(&self) -> Timing {
         let state = locked(&self.state);
         Timing { stop: state.stop, ..state.timing }
     }
 
-    /// The kernel shows this lease time now, or none. If it never did, `--storage-lease` counts.
-    pub(in crate::daemon::storage) fn read(&self, shown: Option<Duration>, now_ms: u64, lease: &Lease) {
+    /// Records the lease time that the kernel shows at the monotonic moment `now_ms`, or that it
+    /// shows none. If that is a change, this adapts the silence that `lease` tolerates.
+    pub(super) fn record(&self, shown: Option<Duration>, now_ms: u64, lease: &Lease) {
         let mut state = locked(&self.state);
         if shown.is_some() {
-            state.read_ms = Some(now_ms);
-        } else if state.read_ms.is_none_or(|read_ms| now_ms.saturating_sub(read_ms) < READING_MS_MAX) {
-            return;
+            state.read_at_ms = Some(now_ms);
+        } else {
+            // If the kernel has never shown a lease time, `--storage-lease` counts.
+            let Some(read_at_ms) = state.read_at_ms else { return };
+            let is_last_reading_recent = now_ms.saturating_sub(read_at_ms) < READING_AGE_MS_MAX;
+            if is_last_reading_recent {
+                return;
+            }
         }
-        let shown = shown.map(|shown| shown.min(self.start.lease));
-        if std::mem::replace(&mut state.lease, shown) != shown {
-            self.apply(&mut state, lease);
+        let lease_time = shown.map(|shown| shown.min(self.start.lease));
+        if state.lease != lease_time {
+            state.lease = lease_time;
+            self.recompute(&mut state, lease);
         }
     }
 
-    /// The previous process has told its sessions that they may take this long to stop.
+    /// Records that the previous process has told its sessions that they may take `stop` to stop.
+    /// If that is longer than our stop time, this adapts the silence that `lease` tolerates.
     pub(super) fn promise(&self, stop: Duration, lease: &Lease) {
         let mut state = locked(&self.state);
         if millis(stop) > millis(state.stop) {
             state.stop = stop;
-            self.apply(&mut state, lease);
+            self.recompute(&mut state, lease);
         }
     }
 
-    fn apply(&self, state: &mut LeaseTimeState, lease: &Lease) {
-        let timing = state.lease.and_then(|time| self.start.within(time, state.stop));
-        lease.set_silence_ms(timing.map_or(0, |timing| millis(timing.silence)));
-        state.timing = timing.unwrap_or(state.timing);
-        match (timing, state.lease) {
-            (Some(timing), _) => tracing::info!("the times follow the file server's lease: {timing}"),
-            (None, Some(time)) => tracing::error!(
-                MESSAGE_ID = ids::STORAGE_FAULT,
-                "the file server's lease time, {} s, is too short for sessions that may take {} s to stop: all locks \
-                 count as lost, and none is granted; restart the daemon, or raise the lease time",
-                time.as_secs(),
-                state.stop.as_secs_f64()
-            ),
-            (None, None) => tracing::error!(
+    /// Puts a timing in force under which holders stop before the lease expires, and logs it. If
+    /// there is no such timing, `lease` tolerates no silence, so that all locks count as lost.
+    fn recompute(&self, state: &mut LeaseTimeState, lease: &Lease) {
+        let Some(lease_time) = state.lease else {
+            lease.set_silence_ms(0);
+            tracing::error!(
                 MESSAGE_ID = ids::STORAGE_FAULT,
                 "/proc/self/mountstats does not show the file server's lease time any more: all locks count as lost, \
                  and none is granted until it does; run distrilock doctor on this host"
-            ),
-        }
+            );
+            return;
+        };
+        let Some(timing) = self.start.within(lease_time, state.stop) else {
+            lease.set_silence_ms(0);
+            tracing::error!(
+                MESSAGE_ID = ids::STORAGE_FAULT,
+                "the file server's lease time, {} s, is too short for sessions that may take {} s to stop: all locks \
+                 count as lost, and none is granted; restart the daemon, or raise the lease time",
+                lease_time.as_secs(),
+                state.stop.as_secs_f64()
+            );
+            return;
+        };
+        lease.set_silence_ms(millis(timing.silence));
+        state.timing = timing;
+        tracing::info!("the times follow the file server's lease: {timing}");
     }
 }
 
@@ -110,13 +129,13 @@ mod tests {
     #[test]
     fn a_shorter_lease_keeps_the_time_to_stop() {
         let (time, lease) = started(90);
-        time.read(Some(s(90)), 0, &lease);
+        time.record(Some(s(90)), 0, &lease);
         assert_eq!((lease.valid_ms(0), lease.epoch()), (60_000, 0));
-        time.read(Some(s(30)), 0, &lease);
+        time.record(Some(s(30)), 0, &lease);
         assert!((18_000..19_000).contains(&lease.valid_ms(0)), "{}", lease.valid_ms(0));
         assert_eq!((time.timing().lease, time.timing().stop), (s(30), s(10)));
         assert!(!lease.is_unbroken_since(0, 0), "earlier proofs rest on the longer lease");
-        time.read(Some(s(120)), 0, &lease);
+        time.record(Some(s(120)), 0, &lease);
         assert_eq!(lease.valid_ms(0), 60_000);
     }
 
@@ -124,7 +143,7 @@ mod tests {
     #[test]
     fn a_lease_that_is_too_short_or_unknown() {
         let (time, lease) = started(90);
-        time.read(None, 60_000, &lease);
+        time.record(None, 60_000, &lease);
         assert!(lease.is_relied_on(), "it was never shown, so the option counts");
         for (shown, now_ms, is_relied_on) in [
             (Some(10), 60_000, false),
@@ -133,8 +152,8 @@ mod tests {
             (None, 66_000, false),
             (Some(90), 67_000, true),
         ] {
-            time.read(shown.map(s), now_ms, &lease);
-            lease.heard(now_ms);
+            time.record(shown.map(s), now_ms, &lease);
+            lease.record_answer(now_ms);
             assert_eq!((lease.is_relied_on(), lease.valid_ms(now_ms) > 0), (is_relied_on, is_relied_on), "{now_ms}");
         }
     }

@@ -1,4 +1,13 @@
-//! [`Network`]: what all lock files of a directory on a network file system have in common.
+//! [`Network`]: what all lock files of a directory on a network file system have in common. It
+//! decides whether this host's locks can be trusted, and whether it may delete lock files.
+//!
+//! - `lease` records when the server last answered, and `timing` and `lease_time` say how much
+//!   silence is safe. `presence` has the file through which the daemon keeps asking.
+//! - `restarts` and `delegations` detect the one kind of server restart that can grant a lock
+//!   twice.
+//! - `executor` makes the system calls on lock files. `unlink_guard` (the gate) and `unlink_helper`
+//!   make their deletion safe.
+//! - `earlier_releases` keeps incompatible daemons off a CephFS.
 
 pub(crate) mod backend;
 pub(crate) mod delegations;
@@ -35,7 +44,7 @@ use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 use lease::Lease;
 use lease_time::LeaseTime;
-use restarts::{Restarts, UNREAD};
+use restarts::{Restart, Restarts};
 use timing::Timing;
 use unlink_guard::{UnlinkGuard, gate_failed};
 
@@ -45,9 +54,9 @@ pub(crate) struct Network {
     /// `None` where a read through a locked descriptor would prove nothing
     /// (docs/internals/mechanisms.md).
     lease: Option<Lease>,
-    /// Where there is a lease.
+    /// Present exactly if `lease` is.
     lease_time: Option<LeaseTime>,
-    /// On NFSv4.
+    /// Present on NFSv4.
     restarts: Option<Arc<Restarts>>,
     backend: Backend,
     server: String,
@@ -56,9 +65,18 @@ pub(crate) struct Network {
     gate: Mutex<UnlinkGuard>,
 }
 
+/// The server's answer to the question whether it still knows the locks of an open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    /// It does. The proof holds for as long as this [epoch](Lease::epoch) of the lease lasts.
+    Held { epoch: u64 },
+    /// The locks are gone.
+    Lost,
+}
+
 impl Network {
-    /// The file system `mount`. `directory_mode` is the lock directory's mode; `timing` is that of
-    /// a server that grants leases.
+    /// Describes the file system `mount`. `directory_mode` is the lock directory's mode. `timing`
+    /// is given for a server that grants leases, whose silence counts from this call.
     #[must_use]
     pub(crate) fn new(
         mount: &Mount,
@@ -71,7 +89,11 @@ impl Network {
             Mount::Ceph(_) => Backend::Ceph,
             Mount::Local | Mount::Unknown { .. } => Backend::Unknown,
         };
-        let timing = timing.filter(|_| backend != Backend::Unknown);
+        // On an unknown file system a read proves nothing, so no lease can be watched.
+        let timing = if backend == Backend::Unknown { None } else { timing };
+        // A deletion must end within the lease, so it needs one. NFS 4.0 has no sessions that
+        // would protect against a late request (decision 8).
+        let deletes = timing.is_some() && backend != Backend::Nfs4(0);
         let permissions = file_mode(directory_mode);
         Self {
             lease: timing.map(|timing| Lease::new(now_ms(), millis(timing.silence))),
@@ -79,231 +101,278 @@ impl Network {
             restarts,
             backend,
             server: mount.server().to_owned(),
-            deletes: backend != Backend::Nfs4(0) && timing.is_some(),
+            deletes,
             permissions,
             gate: Mutex::new(UnlinkGuard::new(backend, permissions)),
         }
     }
 
-    /// Locks a name's byte of the gate, or unlocks it.
-    pub(super) fn gate(&self, dir: &DaemonDir, name: &LockName, mode: Option<Mode>) -> CallResult {
-        let mut reopened = false;
+    /// Locks a name's byte of the gate in `mode`, or unlocks it if `mode` is `None`. The gate keeps
+    /// a lock file from being opened while it is deleted.
+    ///
+    /// Returns `No` if another process, or another name of this one, is using the byte. If the
+    /// server has forgotten the open gate, this reopens it and tries once more.
+    pub(super) fn set_gate(&self, dir: &DaemonDir, name: &LockName, mode: Option<Mode>) -> CallResult {
+        let mut has_reopened = false;
         loop {
-            let entered = locked(&self.gate).enter(dir, self.epoch(), name, mode);
-            let (file, place) = match entered {
-                Ok(Some(entered)) => entered,
+            let prepared = locked(&self.gate).prepare_call(dir, self.epoch(), name, mode);
+            let byte = match prepared {
+                Ok(Some(byte)) => byte,
                 Ok(None) => return CallResult::No,
                 Err(error) => return gate_failed(dir, error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
             };
-            // Not under the mutex: the call may take as long as the server does not answer.
-            let set = ofd_lock::set(&file.0, mode, (place, 1));
-            if set == Ok(true) {
+            // The mutex is not held here: the call blocks while the server does not answer.
+            let result = ofd_lock::set(&byte.file.0, mode, (byte.offset, 1));
+            if result == Ok(true) {
                 return CallResult::Yes;
             }
-            let reopen = !reopened && matches!(set, Err(Errno::EIO | Errno::EBADF | Errno::ESTALE));
-            locked(&self.gate).refused(place, reopen);
-            match set {
+
+            let is_forgotten = matches!(result, Err(Errno::EIO | Errno::EBADF | Errno::ESTALE));
+            let should_reopen = is_forgotten && !has_reopened;
+            let mut gate = locked(&self.gate);
+            gate.cancel(byte.offset);
+            if should_reopen {
+                gate.close();
+            }
+            drop(gate);
+
+            match result {
                 Ok(_) => return CallResult::No,
-                Err(_) if reopen => reopened = true,
+                Err(_) if should_reopen => has_reopened = true,
                 Err(errno) => return gate_failed(dir, errno),
             }
         }
     }
 
-    /// Another descriptor of the open file through which a name's byte of the gate is locked: the
-    /// lock lasts until both are closed.
+    /// Duplicates the descriptor through which a name's byte of the gate is locked, for the unlink
+    /// helper. The lock then outlives this process, until the duplicate is closed as well.
     pub(super) fn share_gate(&self, name: &LockName) -> io::Result<File> {
         let gate = locked(&self.gate).locked_through(name);
         gate.expect("the gate is locked before a file is deleted").try_clone()
     }
 
-    /// This host's locks are gone: closes the gate. On CephFS, as long as one of them stays there,
-    /// no daemon of this host can use the gate.
-    pub(crate) fn leave_gate(&self) {
-        locked(&self.gate).leave();
+    /// Closes the gate after this host's locks were lost. On CephFS, no daemon of this host can use
+    /// the gate while one of the lost locks remains on it.
+    pub(crate) fn close_gate(&self) {
+        locked(&self.gate).close();
     }
 
-    /// This host's lease on the server, where it can be watched.
+    /// Returns this host's lease on the server, if it can be watched.
     #[must_use]
     pub(crate) fn lease(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
-    /// The times in force, where there is a lease.
+    /// Returns the timing that is in force, if there is a lease.
     #[must_use]
     pub(crate) fn timing(&self) -> Option<Timing> {
         self.lease_time.as_ref().map(LeaseTime::timing)
     }
 
-    /// Follows what may have changed with a restart of an NFS server: its lease time, and whether
-    /// it grants delegations. This does not wait for the server.
+    /// Follows what may change when an NFS server restarts: its lease time, and whether it grants
+    /// delegations. This does not wait for the server, and does nothing on other file systems.
     pub(crate) fn follow_nfs_server(&self) {
         let Some(restarts) = &self.restarts else { return };
-        self.read_lease_time(restarts.read_lease());
-        delegations::look_again(restarts);
+        self.record_lease_time(restarts.read_lease());
+        delegations::recheck_after_restart(restarts);
     }
 
-    /// Follows the timeouts of a CephFS where the kernel shows them, but only down: a longer one
-    /// may be that of another cluster. This may wait for the kernel's client.
+    /// Shortens the lease time if the kernel shows a shorter timeout of a CephFS. It never grows,
+    /// because a longer timeout may belong to another cluster. This may wait for the kernel's
+    /// client, and does nothing on other file systems.
     pub(crate) fn follow_ceph_cluster(&self) {
-        if let (Backend::Ceph, Some(timing)) = (self.backend, self.timing())
+        let Some(timing) = self.timing() else { return };
+        if self.backend == Backend::Ceph
             && let Some(shown) = Ceph::lease()
         {
-            self.read_lease_time(Some(shown.min(timing.lease)));
+            self.record_lease_time(Some(shown.min(timing.lease)));
         }
     }
 
-    fn read_lease_time(&self, shown: Option<Duration>) {
-        if let Some((time, lease)) = self.lease_time.as_ref().zip(self.lease.as_ref()) {
-            time.read(shown, now_ms(), lease);
+    /// Adapts the timing to the lease time that the kernel shows; `None` if it shows none.
+    fn record_lease_time(&self, shown: Option<Duration>) {
+        if let Some(lease_time) = &self.lease_time
+            && let Some(lease) = &self.lease
+        {
+            lease_time.record(shown, now_ms(), lease);
         }
     }
 
-    /// Sessions of the previous process were told that they may take this long to stop.
+    /// Honours the stop time that the previous process has promised to the sessions it handed over.
+    /// If that is longer than ours, less silence may be tolerated.
     pub(crate) fn promise_stop_time(&self, stop: Duration) {
-        if let Some((time, lease)) = self.lease_time.as_ref().zip(self.lease.as_ref()) {
-            time.promise(stop, lease);
+        if let Some(lease_time) = &self.lease_time
+            && let Some(lease) = &self.lease
+        {
+            lease_time.promise(stop, lease);
         }
     }
 
-    /// The minor version of NFSv4, if it is that.
+    /// Returns the minor version of NFSv4, or `None` on another file system.
     #[must_use]
     pub(crate) fn minor(&self) -> Option<u8> {
-        if let Backend::Nfs4(minor) = self.backend { Some(minor) } else { None }
+        match self.backend {
+            Backend::Nfs4(minor) => Some(minor),
+            Backend::Ceph | Backend::Unknown => None,
+        }
     }
 
-    /// What keeps the locks.
+    /// Returns the kind of server that keeps the locks.
     #[must_use]
     pub(crate) fn backend(&self) -> Backend {
         self.backend
     }
 
-    /// The address of the NFS server, if it is one.
+    /// Returns the address of the NFS server. It is empty on other file systems.
     #[must_use]
     pub(crate) fn server(&self) -> &str {
         &self.server
     }
 
-    /// Whether lock files may be deleted from this host.
+    /// Returns whether lock files may be deleted from this host.
     pub(super) fn deletes(&self) -> bool {
         self.deletes
     }
 
-    /// How long a deletion may last, in milliseconds, from the last proof that the server knows the
-    /// lock under which it deletes. Then the process that makes the deletion is killed.
+    /// Returns how many milliseconds a deletion may last, counted from the last proof that the
+    /// server knows the lock under which it deletes. After that, the deleting process is killed.
     pub(super) fn unlink_ms(&self) -> u64 {
-        self.lease.as_ref().map_or(UNLINK_MS_MAX, |lease| timing::unlink_ms(lease.silence_ms()))
+        match &self.lease {
+            Some(lease) => timing::unlink_ms(lease.silence_ms()),
+            None => UNLINK_MS_MAX,
+        }
     }
 
-    /// The mode of a new lock file, whatever the umask: daemons on other hosts have to open it,
-    /// possibly as other users.
+    /// Returns the mode of a new lock file, whatever the umask: daemons on other hosts have to open
+    /// it, possibly as other users.
     pub(super) fn permissions(&self) -> u32 {
         self.permissions
     }
 
-    /// Whether a read through a locked descriptor proves the lock.
+    /// Returns whether a read through a locked descriptor proves the lock on this file system.
     pub(super) fn proves(&self) -> bool {
         self.lease.is_some()
     }
 
-    /// The lease's current [epoch](Lease::epoch).
+    /// Returns the lease's current [epoch](Lease::epoch), or 0 if there is no lease.
     pub(super) fn epoch(&self) -> u64 {
         self.lease.as_ref().map_or(0, Lease::epoch)
     }
 
-    /// Believes no lock for a lease time, if the server has restarted in such a way that two hosts
-    /// may get the same one.
-    pub(crate) fn look_for_restart(&self) {
-        let Some((lease, restarts)) = self.lease.as_ref().zip(self.restarts.as_ref()) else { return };
-        if let Some(restart) = restarts.unnoticed() {
-            // The server may have come back with a longer lease, on which other hosts rely.
-            restarts.read_lease();
-            lease.doubt_until(now_ms() + millis(restarts.lease()));
-            // Only now, so that no other thread believes a lock in between.
-            if restarts.notice(restart) {
-                tracing::error!(
-                    MESSAGE_ID = ids::LEASE_LOST,
-                    "{}: all locks count as lost, and none is granted for {} s; {}",
-                    if restart == UNREAD {
-                        "/proc/self/mountstats does not show whether the file server has restarted, and it may grant \
-                         delegations"
-                    } else {
-                        "the file server had forgotten this host, as after a restart, and grants delegations"
-                    },
-                    restarts.lease().as_secs(),
-                    delegations::remedy(&restarts.nfs)
-                );
-            }
+    /// Checks whether a server that grants delegations has restarted, after which two hosts can get
+    /// the same lock (decision 32). If so, no lock is trusted for one lease time.
+    pub(crate) fn check_for_restart(&self) {
+        let Some(lease) = &self.lease else { return };
+        let Some(restarts) = &self.restarts else { return };
+        let Some(restart) = restarts.unhandled() else { return };
+        // The server may have come back with a longer lease, on which other hosts rely. If that
+        // cannot be read, the longest one seen so far counts.
+        restarts.read_lease();
+        lease.doubt_until(now_ms() + millis(restarts.longest_lease()));
+        // The doubt must be set first. Otherwise another thread could find neither a restart nor a
+        // doubt, and trust a lock.
+        let is_first_to_handle = restarts.mark_handled(restart);
+        if !is_first_to_handle {
+            return;
         }
+        let cause = match restart {
+            Restart::Seen(_) => "the file server had forgotten this host, as after a restart, and grants delegations",
+            Restart::Assumed => {
+                "/proc/self/mountstats does not show whether the file server has restarted, and it may grant \
+                 delegations"
+            }
+        };
+        tracing::error!(
+            MESSAGE_ID = ids::LEASE_LOST,
+            "{cause}: all locks count as lost, and none is granted for {} s; {}",
+            restarts.longest_lease().as_secs(),
+            delegations::remedy(&restarts.nfs)
+        );
     }
 
-    /// Whether no lock is believed just now, whatever the server says.
+    /// Returns true if no lock is trusted at the moment, whatever the server answers: its lease
+    /// time is too short or unknown, or it has recently restarted and grants delegations.
     #[must_use]
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.lease.as_ref().is_some_and(|lease| !lease.is_relied_on() || lease.doubted_ms(now_ms()) > 0)
+        let Some(lease) = &self.lease else { return false };
+        !lease.is_relied_on() || lease.doubted_ms(now_ms()) > 0
     }
 
-    /// Whether a lock that was proven in that epoch is certainly still held now. After a restart of
-    /// the server, this waits until it is known whether the server grants delegations.
+    /// Returns whether a lock that was proven in `epoch` is certainly still held. After a restart
+    /// of the server, this blocks until it is known whether the server grants delegations.
     pub(super) fn is_unbroken_since(&self, epoch: u64) -> bool {
-        while self.restarts.as_ref().is_some_and(|restarts| restarts.is_undecided()) {
-            std::thread::sleep(Duration::from_millis(STORAGE_CHECK_MS));
+        if let Some(restarts) = &self.restarts {
+            while restarts.is_undecided() {
+                std::thread::sleep(Duration::from_millis(STORAGE_CHECK_MS));
+            }
         }
-        // A lock that was granted by the host itself since the restart is noticed here.
-        self.look_for_restart();
-        self.lease.as_ref().is_none_or(|lease| lease.is_unbroken_since(epoch, now_ms()))
+        // Since a restart, this host may have granted itself the lock under a delegation. This
+        // check catches that before the lock is trusted.
+        self.check_for_restart();
+        match &self.lease {
+            Some(lease) => lease.is_unbroken_since(epoch, now_ms()),
+            // Where no lease can be watched, locks are never declared lost (decision 9).
+            None => true,
+        }
     }
 
     /// Asks the server whether it still knows the locks of an open file, which has locked `range`
-    /// in this mode. This may take as long as the server does not answer. Returns the epoch in
-    /// which they are proven, or `None` if they are gone.
+    /// in `mode`, and records the answer in the lease. This blocks while the server does not
+    /// answer.
     ///
     /// # Errors
     /// If the answer says nothing about the locks.
-    pub(super) fn prove(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<Option<u64>, Errno> {
-        // If the lease breaks between here and the answer, the answer proves nothing, even if it
-        // was given before.
-        let (epoch, sent_ms) = (self.epoch(), now_ms());
-        // On CephFS a read is answered without the servers that keep the locks. They have to say
-        // something first, and the read then shows whether they speak to the client that locked the
-        // file, or to one that had to begin anew.
-        let asked = match self.backend {
-            Backend::Ceph => ofd_lock::in_the_way(file.as_fd(), mode, lowered(range)),
-            Backend::Nfs4(_) | Backend::Unknown => Ok(None),
-        };
-        let answer = match asked {
-            // Another host could not have it if this one had its own.
-            Ok(Some(_)) => Err(Errno::EIO),
-            Ok(None) => pread(file, &mut [0; 8], 0).map(drop),
-            Err(errno) => Err(errno),
-        };
-        match answer {
+    fn prove(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<Proof, Errno> {
+        // Both are taken before the call. If the epoch ends while the call is under way, the answer
+        // must not count for the next one: the server may have given it earlier.
+        let epoch = self.epoch();
+        let sent_at_ms = now_ms();
+        match self.read_through_lock(file, mode, range) {
             Ok(()) => {
                 if let Some(lease) = &self.lease {
-                    lease.heard(sent_ms);
+                    lease.record_answer(sent_at_ms);
                 }
-                Ok(Some(epoch))
+                Ok(Proof::Held { epoch })
             }
             Err(errno) if self.means_lost(errno) => {
+                // The host's other locks may be gone as well, so each has to be proven again.
                 if let Some(lease) = &self.lease {
-                    lease.broken();
+                    lease.start_new_epoch();
                 }
-                Ok(None)
+                Ok(Proof::Lost)
             }
             Err(errno) => Err(errno),
         }
     }
 
-    /// Whether an error means that the server has forgotten the file, or this host's locks.
+    /// Makes the calls that succeed only while the server knows the file's lock on `range`. The
+    /// file was opened with `O_DIRECT`, so the read bypasses the caches.
+    fn read_through_lock(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<(), Errno> {
+        // On CephFS, reads are not answered by the metadata servers, which keep the locks. So we
+        // ask those first. The read then shows that the descriptor belongs to this host's present
+        // session with them, and not to one that has ended (decision 31).
+        if self.backend == Backend::Ceph {
+            let conflict = ofd_lock::in_the_way(file.as_fd(), mode, lowered(range))?;
+            if conflict.is_some() {
+                // Nobody could have a conflicting lock if we still had ours. EIO means "lost".
+                return Err(Errno::EIO);
+            }
+        }
+        pread(file, &mut [0; 8], 0)?;
+        Ok(())
+    }
+
+    /// Returns whether an error means that the server has forgotten the file or this host's locks.
     pub(super) fn means_lost(&self, errno: Errno) -> bool {
-        // ceph-fuse says the first one when its session was ended, and the kernel the second one
-        // when ceph-fuse is gone.
-        let by_client = self.backend == Backend::Ceph && matches!(errno, Errno::ESHUTDOWN | Errno::ENOTCONN);
-        by_client || may_be_dropped(&errno.into())
+        // ceph-fuse returns ESHUTDOWN once its session was ended, and the kernel returns ENOTCONN
+        // once ceph-fuse is gone.
+        let is_ceph_client_dead = self.backend == Backend::Ceph && matches!(errno, Errno::ESHUTDOWN | Errno::ENOTCONN);
+        is_ceph_client_dead || may_be_dropped(&errno.into())
     }
 }
 
-/// Whether calls fail with this error when a file server has dropped what the host had open.
+/// Returns whether this is one of the errors with which calls fail after a file server has dropped
+/// the host's open files.
 #[must_use]
 pub(crate) fn may_be_dropped(error: &io::Error) -> bool {
     matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::ESTALE | Errno::EBADF))

@@ -1,6 +1,6 @@
-//! [`Presence`]: a daemon's own file in `DIR/.distrilock/` on a network file system. It says who
-//! the daemon is, for the daemons of other hosts. It is locked for as long as the daemon runs, and
-//! the daemon listens to the server through it.
+//! [`Presence`]: a daemon's own file in `DIR/.distrilock/` on a network file system. It tells the
+//! daemons of other hosts who this daemon is. It is locked for as long as the daemon runs, and the
+//! daemon watches its lease by proving that lock.
 
 use std::collections::HashSet;
 use std::fs;
@@ -14,7 +14,7 @@ use rustix::fs::{CWD, OFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::Network;
+use super::{Network, Proof};
 use crate::base::host::host_name;
 use crate::base::shortage::{is_shortage, unless_short};
 use crate::daemon::storage::daemon_dir::{
@@ -23,24 +23,24 @@ use crate::daemon::storage::daemon_dir::{
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
 
-/// How many times a file is created again because another daemon has removed it.
+/// How many times a daemon creates its file if other daemons keep removing it.
 const ATTEMPTS_MAX: u8 = 20;
 
-/// How many files of other daemons are looked at.
+/// How many presence files a scan reads.
 const PRESENCES_MAX: usize = 4096;
 
-/// How many times the files are looked at because one has changed, or a call has failed.
-const LOOKS_MAX: u8 = 10;
+/// How many times the directory is scanned if files keep changing or calls keep failing.
+const SCANS_MAX: u8 = 10;
 
-/// Between two looks, a daemon that has just created its file can write it.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two scans, in which a daemon that has just created its file can write it.
+const SCAN_PAUSE: Duration = Duration::from_millis(50);
 
-/// A file younger than this belongs to a daemon that runs, locked or not.
+/// A file younger than this belongs to a running daemon, whether it is locked or not.
 const YOUNG_SECONDS: i64 = 60;
 
-/// A file that stays empty for this long is of a process that ended or stalled while creating it.
-/// If that one serves at all, it still has its previous file. A change of the settings outwaits
-/// this time.
+/// A file that stays empty for this long belongs to a process that ended or stalled while creating
+/// it. If that process serves at all, it still has its previous file. A change of the settings
+/// waits longer than this.
 const UNWRITTEN_SECONDS: i64 = 4;
 
 /// The longest content of a file that is read.
@@ -51,10 +51,10 @@ const PRESENCE_BYTES_MAX: u64 = 4096;
 pub(crate) struct DaemonInfo {
     /// The host's name.
     pub node: String,
-    /// What distinguishes two NFS clients that run at the same time: the kernel's boot and the
-    /// network namespace.
+    /// The kernel's boot ID and the network namespace, which distinguish two NFS clients that run
+    /// at the same time.
     pub instance: String,
-    /// The kernel's boot and the device of the mount. A daemon in a network namespace of its own
+    /// The kernel's boot ID and the device of the mount. A daemon in a network namespace of its own
     /// (PrivateNetwork=) still uses the NFS client of the namespace in which the directory was
     /// mounted. Older daemons do not write it; then it is empty.
     #[serde(default)]
@@ -70,50 +70,69 @@ pub(crate) struct DaemonInfo {
     pub pid: u32,
     /// The user that it runs as.
     pub user: u32,
-    /// Its release. Those up to 0.3 do not write it; then it is empty.
+    /// Its release. Releases up to 0.3 do not write it; then it is empty.
     #[serde(default)]
     pub version: String,
 }
 
 impl DaemonInfo {
-    /// This process, on a lock directory of this server.
+    /// Describes this process, whose lock directory is on the NFS server at the address `server`.
     ///
     /// # Errors
-    /// If the system has no resources for it just now. What is missing for another reason is left
-    /// out.
+    /// If the system is short of resources. A fact that cannot be read for another reason is left
+    /// empty or 0.
     pub(crate) fn of_this_process(directory: &Path, server: &str) -> io::Result<Self> {
         let node = host_name();
-        let read = |path: &str| known(fs::read_to_string(path).map(|text| text.trim().to_owned()));
-        // libsystemd's `get_boot` drops the errno, by which a shortage is known.
-        let boot = read("/proc/sys/kernel/random/boot_id")?;
-        let network = known(fs::metadata("/proc/self/ns/net").map(|namespace| namespace.ino()))?;
-        let device = known(fs::metadata(directory).map(|directory| directory.dev()))?;
-        let unique =
-            [read("/sys/fs/nfs/net/nfs_client/identifier")?, read("/sys/module/nfs/parameters/nfs4_unique_id")?];
-        let unique = unique.into_iter().find(|text| !text.is_empty() && text != "(null)").unwrap_or_default();
+        // libsystemd's `get_boot` drops the errno, by which we recognise a shortage.
+        let boot_id = read_kernel_value("/proc/sys/kernel/random/boot_id")?;
+        let namespace = default_unless_short(fs::metadata("/proc/self/ns/net").map(|namespace| namespace.ino()))?;
+        let device = default_unless_short(fs::metadata(directory).map(|directory| directory.dev()))?;
+        let client = match nfs_unique_id()? {
+            Some(unique_id) => format!("{unique_id}/{node}"),
+            None => node.clone(),
+        };
+        // Without the boot ID, the same device number could be that of another host.
+        let mount = if boot_id.is_empty() { String::new() } else { format!("{boot_id}/{device}") };
         Ok(Self {
-            client: if unique.is_empty() { node.clone() } else { format!("{unique}/{node}") },
+            client,
             node,
             server: server.to_owned(),
-            instance: format!("{boot}/{network}"),
-            mount: if boot.is_empty() { boot } else { format!("{boot}/{device}") },
+            instance: format!("{boot_id}/{namespace}"),
+            mount,
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             user: nix::unistd::geteuid().as_raw(),
         })
     }
 
-    /// Whether another daemon's host introduces itself to the server by the same name, so that each
-    /// wipes the other's locks.
+    /// Returns whether the two daemons use different NFS clients that introduce themselves to the
+    /// server by the same name. Each of those clients wipes the other's locks.
     #[must_use]
     pub(crate) fn clashes_with(&self, other: &Self) -> bool {
-        let one_mount = !self.mount.is_empty() && self.mount == other.mount;
-        self.client == other.client && self.instance != other.instance && !one_mount
+        let is_same_mount = !self.mount.is_empty() && self.mount == other.mount;
+        let is_same_nfs_client = self.instance == other.instance || is_same_mount;
+        self.client == other.client && !is_same_nfs_client
     }
 }
 
-/// The value, or an empty one if it cannot be had; an error if there are no resources just now.
-fn known<T: Default>(value: io::Result<T>) -> io::Result<T> {
+/// Returns the identifier that the kernel adds to the host's name when it introduces itself to an
+/// NFSv4 server, if one is set. That of the network namespace goes before the module's parameter.
+fn nfs_unique_id() -> io::Result<Option<String>> {
+    let of_namespace = read_kernel_value("/sys/fs/nfs/net/nfs_client/identifier")?;
+    let of_module = read_kernel_value("/sys/module/nfs/parameters/nfs4_unique_id")?;
+    Ok([of_namespace, of_module].into_iter().find(|id| !id.is_empty() && id != "(null)"))
+}
+
+/// Reads a value from /proc or /sys, without surrounding white space. It is empty if the file
+/// cannot be read; only a shortage of resources is an error.
+fn read_kernel_value(path: &str) -> io::Result<String> {
+    let text = default_unless_short(fs::read_to_string(path))?;
+    Ok(text.trim().to_owned())
+}
+
+/// Replaces an error by the default value, unless it is a shortage of resources, which says nothing
+/// about the value and is passed on.
+fn default_unless_short<T: Default>(value: io::Result<T>) -> io::Result<T> {
     Ok(unless_short(value)?.unwrap_or_default())
 }
 
@@ -134,149 +153,201 @@ pub(crate) enum PresenceLock {
 }
 
 impl Presence {
-    /// Creates the file and locks it.
+    /// Creates a presence file with `info` under a new name, and locks it.
+    ///
+    /// Until the file is locked, another daemon may mistake it for a dead daemon's and remove it.
+    /// In that case this starts over with another name.
     ///
     /// # Errors
     /// If the directory or the file cannot be created or locked.
     pub(crate) fn announce(dir: &DaemonDir, network: &Network, info: &DaemonInfo) -> io::Result<Self> {
-        let folder = dir.create().and_then(|()| dir.folder())?;
+        dir.create()?;
+        let folder = dir.folder()?;
         let text = serde_json::to_string(info).expect("it is plain text and numbers") + "\n";
         for _ in 0..ATTEMPTS_MAX {
             let name = unique_name(PRESENCE_PREFIX);
-            let new =
-                folder.open_unchecked(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, network.permissions())?;
-            let written = new.write_all_at(text.as_bytes(), 0).and_then(|()| new.sync_all());
-            drop(new);
-            let file = written.and_then(|()| folder.open_unchecked(&name, OFlags::RDWR, 0));
-            let (file, path) = (file.inspect_err(|_| dir.remove(&name))?, dir.path.join(&name));
-            if file.lock_range(Mode::Exclusive, ALL).inspect_err(|_| dir.remove(&name))? {
-                refresh(CWD, &dir.path)?;
-                if if_exists(fs::symlink_metadata(&path))?.is_some() {
-                    return Ok(Self { path, file });
-                }
+            let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+            let new_file = folder.open_unchecked(&name, create, network.permissions())?;
+            // If a later step fails, no half-made file is left for others to read.
+            let remove_on_error = |_: &io::Error| dir.remove(&name);
+            write_and_close(new_file, &text).inspect_err(remove_on_error)?;
+            let file = folder.open_unchecked(&name, OFlags::RDWR, 0).inspect_err(remove_on_error)?;
+            let path = dir.path.join(&name);
+            let is_locked = file.lock_range(Mode::Exclusive, ALL).inspect_err(remove_on_error)?;
+            if is_locked && exists_on_server(dir, &path)? {
+                return Ok(Self { path, file });
             }
-            // Before it was locked, another daemon took it for one that was left behind.
+            // Another daemon has locked the file to remove it, or has removed it already.
             dir.remove(&name);
         }
         Err(io::Error::other("other daemons keep removing this one's file"))
     }
 
-    /// Asks the server whether it still knows the lock on the file. This may take as long as the
-    /// server does not answer.
+    /// Asks the server whether it still knows the lock on the file, and records the answer in the
+    /// lease. This blocks while the server does not answer.
     ///
     /// # Errors
     /// If the answer says nothing about the lock.
-    pub(crate) fn listen(&self, network: &Network) -> io::Result<PresenceLock> {
-        let proven = network.prove(&self.file.0, Mode::Exclusive, ALL)?;
-        Ok(if proven.is_some() { PresenceLock::Known } else { PresenceLock::Forgotten })
+    pub(crate) fn prove_lock(&self, network: &Network) -> io::Result<PresenceLock> {
+        match network.prove(&self.file.0, Mode::Exclusive, ALL)? {
+            Proof::Held { .. } => Ok(PresenceLock::Known),
+            Proof::Lost => Ok(PresenceLock::Forgotten),
+        }
     }
 
-    /// Where the file is.
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// The daemons of a directory.
+/// Writes the content of a new presence file through to the server, and closes the file.
+fn write_and_close(file: SharedFile, text: &str) -> io::Result<()> {
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.sync_all()?;
+    drop(file);
+    Ok(())
+}
+
+/// Returns whether a file in `dir` still exists. The directory is refreshed first, because the
+/// kernel's cache may show a name that another host has removed.
+fn exists_on_server(dir: &DaemonDir, path: &Path) -> io::Result<bool> {
+    refresh(CWD, &dir.path)?;
+    Ok(if_exists(fs::symlink_metadata(path))?.is_some())
+}
+
+/// The other daemons of a directory.
 #[derive(Debug)]
 pub(crate) struct Others {
-    /// Those that were found to run.
+    /// The daemons that were found running.
     pub running: Vec<DaemonInfo>,
     /// False if there may be more. Hosts that wipe each other's locks cause that: their calls fail,
     /// and their daemons keep replacing their files.
     pub is_complete: bool,
 }
 
-/// Returns the daemons that run, except for the one whose file is `own`. Removes the files of
-/// daemons that do not run any more.
+/// Returns the running daemons, except for the one whose file is `own`, and removes the files of
+/// daemons that have ended. It scans the directory repeatedly while some file cannot be judged.
 ///
 /// # Errors
-/// If the system has no resources for it just now.
+/// If the system is short of resources.
 pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> {
-    let mut seen: HashSet<String> = own.and_then(|own| own.file_name()?.to_str()).map(Into::into).into_iter().collect();
+    let mut judged = HashSet::new();
+    if let Some(own) = own
+        && let Some(name) = own.file_name()
+        && let Some(name) = name.to_str()
+    {
+        judged.insert(name.to_owned());
+    }
     let mut running = Vec::new();
-    let mut look = || {
-        let now = dir.time_ms()?.div_euclid(1000);
-        let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
-        let mut is_complete = true;
-        for name in names.collect::<io::Result<Vec<_>>>()? {
-            if seen.contains(&name) {
-                continue;
-            }
-            let Some(state) = look_at(dir, &name, now)? else {
-                // A daemon whose lock was dropped has just replaced its file.
-                is_complete = false;
-                continue;
-            };
-            if let DaemonState::Runs(info) = state {
-                running.push(info);
-            }
-            seen.insert(name);
-        }
-        Ok(is_complete)
-    };
-    for _ in 0..LOOKS_MAX {
-        if known(look())? {
+    for _ in 0..SCANS_MAX {
+        // A scan that fails counts as incomplete, and is repeated.
+        let is_complete = default_unless_short(scan(dir, &mut judged, &mut running))?;
+        if is_complete {
             return Ok(Others { running, is_complete: true });
         }
-        thread::sleep(LOOK_PAUSE);
+        thread::sleep(SCAN_PAUSE);
     }
     Ok(Others { running, is_complete: false })
 }
 
-/// The processes whose files are locked, except those of releases that have no keeper files.
+/// Goes once through the presence files whose names are not in `judged` yet. It adds each name that
+/// it can judge to `judged`, and each running daemon to `running`. Returns whether it could judge
+/// them all.
+fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonInfo>) -> io::Result<bool> {
+    let server_time_seconds = dir.time_ms()?.div_euclid(1000);
+    let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let mut is_complete = true;
+    for name in names {
+        if judged.contains(&name) {
+            continue;
+        }
+        match judge_file(dir, &name, server_time_seconds)? {
+            DaemonState::Runs(info) => running.push(info),
+            DaemonState::Ended | DaemonState::Foreign => {}
+            DaemonState::Unknown => {
+                // A daemon whose lock was dropped may have just replaced its file by one that this
+                // scan has not listed.
+                is_complete = false;
+                continue;
+            }
+        }
+        judged.insert(name);
+    }
+    Ok(is_complete)
+}
+
+/// Returns the process IDs of the daemons whose presence files are locked. It leaves out releases
+/// that write no version, which have no keeper files.
 pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
     let mut pids = Vec::new();
     for name in if_exists(dir.names(&[PRESENCE_PREFIX]))?.unwrap_or_default() {
         let file = match dir.open(&name) {
+            Ok(file) => file,
             Err(error) if is_no_file(&error) => continue,
-            file => file?,
+            Err(error) => return Err(error),
         };
-        if file.is_locked(ALL)?
-            && let Ok(info) = serde_json::from_slice::<DaemonInfo>(&file.read_all(0, PRESENCE_BYTES_MAX)?)
-            && !info.version.is_empty()
-        {
+        if !file.is_locked(ALL)? {
+            continue;
+        }
+        let text = file.read_all(0, PRESENCE_BYTES_MAX)?;
+        // A daemon writes its file before it locks it, so other content is no daemon's.
+        let Ok(info) = serde_json::from_slice::<DaemonInfo>(&text) else { continue };
+        if !info.version.is_empty() {
             pids.push(info.pid);
         }
     }
     Ok(pids)
 }
 
-/// Whether the daemon of a file runs.
+/// What a presence file shows about its daemon.
 enum DaemonState {
     Runs(DaemonInfo),
     Ended,
     /// This is not a file that a daemon writes.
     Foreign,
+    /// The file is gone, is not written yet, or cannot be read.
+    Unknown,
 }
 
-/// Looks at a daemon's file. Returns `None` if the file is gone, is not written yet, or cannot be
-/// read.
-fn look_at(dir: &DaemonDir, name: &str, now: i64) -> io::Result<Option<DaemonState>> {
+/// Finds out whether the daemon of the presence file `name` runs, and removes the file if it is old
+/// and unlocked. `server_time_seconds` is the wall-clock time of the file system, by which it also
+/// dates the file.
+///
+/// # Errors
+/// If the system is short of resources.
+fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Result<DaemonState> {
     let file = match dir.open(name) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
-        Err(error) => {
-            let is_no_file = is_one_of(&error, &[Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NXIO]);
-            return Ok(is_no_file.then_some(DaemonState::Foreign));
+        // It is not a regular file.
+        Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NXIO]) => {
+            return Ok(DaemonState::Foreign);
         }
+        Err(_) => return Ok(DaemonState::Unknown),
     };
-    let read = file.read_all(0, PRESENCE_BYTES_MAX);
-    let (Some(text), Some(metadata)) = (unless_short(read)?, unless_short(file.metadata())?) else {
-        return Ok(None);
-    };
+    let text = unless_short(file.read_all(0, PRESENCE_BYTES_MAX))?;
+    let metadata = unless_short(file.metadata())?;
+    let Some(text) = text else { return Ok(DaemonState::Unknown) };
+    let Some(metadata) = metadata else { return Ok(DaemonState::Unknown) };
+
     // A daemon whose lock was dropped creates a new file at once. So a daemon with a young file
     // runs, even if the file is not locked.
-    let young = now - metadata.mtime() < YOUNG_SECONDS;
-    if !young && file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
+    let age_seconds = server_time_seconds - metadata.mtime();
+    let is_young = age_seconds < YOUNG_SECONDS;
+    // If the lock call fails, nothing shows that the daemon has ended, and its file stays.
+    if !is_young && file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
         dir.remove(name);
-        return Ok(Some(DaemonState::Ended));
+        return Ok(DaemonState::Ended);
     }
-    if text.is_empty() && now - metadata.mtime() >= UNWRITTEN_SECONDS {
-        return Ok(Some(DaemonState::Ended));
+    if text.is_empty() && age_seconds >= UNWRITTEN_SECONDS {
+        return Ok(DaemonState::Ended);
     }
-    Ok(serde_json::from_slice(&text).ok().map(DaemonState::Runs))
+    match serde_json::from_slice(&text) {
+        Ok(info) => Ok(DaemonState::Runs(info)),
+        Err(_) => Ok(DaemonState::Unknown),
+    }
 }
 
 #[cfg(test)]
@@ -315,9 +386,12 @@ mod tests {
     /// what is known.
     #[test]
     fn a_shortage_is_not_an_answer() {
-        assert_eq!(known::<u64>(Err(Errno::EMFILE.into())).unwrap_err().raw_os_error(), Some(Errno::EMFILE as i32));
-        assert_eq!(known::<u64>(Err(Errno::ENOENT.into())).unwrap(), 0);
-        assert_eq!(known(Ok(7)).unwrap(), 7);
+        assert_eq!(
+            default_unless_short::<u64>(Err(Errno::EMFILE.into())).unwrap_err().raw_os_error(),
+            Some(Errno::EMFILE as i32)
+        );
+        assert_eq!(default_unless_short::<u64>(Err(Errno::ENOENT.into())).unwrap(), 0);
+        assert_eq!(default_unless_short(Ok(7)).unwrap(), 7);
     }
 
     /// A daemon is killed before it has written its file. That leaves others in doubt only briefly.
@@ -327,8 +401,8 @@ mod tests {
         let dir = DaemonDir::new(directory.path(), &crate::daemon::storage::mount::Mount::Local);
         dir.create().unwrap();
         let created = fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap().mtime();
-        let after = |seconds| look_at(&dir, "node-1", created + seconds).unwrap();
-        assert!(matches!([1, UNWRITTEN_SECONDS].map(after), [None, Some(DaemonState::Ended)]));
+        let after = |seconds| judge_file(&dir, "node-1", created + seconds).unwrap();
+        assert!(matches!([1, UNWRITTEN_SECONDS].map(after), [DaemonState::Unknown, DaemonState::Ended]));
     }
 
     /// A file that an older daemon wrote is read.

@@ -1,11 +1,14 @@
-//! [`Restarts`]: whether an NFS server that grants delegations has restarted.
+//! [`Restarts`] decides whether an NFS server that grants delegations has restarted.
 //!
 //! When a server has restarted, hosts open their files there again, and Linux's server may then
 //! grant one of them a delegation, although others have the same file open and a lock on it. The
 //! host with the delegation locks the file without a call. The others cannot reclaim their locks
 //! until the server has revoked the delegation, and that is too late
-//! (docs/internals/mechanisms.md). So no lock from before such a restart is believed, and none is
+//! (docs/internals/mechanisms.md). So no lock from before such a restart is trusted, and none is
 //! granted for a lease time after it.
+//!
+//! A restart shows in the kernel's statistics as an **introduction**: the call by which this host
+//! makes itself known to a server that does not know it.
 //!
 //! A daemon that starts after a restart need not know of it: it creates a file before it grants
 //! anything, and the server answers that only after its grace period.
@@ -21,124 +24,165 @@ use crate::base::clock::millis;
 use crate::base::sync::locked;
 use crate::daemon::storage::mount::{Nfs4, STATISTICS, calls, lease_seconds};
 
-/// Stands for the number of introductions when that cannot be read.
-pub(super) const UNREAD: u64 = u64::MAX;
+/// A restart of the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restart {
+    /// The number of this host's introductions has changed to this one.
+    Seen(u64),
+    /// That number cannot be read, so we have to assume a restart.
+    Assumed,
+}
 
 /// The restarts of the server of one mount.
 #[derive(Debug)]
 pub(crate) struct Restarts {
-    /// Open all the time, so that the last descriptor does not decide.
+    /// /proc/self/mountstats. It stays open, so that a shortage of descriptors is not mistaken for
+    /// a restart.
     stats: Mutex<File>,
-    pub(in crate::daemon::storage) directory: PathBuf,
-    pub(in crate::daemon::storage) nfs: Nfs4,
+    /// The lock directory.
+    pub(super) directory: PathBuf,
+    pub(super) nfs: Nfs4,
     /// Whether the kernel showed the introductions at the start.
     are_counted: bool,
-    /// How often this host had introduced itself when the last restart was noticed.
-    noticed: AtomicU64,
-    /// Whether the server may grant delegations.
-    matter: AtomicBool,
-    /// Whether a thread is finding that out.
-    pub(super) is_asked: AtomicBool,
+    /// The number of introductions when the last restart was handled. After an assumed restart it
+    /// is `u64::MAX`, which differs from every real number.
+    handled_introductions: AtomicU64,
+    /// Whether the server grants delegations, or has to be assumed to.
+    may_delegate: AtomicBool,
+    /// Whether a thread is checking for delegations.
+    is_checking: AtomicBool,
     /// The longest lease time that the server has had.
-    lease_ms: AtomicU64,
+    longest_lease_ms: AtomicU64,
 }
 
 impl Restarts {
-    /// Counts from now on.
+    /// Starts to watch the server of `nfs` for restarts. `lease` is its present lease time.
     ///
     /// # Errors
     /// If the kernel's statistics of mounts cannot be read.
     pub(crate) fn of(directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
-        Self::by(File::open(STATISTICS)?, directory, nfs, lease)
+        Self::with_statistics(File::open(STATISTICS)?, directory, nfs, lease)
     }
 
-    pub(in crate::daemon::storage) fn by(
-        stats: File,
-        directory: &Path,
-        nfs: &Nfs4,
-        lease: Duration,
-    ) -> io::Result<Self> {
+    /// Does the same as [`Self::of`], with the statistics in the file `stats`.
+    fn with_statistics(stats: File, directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
         let mut restarts = Self {
             stats: Mutex::new(stats),
             directory: directory.to_owned(),
             nfs: nfs.clone(),
             are_counted: false,
-            noticed: AtomicU64::new(0),
-            matter: AtomicBool::new(false),
-            is_asked: AtomicBool::new(false),
-            lease_ms: AtomicU64::new(millis(lease)),
+            handled_introductions: AtomicU64::new(0),
+            may_delegate: AtomicBool::new(false),
+            is_checking: AtomicBool::new(false),
+            longest_lease_ms: AtomicU64::new(millis(lease)),
         };
         if let Some(introductions) = restarts.introductions()? {
             restarts.are_counted = true;
-            restarts.notice(introductions);
+            // Restarts before the daemon's start do not concern it.
+            restarts.mark_handled(Restart::Seen(introductions));
         }
         Ok(restarts)
     }
 
-    /// Whether the kernel shows restarts at all.
+    /// Returns whether the kernel shows restarts at all.
     #[must_use]
     pub(crate) fn are_counted(&self) -> bool {
         self.are_counted
     }
 
-    /// Says whether the server may grant delegations.
-    pub(crate) fn set_matter(&self, matter: bool) {
-        self.matter.store(matter, Ordering::SeqCst);
+    /// Records whether the server may grant delegations. Only then does a restart cost the locks.
+    pub(super) fn set_may_delegate(&self, may_delegate: bool) {
+        self.may_delegate.store(may_delegate, Ordering::SeqCst);
     }
 
-    /// For how long no lock is to be granted after a restart. All hosts that cannot reclaim their
-    /// locks know by then that they have lost them.
+    /// Records that a check for delegations begins. A restart is [undecided](Self::is_undecided)
+    /// until the check has a result.
+    pub(super) fn begin_delegation_check(&self) {
+        self.is_checking.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that the check has ended. Its result must have been [set](Self::set_may_delegate)
+    /// before, or a restart could pass as harmless in between.
+    pub(super) fn end_delegation_check(&self) {
+        self.is_checking.store(false, Ordering::SeqCst);
+    }
+
+    /// Returns the longest lease time that the server has had. No lock is granted for this long
+    /// after a restart: by then, all hosts that cannot reclaim their locks know of their loss.
     #[must_use]
-    pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.lease_ms.load(Ordering::SeqCst))
+    pub(super) fn longest_lease(&self) -> Duration {
+        Duration::from_millis(self.longest_lease_ms.load(Ordering::SeqCst))
     }
 
-    /// The lease time that the kernel shows now.
+    /// Reads the lease time that the kernel shows, and remembers it if it is the longest so far.
+    /// Returns `None` if the statistics cannot be read or do not show it.
     pub(super) fn read_lease(&self) -> Option<Duration> {
-        let lease = lease_seconds(&self.statistics().ok()?, &self.nfs.mount_point).map(Duration::from_secs)?;
-        self.lease_ms.fetch_max(millis(lease), Ordering::SeqCst);
+        let statistics = self.statistics().ok()?;
+        let lease = Duration::from_secs(lease_seconds(&statistics, &self.nfs.mount_point)?);
+        self.longest_lease_ms.fetch_max(millis(lease), Ordering::SeqCst);
         Some(lease)
     }
 
-    /// If the server grants delegations and may have restarted: what is to be
-    /// [noticed](Self::notice) once nobody believes the locks any more.
+    /// Returns a restart that has not been handled yet, if the server may grant delegations. The
+    /// caller first stops trusting the locks, and then calls [`Self::mark_handled`].
     #[must_use]
-    pub(crate) fn unnoticed(&self) -> Option<u64> {
-        if !(self.are_counted && self.matter.load(Ordering::SeqCst)) {
+    pub(super) fn unhandled(&self) -> Option<Restart> {
+        // If the kernel has never shown restarts, the daemon has warned of that at its start.
+        if !self.are_counted || !self.may_delegate.load(Ordering::SeqCst) {
             return None;
         }
-        let Ok(Some(introductions)) = self.introductions() else { return Some(UNREAD) };
-        (introductions != self.noticed.load(Ordering::SeqCst)).then_some(introductions)
+        let Ok(Some(introductions)) = self.introductions() else { return Some(Restart::Assumed) };
+        if introductions == self.handled_introductions.load(Ordering::SeqCst) {
+            return None;
+        }
+        Some(Restart::Seen(introductions))
     }
 
-    /// Whether the server has restarted, and it is still being found out whether that matters.
+    /// Returns true if the server may have restarted while the check for delegations has no result
+    /// yet. It is then unknown whether the restart has cost the locks, and grants have to wait.
     pub(super) fn is_undecided(&self) -> bool {
-        self.is_asked.load(Ordering::SeqCst)
-            && !self.matter.load(Ordering::SeqCst)
-            && self.are_counted
-            && self.introductions().ok().flatten() != Some(self.noticed.load(Ordering::SeqCst))
+        let awaits_result = self.is_checking.load(Ordering::SeqCst) && !self.may_delegate.load(Ordering::SeqCst);
+        if !awaits_result || !self.are_counted {
+            return false;
+        }
+        // A number that cannot be read counts as a restart.
+        let introductions = self.introductions().unwrap_or(None);
+        let handled = self.handled_introductions.load(Ordering::SeqCst);
+        introductions != Some(handled)
     }
 
-    /// Whether a server that granted no delegations has restarted since this was last asked.
-    pub(super) fn notice_harmless(&self) -> bool {
-        // In this order: only the thread that asks makes them matter.
-        !self.is_asked.load(Ordering::SeqCst)
-            && !self.matter.load(Ordering::SeqCst)
-            && matches!(self.introductions(), Ok(Some(introductions)) if self.notice(introductions))
+    /// If a server that granted no delegations has restarted, marks that restart as handled and
+    /// returns true. Such a restart costs no lock, but the server may have changed its settings.
+    pub(super) fn handle_harmless_restart(&self) -> bool {
+        // The order matters: only the checking thread sets `may_delegate`, and it does so before it
+        // clears `is_checking`.
+        if self.is_checking.load(Ordering::SeqCst) || self.may_delegate.load(Ordering::SeqCst) {
+            return false;
+        }
+        // Without delegations no lock is at risk, so we need not assume a restart.
+        let Ok(Some(introductions)) = self.introductions() else { return false };
+        self.mark_handled(Restart::Seen(introductions))
     }
 
-    /// The restart has had its consequences. Returns false if another thread has said that.
-    pub(crate) fn notice(&self, introductions: u64) -> bool {
-        self.noticed.swap(introductions, Ordering::SeqCst) != introductions
+    /// Records that a restart has had its consequences. Returns false if it was recorded already,
+    /// perhaps by another thread.
+    pub(super) fn mark_handled(&self, restart: Restart) -> bool {
+        let introductions = match restart {
+            Restart::Seen(introductions) => introductions,
+            Restart::Assumed => u64::MAX,
+        };
+        let previous = self.handled_introductions.swap(introductions, Ordering::SeqCst);
+        previous != introductions
     }
 
-    /// How often this host has introduced itself to a server that did not know it (RFC 7530,
-    /// section 16.33; RFC 8881, section 18.35).
+    /// Returns how often this host has introduced itself to a server that did not know it (RFC
+    /// 7530, section 16.33; RFC 8881, section 18.35), or `None` if the kernel does not show that.
     fn introductions(&self) -> io::Result<Option<u64>> {
         let call = if self.nfs.minor == 0 { "SETCLIENTID" } else { "EXCHANGE_ID" };
         Ok(calls(call, &self.statistics()?, &self.nfs.mount_point))
     }
 
+    /// Reads the current content of /proc/self/mountstats. The mutex protects the file's position.
     fn statistics(&self) -> io::Result<Vec<u8>> {
         let mut text = Vec::new();
         let mut stats = locked(&self.stats);
@@ -165,7 +209,9 @@ pub(in crate::daemon::storage) mod tests {
         show(&stats, lines);
         let nfs =
             Nfs4 { minor, source: "files:/".into(), mount_point: "/m".into(), options: vec![], lease_seconds: None };
-        (Restarts::by(stats.reopen().unwrap(), &nfs.mount_point, &nfs, Duration::from_secs(30)).unwrap(), stats)
+        let restarts =
+            Restarts::with_statistics(stats.reopen().unwrap(), &nfs.mount_point, &nfs, Duration::from_secs(30));
+        (restarts.unwrap(), stats)
     }
 
     /// On every version a restart is seen, and statistics that vanish count as one until they are
@@ -174,42 +220,42 @@ pub(in crate::daemon::storage) mod tests {
     fn unreadable_statistics_count_as_a_restart() {
         for (minor, call) in [(0, "SETCLIENTID"), (2, "EXCHANGE_ID")] {
             let (restarts, stats) = counted(minor, &format!(" {call}: 1 1 0"));
-            restarts.set_matter(true);
-            assert_eq!(restarts.unnoticed(), None);
+            restarts.set_may_delegate(true);
+            assert_eq!(restarts.unhandled(), None);
             show(&stats, &format!(" {call}: 2 2 0"));
-            assert_eq!(restarts.unnoticed(), Some(2));
-            restarts.notice(2);
+            assert_eq!(restarts.unhandled(), Some(Restart::Seen(2)));
+            restarts.mark_handled(Restart::Seen(2));
             show(&stats, "");
-            assert_eq!(restarts.unnoticed(), Some(UNREAD));
-            restarts.notice(UNREAD);
-            assert_eq!(restarts.unnoticed(), Some(UNREAD));
+            assert_eq!(restarts.unhandled(), Some(Restart::Assumed));
+            restarts.mark_handled(Restart::Assumed);
+            assert_eq!(restarts.unhandled(), Some(Restart::Assumed));
         }
     }
 
-    /// A restart that costs no lock is a reason to look for delegations again, once.
+    /// A restart that costs no lock is a reason to check for delegations again, once.
     #[test]
     fn a_harmless_restart_is_noticed_once() {
         let (restarts, stats) = counted(2, " EXCHANGE_ID: 1 1 0");
-        assert!(!restarts.notice_harmless());
+        assert!(!restarts.handle_harmless_restart());
         show(&stats, " EXCHANGE_ID: 2 2 0");
-        assert!(restarts.notice_harmless() && !restarts.notice_harmless());
-        restarts.set_matter(true);
+        assert!(restarts.handle_harmless_restart() && !restarts.handle_harmless_restart());
+        restarts.set_may_delegate(true);
         show(&stats, " EXCHANGE_ID: 3 3 0");
-        assert!(!restarts.notice_harmless() && restarts.unnoticed() == Some(3));
+        assert!(!restarts.handle_harmless_restart() && restarts.unhandled() == Some(Restart::Seen(3)));
     }
 
-    /// A restart during the look for delegations is neither harmless nor a loss until the answer.
+    /// A restart during the check for delegations is neither harmless nor a loss until the answer.
     #[test]
     fn a_restart_before_the_answer_is_undecided() {
         for is_granted in [false, true] {
             let (restarts, stats) = counted(2, " EXCHANGE_ID: 1 1 0");
-            restarts.is_asked.store(true, Ordering::SeqCst);
+            restarts.begin_delegation_check();
             assert!(!restarts.is_undecided());
             show(&stats, " EXCHANGE_ID: 2 2 0");
-            assert!(restarts.is_undecided() && !restarts.notice_harmless() && restarts.unnoticed().is_none());
-            restarts.set_matter(is_granted);
-            restarts.is_asked.store(false, Ordering::SeqCst);
-            assert_eq!((restarts.is_undecided(), restarts.unnoticed().is_some()), (false, is_granted));
+            assert!(restarts.is_undecided() && !restarts.handle_harmless_restart() && restarts.unhandled().is_none());
+            restarts.set_may_delegate(is_granted);
+            restarts.end_delegation_check();
+            assert_eq!((restarts.is_undecided(), restarts.unhandled().is_some()), (false, is_granted));
         }
     }
 
@@ -220,7 +266,7 @@ pub(in crate::daemon::storage) mod tests {
         for (seconds, longest) in [(10, 30), (90, 90), (30, 90)] {
             show(&stats, &format!("nfsv4:\tlease_time={seconds},lease_expired=0"));
             assert_eq!(restarts.read_lease(), Some(Duration::from_secs(seconds)));
-            assert_eq!(restarts.lease(), Duration::from_secs(longest));
+            assert_eq!(restarts.longest_lease(), Duration::from_secs(longest));
         }
     }
 }

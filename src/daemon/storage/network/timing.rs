@@ -1,16 +1,21 @@
-//! The times on which exclusion over NFS rests, and the inequalities that they have to satisfy
-//! (docs/internals/mechanisms.md, "Timing").
+//! The times on which exclusion over a network rests, and the inequalities that they have to
+//! satisfy (docs/internals/mechanisms.md, "Timing"). With ρ as the error of clock rates:
+//!
+//! ```text
+//! (A) client cut from daemon:  (T_c + T_k)(1 + ρ)       < T_d (1 - ρ)
+//! (B) daemon cut from server:  (T_s + T_n + T_k)(1 + ρ) < T_L (1 - ρ)
+//! ```
 
 use std::time::Duration;
 
 use crate::limits::UNLINK_MS_MAX;
 
-/// How much the rates of two hosts' clocks may differ: a thousandth, ten times as much as those of
+/// ρ: how much the rates of two hosts' clocks may differ. A thousandth is ten times the error of
 /// quartz clocks.
 const RATE_ERROR: f64 = 0.001;
 
-/// How long it may take to notify a holder once its lock counts as lost.
-const PUSH: Duration = Duration::from_secs(1);
+/// T_n: how long it may take to notify a holder once its lock counts as lost.
+const NOTIFY_TIME: Duration = Duration::from_secs(1);
 
 /// After how much silence our clients give up by themselves, unless configured otherwise.
 const CLIENT_SILENCE: Duration = Duration::from_secs(20);
@@ -26,7 +31,7 @@ pub struct Timing {
     pub lease: Duration,
     /// T_s: after this much silence of the server, the daemon counts its locks as lost.
     pub silence: Duration,
-    /// How often the daemon checks that it hears the server.
+    /// How often the daemon checks that the server answers.
     pub probe_every: Duration,
     /// T_k: how long a holder may take to stop its work when notified.
     pub stop: Duration,
@@ -49,8 +54,9 @@ pub struct TimingError {
 }
 
 impl Timing {
-    /// The times for a lease. Unless others are given, two thirds of it are for silence, and a
-    /// sixth, but at most 10 s, is to stop. Probes are a sixth of the silence apart.
+    /// Returns the timing for a lease. By default, the tolerated silence is two thirds of the
+    /// lease, and the stop time a sixth of it, but at most 10 s. Probes are a sixth of the silence
+    /// apart. Only [`Self::check`] says whether the result is safe.
     #[must_use]
     pub fn of(lease: Duration, silence: Option<Duration>, stop: Option<Duration>, dead_after: Duration) -> Self {
         let silence = silence.unwrap_or(lease * 2 / 3);
@@ -58,61 +64,67 @@ impl Timing {
         Self { lease, silence, probe_every: silence / 6, stop, dead_after }
     }
 
-    /// These times for a lease that may be shorter, and holders that may take longer to stop: the
-    /// silence shrinks with the lease, and further until (B) holds. `None` if too little is left.
+    /// Adapts this timing to a lease that may be shorter, and to holders that may take longer to
+    /// stop. The tolerated silence shrinks in proportion to the lease, and further until holders
+    /// stop before the lease expires (B). Returns `None` if that leaves too little silence.
     #[must_use]
     pub fn within(&self, lease: Duration, stop: Duration) -> Option<Self> {
-        if (lease, stop) == (self.lease, self.stop) {
+        if lease == self.lease && stop == self.stop {
             return Some(*self);
         }
-        let room = lease.mul_f64(1.0 - 3.0 * RATE_ERROR).saturating_sub(PUSH + stop);
-        let silence = self.silence.mul_f64(lease.div_duration_f64(self.lease).min(1.0)).min(room);
-        (room >= SILENCE_MIN.min(self.silence)).then(|| Self::of(lease, Some(silence), Some(stop), self.dead_after))
+        // (B) takes a rate error from each side, and the third keeps the inequality strict.
+        let usable_lease = lease.mul_f64(1.0 - 3.0 * RATE_ERROR);
+        let safe_silence_max = usable_lease.saturating_sub(NOTIFY_TIME + stop);
+        let lease_ratio = lease.div_duration_f64(self.lease).min(1.0);
+        let silence = self.silence.mul_f64(lease_ratio).min(safe_silence_max);
+        if safe_silence_max < SILENCE_MIN.min(self.silence) {
+            return None;
+        }
+        Some(Self::of(lease, Some(silence), Some(stop), self.dead_after))
     }
 
-    /// For how long locks are certainly held, at least, at any moment while the server answers. A
-    /// probe may be late by as much as is no silence yet.
+    /// Returns the least time for which locks remain certain, at any moment while the server
+    /// answers. The last answer may then be two probe intervals old (see [`Self::is_silence`]).
     #[must_use]
     pub fn valid_min(&self) -> Duration {
         self.silence.saturating_sub(2 * self.probe_every)
     }
 
-    /// How long after their locks are lost all holders have stopped.
+    /// Returns how long after the loss of their locks all holders have stopped: the time to notify
+    /// them, and their stop time.
     #[must_use]
     pub fn stopped_after(&self) -> Duration {
-        PUSH + self.stop
+        NOTIFY_TIME + self.stop
     }
 
-    /// Whether this is more silence of the server than there is between two probes.
+    /// Returns whether a server that has not answered for this long counts as silent. One probe
+    /// interval without an answer is normal, and a probe may be late by another.
     #[must_use]
     pub fn is_silence(&self, silent: Duration) -> bool {
         silent > 2 * self.probe_every
     }
 
-    /// Checks that holders stop before their locks can be given away: when the server is not heard
-    /// (B), and when a client and its daemon do not hear each other (A).
+    /// Checks that holders stop before their locks can be given away: when the server does not
+    /// answer (B), and when a client and its daemon are cut off from each other (A).
     ///
     /// # Errors
     /// If a sum is too large. The error says which one, and what to change.
     pub fn check(&self) -> Result<(), TimingError> {
-        let fits = |sum: Duration, bound: Duration| {
-            sum.as_secs_f64() * (1.0 + RATE_ERROR) < bound.as_secs_f64() * (1.0 - RATE_ERROR)
-        };
-        let server = self.silence + self.stopped_after();
-        if !fits(server, self.lease) {
+        let stopped_without_server = self.silence + self.stopped_after();
+        if !is_certainly_shorter(stopped_without_server, self.lease) {
             return Err(TimingError {
                 what: "--storage-silence, 1 s for the message and --stop-time",
-                sum: server,
+                sum: stopped_without_server,
                 limit: "the server's lease time",
                 bound: self.lease,
                 remedy: "lower them, or raise the lease time of the server (nfsd: rpc.nfsd -L, 90 s by default)",
             });
         }
-        let client = self.client_silence() + self.stop;
-        if !fits(client, self.dead_after) {
+        let stopped_without_daemon = self.client_silence() + self.stop;
+        if !is_certainly_shorter(stopped_without_daemon, self.dead_after) {
             return Err(TimingError {
                 what: "the silence after which clients give up and --stop-time",
-                sum: client,
+                sum: stopped_without_daemon,
                 limit: "--dead-after",
                 bound: self.dead_after,
                 remedy: "raise --dead-after, or lower --stop-time",
@@ -121,13 +133,21 @@ impl Timing {
         Ok(())
     }
 
-    /// T_c: the silence after which our clients give up. A short `--dead-after` makes it shorter.
+    /// Returns T_c, the silence of their daemon after which our clients give up. A short
+    /// `--dead-after` makes it shorter.
     fn client_silence(&self) -> Duration {
         CLIENT_SILENCE.min(self.dead_after * 4 / 9)
     }
 }
 
+/// Returns whether `time` ends before `bound` even if it is measured by a slow clock, and `bound`
+/// by a fast one on another host.
+fn is_certainly_shorter(time: Duration, bound: Duration) -> bool {
+    time.as_secs_f64() * (1.0 + RATE_ERROR) < bound.as_secs_f64() * (1.0 - RATE_ERROR)
+}
+
 impl std::fmt::Display for Timing {
+    /// Writes all times for the log, rounded to tenths of a second.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = |time: Duration| (time.as_secs_f64() * 10.0).round() / 10.0;
         write!(
@@ -142,8 +162,8 @@ impl std::fmt::Display for Timing {
     }
 }
 
-/// How long a deletion may last, in milliseconds: well below what is left of the lease when the
-/// tolerated silence ends.
+/// Returns how many milliseconds a deletion may last, given the tolerated silence. That is well
+/// below what is left of the lease when the tolerated silence ends.
 pub(super) fn unlink_ms(silence_ms: u64) -> u64 {
     UNLINK_MS_MAX.min(silence_ms / 3)
 }

@@ -1,6 +1,6 @@
-//! [`UnlinkGuard`]: a file in `.distrilock/` that keeps a name's lock file from being opened while
-//! it is deleted (see [`distrilock_engine::steps::nfs4`]). It has a byte for each name, and is
-//! never deleted.
+//! [`UnlinkGuard`] keeps track of this process's locks on the **gate**, a file in `.distrilock/`
+//! that keeps a name's lock file from being opened while it is deleted (see
+//! [`distrilock_engine::steps::nfs4`]). The gate has a byte for each name, and is never deleted.
 
 use std::collections::HashMap;
 use std::fs::Permissions;
@@ -14,119 +14,167 @@ use super::backend::Backend;
 use super::earlier_releases;
 use crate::base::checksum::fnv1a_64;
 use crate::daemon::storage::daemon_dir::{DaemonDir, GATE, SharedFile};
+use crate::daemon::storage::ranges::Range;
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 
-/// On CephFS the gate is this file, in a directory whose name is [`GATE`]. Earlier
-/// releases lock other ranges there, which do not exclude these. They cannot open a directory, so
-/// they grant nothing beside this one.
-const LOW_GATE: &str = "low";
+/// On CephFS the gate is this file, in a directory whose name is [`GATE`]. Earlier releases lock
+/// other ranges on CephFS, which do not exclude ours. They cannot open a directory as their gate,
+/// so they grant nothing beside this release.
+const CEPH_GATE: &str = "low";
 
-/// The bytes of names begin here. Before them, each daemon has an anchor, as it has on lock files.
-const FIRST: u64 = 1 << 32;
+/// The byte that each daemon locks shared while it has the gate open, as it does on lock files.
+const ANCHOR: Range = (0, 1);
 
-/// Where they begin on CephFS, whose ranges must stay below 2^31 (`ranges`), and their number.
-const LOW_FIRST: u64 = 1 << 8;
-const LOW_COUNT: u64 = 1 << 30;
+/// The offset at which the bytes of names begin.
+const FIRST_OFFSET: u64 = 1 << 32;
 
-/// The unlink guard and the bytes of it that this process locks. One open file cannot lock a byte
-/// twice, so two names that share a byte wait for each other.
+/// The offset at which they begin on CephFS, whose ranges must stay below 2^31 (see `ranges`).
+const CEPH_FIRST_OFFSET: u64 = 1 << 8;
+
+/// The number of bytes for names on CephFS.
+const CEPH_BYTES: u64 = 1 << 30;
+
+/// The open gate, and the bytes of it that this process has locked. One open file cannot lock a
+/// byte twice, so two names that share a byte wait for each other.
 #[derive(Debug)]
 pub(super) struct UnlinkGuard {
     backend: Backend,
     /// The mode of the file, if this process creates it.
     permissions: u32,
-    /// The file, and the lease's [epoch](super::lease::Lease::epoch) in which it was opened: it is
-    /// not used in later ones.
-    current: Option<(Arc<SharedFile>, u64)>,
-    /// The locked bytes. The file through which each was locked stays open until it is unlocked.
+    /// The open gate through which new locks are taken.
+    current: Option<OpenGate>,
+    /// The locked bytes by offset. The file through which each was locked stays open until the byte
+    /// is unlocked.
     locked: HashMap<i64, Arc<SharedFile>>,
 }
 
+#[derive(Debug)]
+struct OpenGate {
+    file: Arc<SharedFile>,
+    /// The lease's [epoch](super::lease::Lease::epoch) in which it was opened. It takes no new
+    /// locks in a later one.
+    epoch: u64,
+}
+
+/// A name's byte of the gate, and the open file through which to lock or unlock it.
+pub(super) struct GateByte {
+    pub(super) file: Arc<SharedFile>,
+    pub(super) offset: i64,
+}
+
 impl UnlinkGuard {
-    pub(in crate::daemon::storage) fn new(backend: Backend, permissions: u32) -> Self {
+    /// Creates the guard. The gate is opened when the first byte is locked.
+    pub(super) fn new(backend: Backend, permissions: u32) -> Self {
         Self { backend, permissions, current: None, locked: HashMap::new() }
     }
 
-    /// Returns the file and the byte to lock or unlock; `None` if another name of this process uses
-    /// the byte.
-    pub(super) fn enter(
+    /// Does the bookkeeping for locking a name's byte, or for unlocking it if `mode` is `None`, and
+    /// returns the byte. The caller makes the call itself, outside the mutex around this guard, and
+    /// reports a failure with [`Self::cancel`].
+    ///
+    /// Returns `None` if there is no call to make: another name of this process has the byte that
+    /// is to be locked, or the byte that is to be unlocked is not locked.
+    ///
+    /// # Errors
+    /// If the gate has to be opened, and that fails.
+    pub(super) fn prepare_call(
         &mut self,
         dir: &DaemonDir,
         epoch: u64,
         name: &LockName,
         mode: Option<Mode>,
-    ) -> io::Result<Option<(Arc<SharedFile>, i64)>> {
-        let place = place_of(self.backend, name);
+    ) -> io::Result<Option<GateByte>> {
+        let offset = offset_of(self.backend, name);
         if mode.is_none() {
-            return Ok(self.locked.remove(&place).map(|file| (file, place)));
+            let file = self.locked.remove(&offset);
+            return Ok(file.map(|file| GateByte { file, offset }));
         }
-        if self.locked.contains_key(&place) {
+        if self.locked.contains_key(&offset) {
             return Ok(None);
         }
-        // The old one is closed first: as long as this host has a lock on the gate that CephFS has
-        // dropped, the kernel's client refuses every other one.
-        self.current = self.current.take().filter(|(_, opened)| *opened == epoch);
-        let file = match &self.current {
-            Some((file, _)) => Arc::clone(file),
-            None => Arc::new(open(dir, self.backend, self.permissions)?),
-        };
-        self.current = Some((Arc::clone(&file), epoch));
-        self.locked.insert(place, Arc::clone(&file));
-        Ok(Some((file, place)))
+        let file = self.file_for_epoch(dir, epoch)?;
+        self.locked.insert(offset, Arc::clone(&file));
+        Ok(Some(GateByte { file, offset }))
     }
 
-    /// Closes the file, once no byte is locked through it.
-    pub(in crate::daemon::storage) fn leave(&mut self) {
+    /// Returns the open gate. It is opened again if it dates from another epoch of the lease, since
+    /// the server may have dropped its locks.
+    fn file_for_epoch(&mut self, dir: &DaemonDir, epoch: u64) -> io::Result<Arc<SharedFile>> {
+        if let Some(current) = &self.current
+            && current.epoch == epoch
+        {
+            return Ok(Arc::clone(&current.file));
+        }
+        // The old file is closed first: as long as this host has a lock on the gate that CephFS has
+        // dropped, the kernel's client refuses every other lock on it.
+        self.close();
+        let file = Arc::new(open_gate(dir, self.backend, self.permissions)?);
+        self.current = Some(OpenGate { file: Arc::clone(&file), epoch });
+        Ok(file)
+    }
+
+    /// Gives up the open gate, so that the next lock opens it again. Its descriptor is closed once
+    /// no byte is locked through it.
+    pub(super) fn close(&mut self) {
         self.current = None;
     }
 
-    /// The file through which a name's byte is locked.
+    /// Returns the file through which a name's byte is locked, if it is locked.
     pub(super) fn locked_through(&self, name: &LockName) -> Option<Arc<SharedFile>> {
-        self.locked.get(&place_of(self.backend, name)).cloned()
+        self.locked.get(&offset_of(self.backend, name)).cloned()
     }
 
-    /// The byte was not locked. `forgotten`: the server no longer knows the open file, so the next
-    /// call has to open it again.
-    pub(in crate::daemon::storage) fn refused(&mut self, place: i64, forgotten: bool) {
-        self.locked.remove(&place);
-        if forgotten {
-            self.current = None;
-        }
+    /// Records that the byte at `offset` is not locked after all, because the call did not succeed.
+    pub(super) fn cancel(&mut self, offset: i64) {
+        self.locked.remove(&offset);
     }
 }
 
-fn open(dir: &DaemonDir, backend: Backend, permissions: u32) -> io::Result<SharedFile> {
+/// Opens the gate, creating it if need be, and locks its anchor.
+///
+/// # Errors
+/// If a call fails, or if a daemon of an earlier release uses the directory on CephFS.
+fn open_gate(dir: &DaemonDir, backend: Backend, permissions: u32) -> io::Result<SharedFile> {
     dir.create()?;
-    let (folder, name) = if backend == Backend::Ceph {
+    let is_ceph = backend == Backend::Ceph;
+    let folder = if is_ceph {
         earlier_releases::exclude(dir)?;
-        (dir.subfolder(GATE)?, LOW_GATE)
+        dir.subfolder(GATE)?
     } else {
-        (dir.folder()?, GATE)
+        dir.folder()?
     };
-    // A collector runs with its user's umask, which must not matter here. Unlike `open_for_all`,
-    // this fails if the mode cannot be set: other users could then open no lock file.
+    let name = if is_ceph { CEPH_GATE } else { GATE };
     let file = match folder.create_new(name, permissions) {
-        Ok(file) => file.set_permissions(Permissions::from_mode(permissions)).map(|()| file)?,
+        Ok(file) => {
+            // A collector runs with its user's umask, which must not matter here. Unlike
+            // `open_for_all`, this fails if the mode cannot be set: other users could then open no
+            // lock file.
+            file.set_permissions(Permissions::from_mode(permissions))?;
+            file
+        }
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => folder.open(name)?,
         Err(error) => return Err(error),
     };
-    if !file.lock_range(Mode::Shared, (0, 1))? {
+    if !file.lock_range(Mode::Shared, ANCHOR)? {
         return Err(Errno::EAGAIN.into());
     }
     Ok(file)
 }
 
-/// The byte of a name: 61 bits of its FNV-1a hash. Daemons of every version have to agree on it.
-/// Names that were made to share a byte wait for each other, and nothing worse happens.
-fn place_of(backend: Backend, name: &LockName) -> i64 {
+/// Returns the offset of a name's byte in the gate, from 61 bits of its FNV-1a hash, or 30 bits on
+/// CephFS. Daemons of every version have to agree on it. Names that share a byte wait for each
+/// other, and nothing worse happens.
+fn offset_of(backend: Backend, name: &LockName) -> i64 {
     let hash = fnv1a_64(name.as_str().as_bytes());
-    let place = if backend == Backend::Ceph { LOW_FIRST + hash % LOW_COUNT } else { FIRST + (hash >> 3) };
-    i64::try_from(place).expect("61 bits and a little fit")
+    let offset =
+        if backend == Backend::Ceph { CEPH_FIRST_OFFSET + hash % CEPH_BYTES } else { FIRST_OFFSET + (hash >> 3) };
+    i64::try_from(offset).expect("61 bits and a little fit")
 }
 
+/// Returns the result of a failed call on the gate, with the gate's path for the message.
 pub(super) fn gate_failed(dir: &DaemonDir, errno: Errno) -> CallResult {
     let path = dir.path.join(GATE);
     CallResult::Failed(Fault::system(Operation::Lock, path.to_string_lossy(), errno as i32))
