@@ -1,0 +1,96 @@
+//! Decides which held lock is probed when. A server can drop a single lock while the host's lease
+//! holds, and only a probe of that lock shows it (decision 9).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::clock::millis;
+use crate::daemon::locks::{Locks, Source};
+use crate::limits::PROBES_PER_SECOND_MAX;
+use distrilock_engine::Input;
+use distrilock_protocol::name::LockName;
+
+/// The longest sleep after which a round checks whether the probe interval has changed.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// Goes through the held locks in the order of their names, a limited number in each round.
+#[derive(Default)]
+pub(super) struct ProbeRounds {
+    /// The last name of the previous round. The next round continues after it.
+    last_name: Option<LockName>,
+}
+
+/// How a sleep within a round has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Slept {
+    Fully,
+    /// It was cut short, because the probe interval has changed.
+    UntilIntervalChanged,
+}
+
+impl ProbeRounds {
+    /// Probes the next held locks, evenly spread over one probe interval, and returns when that
+    /// interval is over. It returns early if the interval changes with the server's lease time: a
+    /// shorter lease needs its next proof sooner.
+    pub(super) fn run_probe_round(&mut self, locks: &Arc<Locks>) {
+        let interval = probe_interval(locks);
+        let probes_max = millis(interval) * PROBES_PER_SECOND_MAX / 1000;
+        let probes_max = usize::try_from(probes_max).unwrap_or(usize::MAX).max(1);
+        let names = self.next_names(locks, probes_max);
+        // There is a pause before each probe, and one after the last.
+        let pauses = u32::try_from(names.len() + 1).unwrap_or(u32::MAX);
+        let pause = interval / pauses;
+        for name in names {
+            if sleep_within_round(locks, pause, interval) == Slept::UntilIntervalChanged {
+                return;
+            }
+            submit_probe(locks, &name);
+        }
+        sleep_within_round(locks, pause, interval);
+    }
+
+    /// Returns up to `count` held names that follow those of the previous round. After the last
+    /// name it wraps around to the first.
+    fn next_names(&mut self, locks: &Locks, count: usize) -> Vec<LockName> {
+        let mut names = locks.shards.held(self.last_name.as_ref(), count);
+        let reached_the_end = names.len() < count;
+        let began_at_the_start = self.last_name.is_none();
+        if reached_the_end && !began_at_the_start {
+            names.extend(locks.shards.held(None, count - names.len()));
+            names.dedup();
+        }
+        self.last_name = names.last().cloned();
+        names
+    }
+}
+
+/// Probes every held lock, without pauses.
+pub(super) fn probe_all_held(locks: &Arc<Locks>) {
+    for name in locks.shards.held(None, usize::MAX) {
+        submit_probe(locks, &name);
+    }
+}
+
+/// Asks the engine to probe a lock. If the lock turns out to be gone, the engine tells its holders.
+fn submit_probe(locks: &Arc<Locks>, name: &LockName) {
+    locks.submit(name, Input::Probe(name.clone()), Source::Daemon);
+}
+
+/// Returns how long a round takes under the lease time that is in force.
+fn probe_interval(locks: &Locks) -> Duration {
+    locks.storage.timing().expect("only a server that grants leases is watched").probe_every
+}
+
+/// Sleeps for `duration`, in pieces, and stops early once the probe interval differs from
+/// `round_interval`, with which the round was planned.
+fn sleep_within_round(locks: &Locks, duration: Duration, round_interval: Duration) -> Slept {
+    let mut left = duration;
+    while !left.is_zero() {
+        if probe_interval(locks) != round_interval {
+            return Slept::UntilIntervalChanged;
+        }
+        std::thread::sleep(left.min(SLEEP_MAX));
+        left = left.saturating_sub(SLEEP_MAX);
+    }
+    Slept::Fully
+}
