@@ -1,5 +1,6 @@
-//! Lock files on their way to the next process of the daemon. Their locks go along, since they
-//! belong to the open file (`ofd_lock`): nobody sees a lock free in between.
+//! Passes open lock files to the next process of the daemon. Their locks go along, since a lock
+//! belongs to the open file and not to the process (`ofd_lock`). No other daemon can find a lock
+//! free in between.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -15,7 +16,8 @@ use crate::base::kept::KeptUntilDropped;
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
 
-/// What the next process has to know of an open file, apart from its descriptor.
+/// What the next process has to know about an open file, apart from its descriptor. The fields are
+/// those of [`OpenFile`]. Other releases read and write this form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandedFile {
     #[serde(rename = "identity")]
@@ -26,10 +28,12 @@ pub(crate) struct HandedFile {
 }
 
 impl OpenFile {
-    /// Takes it apart for the next process.
+    /// Splits the file into its state and its descriptor, for the next process of the daemon. The
+    /// file stays open and keeps its locks.
     #[must_use]
     pub(crate) fn hand_over(self) -> (HandedFile, OwnedFd) {
-        // The next process goes on above the block, whichever release it is of.
+        // The block of reserved fences is not handed over. The file contains the highest of them,
+        // so the next process continues above the block, whichever release it is.
         let Self {
             kept,
             descriptor,
@@ -44,15 +48,21 @@ impl OpenFile {
             block: _,
             listing,
         } = self;
-        // If the hand-over fails, the keeper and the roster still have to know it.
-        std::mem::forget((kept, listing));
-        (HandedFile { id, slots: slots.as_slice().into(), epoch, lost }, descriptor)
+        // Dropping these two would tell the keeper and the roster that the file is no longer
+        // locked. If the hand-over fails, both must still protect its holders.
+        std::mem::forget(kept);
+        std::mem::forget(listing);
+        let handed = HandedFile { id, slots: slots.as_slice().into(), epoch, lost };
+        (handed, descriptor)
     }
 }
 
 impl Files {
-    /// Puts an open file of the previous process together again. Returns `None` if the descriptor
-    /// is another file's.
+    /// Rebuilds an open lock file from the state and the descriptor that the previous process has
+    /// handed over. `locked` is the mode in which that process had locked it.
+    ///
+    /// Returns `None`, and closes the descriptor, unless it is certain that the descriptor belongs
+    /// to the file that the state describes.
     #[must_use]
     pub(crate) fn take_over(
         &self,
@@ -62,16 +72,19 @@ impl Files {
         descriptor: OwnedFd,
     ) -> Option<OpenFile> {
         let HandedFile { id, slots, epoch, lost } = handed;
-        let stat = fstat(&descriptor).ok()?;
+        // A descriptor that cannot be identified is treated like that of another file.
+        let Ok(stat) = fstat(&descriptor) else { return None };
         if FileId::from(&stat) != id {
             return None;
         }
-        // The previous process may have been of an earlier release.
+        // The sticky bit keeps systemd-tmpfiles from deleting a local lock file. The previous
+        // process may have been of a release that did not set it.
         if self.network().is_none() {
             make_sticky(&descriptor, &stat);
         }
+
         let path = self.c_path(name);
-        let low = self.network().is_some_and(|network| network.backend() == Backend::Ceph);
+        let is_on_ceph = self.network().is_some_and(|network| network.backend() == Backend::Ceph);
         let kept = KeptUntilDropped(descriptor.as_raw_fd());
         let mut file = OpenFile {
             kept,
@@ -82,11 +95,13 @@ impl Files {
             slots: LockedSlots::new(slots.into()),
             epoch,
             lost,
-            low,
+            low: is_on_ceph,
             locked_ms: 0,
             block: None,
             listing: None,
         };
+        // The holders keep working, so this process's keeper and its entry in the roster have to
+        // protect them from now on, in case this process dies.
         file.publish_lock();
         if file.is_locked() {
             self.list_unwritten(name, &mut file);

@@ -20,39 +20,57 @@ use distrilock_protocol::name::LockName;
 /// The mode of a new lock file, less the umask.
 const PERMISSIONS: u32 = 0o664 | STICKY;
 
-/// Makes the calls of one operation.
+/// Makes the system calls of one file operation on a local file system.
 pub(super) struct LocalExecutor<'a> {
     files: &'a Files,
     name: &'a LockName,
+    /// The name's lock file, while it is open.
     file: Option<OpenFile>,
+    /// Notices if the file was deleted under the lock that it had at the start.
     before: HeldBefore,
 }
 
 impl<'a> LocalExecutor<'a> {
+    /// Prepares an operation on `name`. `file` is its lock file, if that is open already.
     pub(super) fn new(files: &'a Files, name: &'a LockName, file: Option<OpenFile>) -> Self {
         let before = HeldBefore::of(file.as_ref());
         Self { files, name, file, before }
     }
 
+    /// Carries out `op`: makes each system call that the engine's [`Steps`] ask for and passes the
+    /// result back, until they end with an outcome. Only a take from a pool has a `search`.
     pub(super) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
-        if op == FileOp::Unlock && self.file.as_ref().is_some_and(|file| file.was_locked_for_long(now_ms())) {
-            self.linked();
+        // The steps of a plain unlock check nothing. After a long hold, we want to log it if the
+        // file was deleted meanwhile; the result goes into `self.before`.
+        if op == FileOp::Unlock
+            && let Some(file) = &self.file
+            && file.was_locked_for_long(now_ms())
+        {
+            self.check_linked();
         }
-        let locked = self.file.as_ref().and_then(|file| file.locked);
-        let (mut steps, mut next) = Steps::begin(op, self.file.is_some(), locked);
+
+        let is_open = self.file.is_some();
+        let locked_mode = self.file.as_ref().and_then(OpenFile::locked);
+        let (mut steps, mut next) = Steps::begin(op, is_open, locked_mode);
         loop {
             match next {
-                Next::Call(call) => next = steps.returned(self.make(call, search)),
+                Next::Call(call) => {
+                    let result = self.make_call(call, search);
+                    next = steps.returned(result);
+                }
                 Next::End(outcome) => return self.before.end(self.file, outcome),
             }
         }
     }
 
+    /// Returns the lock file, if it is open.
     pub(super) fn into_file(self) -> Option<OpenFile> {
         self.file
     }
 
-    fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
+    /// Makes one call that the steps have asked for, and returns its result. [`Call`] describes
+    /// each of them.
+    fn make_call(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         match call {
             Call::Open => self.open(OFlag::O_RDWR | OFlag::O_CREAT),
             Call::OpenToRead => self.open(OFlag::O_RDONLY),
@@ -60,21 +78,21 @@ impl<'a> LocalExecutor<'a> {
             Call::Lock(mode) => self.lock(Some(mode), ALL),
             Call::LockToDelete => self.lock(Some(Mode::Exclusive), DELETION),
             Call::Unlock => self.lock(None, ALL),
-            Call::LockTurn => self.open_file().lock_turn(),
-            Call::UnlockTurn => self.open_file().unlock_turn(),
-            Call::LockHeld => self.open_file().lock_held(),
-            Call::LockNumber(of) => self.open_file().lock_number(of),
-            Call::LockSlots(of, take) => self.open_file().lock_slots(of, take, search),
-            Call::UnlockSlots(first, count) => self.open_file().unlock_slots(first, count),
-            Call::Uses => self.open_file().uses(),
+            Call::LockTurn => self.file().lock_turn(),
+            Call::UnlockTurn => self.file().unlock_turn(),
+            Call::LockHeld => self.file().lock_held(),
+            Call::LockNumber(total) => self.file().lock_number(total),
+            Call::LockSlots(total, wanted) => self.file().lock_slots(total, wanted, search),
+            Call::UnlockSlots(first, count) => self.file().unlock_slots(first, count),
+            Call::Uses => self.file().uses(),
             Call::Fence(mode) => {
                 let mark = &self.files.mark;
-                self.open_file().take_fence(mode, mark)
+                self.file().take_fence(mode, mark)
             }
             Call::Stamp(run) => self.files.stamp(self.name, run),
-            Call::Check => self.check(),
-            Call::Linked => self.linked(),
-            Call::Held(mode) => self.held(mode),
+            Call::Check => self.check_path(),
+            Call::Linked => self.check_linked(),
+            Call::Held(mode) => self.is_held_elsewhere(mode),
             Call::Yield => {
                 std::thread::yield_now();
                 CallResult::Yes
@@ -88,48 +106,65 @@ impl<'a> LocalExecutor<'a> {
         }
     }
 
-    fn open_file(&mut self) -> &mut OpenFile {
+    /// Returns the lock file for a call that needs it to be open.
+    fn file(&mut self) -> &mut OpenFile {
         self.file.as_mut().expect("the steps use a file only while it is open")
     }
 
+    /// Opens the name's lock file with `flags`, for the calls that follow. If that fails, a file
+    /// that was open before stays open.
     pub(super) fn open(&mut self, flags: OFlag) -> CallResult {
-        let (file, answer) = OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS);
-        self.file = file.or(self.file.take());
+        let (opened, answer) = OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS);
+        if opened.is_some() {
+            self.file = opened;
+        }
         answer
     }
 
+    /// Locks a range of the file in `mode`, or unlocks it if `mode` is `None`.
     fn lock(&mut self, mode: Option<Mode>, range: Range) -> CallResult {
-        let answer = self.open_file().lock(mode, range, now_ms());
-        if answer == CallResult::Yes && mode.is_none() {
+        let answer = self.file().lock(mode, range, now_ms());
+        let has_unlocked = mode.is_none() && answer == CallResult::Yes;
+        if has_unlocked {
+            // Once it is unlocked, any daemon may delete the file, so that is no longer an anomaly.
             self.before.given_up();
         }
         answer
     }
 
-    /// A shared lock leaves out the bytes that are locked to take a fence. An exclusive lock, if
-    /// the file had one, included them.
+    /// Locks the file for shared holders. Their lock ends before the byte that each of them has to
+    /// lock exclusively in order to take a fence.
     fn lock_shared(&mut self) -> CallResult {
-        let exclusive = self.open_file().locked == Some(Mode::Exclusive);
-        match self.lock(Some(Mode::Shared), SHARED) {
-            CallResult::Yes if exclusive => self.open_file().set(None, BEYOND_SHARED),
-            answer => answer,
+        let was_exclusive = self.file().locked == Some(Mode::Exclusive);
+        let answer = self.lock(Some(Mode::Shared), SHARED);
+        if answer == CallResult::Yes && was_exclusive {
+            // The exclusive lock covered the whole file, and only its first part was converted. The
+            // rest would keep the shared holders of other daemons from taking fences.
+            return self.file().set(None, BEYOND_SHARED);
         }
+        answer
     }
 
-    fn check(&mut self) -> CallResult {
-        let found = self.open_file().check();
+    /// Checks that the path still refers to the open file, and notes it if the file has vanished
+    /// under its lock.
+    fn check_path(&mut self) -> CallResult {
+        let found = self.file().check();
         self.before.looked(&found);
         found
     }
 
-    fn linked(&mut self) -> CallResult {
-        let found = self.open_file().linked();
+    /// Checks that the open file has not been deleted, and notes it if the file has vanished under
+    /// its lock.
+    fn check_linked(&mut self) -> CallResult {
+        let found = self.file().linked();
         self.before.looked(&found);
         found
     }
 
+    /// Deletes the lock file, or returns `Gone` if it is missing. The steps ask for this only under
+    /// a lock that excludes every holder, after checking that the path refers to the locked file.
     fn unlink(&mut self) -> CallResult {
-        let file = self.open_file();
+        let file = self.file();
         match unlink(&*file.path) {
             Ok(()) => CallResult::Yes,
             Err(Errno::ENOENT) => CallResult::Gone,
@@ -137,11 +172,13 @@ impl<'a> LocalExecutor<'a> {
         }
     }
 
-    fn held(&mut self, mode: Mode) -> CallResult {
-        match self.open_file().ask(mode, HELD) {
+    /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. Only
+    /// byte 0 is tested: a process that is merely deleting the file locks all other bytes.
+    fn is_held_elsewhere(&mut self, mode: Mode) -> CallResult {
+        match self.file().ask(mode, HELD) {
             Ok(None) => CallResult::No,
             Ok(Some(_)) => CallResult::Yes,
-            Err(answer) => answer,
+            Err(failure) => failure,
         }
     }
 }

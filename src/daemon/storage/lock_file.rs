@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::libc::flock;
-use nix::sys::stat::{Mode as Permissions, SFlag, fstat, lstat};
+use nix::sys::stat::{FileStat, Mode as Permissions, SFlag, fstat, lstat};
 
 use super::cleaners::{STICKY, make_sticky};
 use super::file_id::FileId;
@@ -22,202 +22,266 @@ use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{Mode, Outcome};
 
-/// The number of a descriptor that no lock file may have, or -1.
-static REFUSED: AtomicI32 = AtomicI32::new(-1);
+/// The descriptor number that no lock file may keep, or [`NO_DESCRIPTOR`].
+static RESERVED_DESCRIPTOR: AtomicI32 = AtomicI32::new(NO_DESCRIPTOR);
 
-/// A descriptor is about to be closed, and something else needs its number more than a lock file.
-/// Without one, lock files may have any number again.
+/// A number that no descriptor has.
+const NO_DESCRIPTOR: i32 = -1;
+
+/// Keeps lock files from taking the number of a descriptor that is about to be closed. `None` ends
+/// the reservation.
+///
+/// When descriptors have run out, the server closes a spare one in order to accept a connection.
+/// A lock file that another thread opens just then must not keep the freed number.
 pub(crate) fn refuse_to_locks(descriptor: Option<BorrowedFd<'_>>) {
-    REFUSED.store(descriptor.map_or(-1, |descriptor| descriptor.as_raw_fd()), Ordering::SeqCst);
+    let number = match descriptor {
+        Some(descriptor) => descriptor.as_raw_fd(),
+        None => NO_DESCRIPTOR,
+    };
+    RESERVED_DESCRIPTOR.store(number, Ordering::SeqCst);
 }
 
 /// An open lock file. Dropping it closes it, and the kernel drops its lock.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
-    /// Before the descriptor, so that it is dropped first.
+    /// The descriptor's tag for the keeper, the process that keeps files locked if the daemon dies.
+    /// It is declared before the descriptor, so that the tag is removed before the file is closed.
     pub(super) kept: KeptUntilDropped,
     pub(super) descriptor: OwnedFd,
     pub(super) path: CString,
-    /// The name has to mean this file for a lock on it to count.
+    /// The file's device and inode. Its lock counts only while `path` still refers to this file.
     pub(super) id: FileId,
+    /// The mode in which this process has locked the file, if it has.
     pub(super) locked: Option<Mode>,
-    /// The slots whose bytes it has locked, in ascending order.
+    /// The slots whose bytes are locked through this file. The parts of a pool are not listed.
     pub(super) slots: LockedSlots,
     /// On a network file system: the lease's [epoch](super::network::lease::Lease::epoch) in which
-    /// its locks were last proven.
+    /// the file's locks were last proven.
     pub(super) epoch: u64,
-    /// On a network file system: a probe has shown that its locks are gone.
+    /// On a network file system: a probe has shown that the file's locks are gone.
     pub(super) lost: bool,
-    /// Its ranges are those for CephFS.
+    /// The file is on CephFS, where every range is [`lowered`] before it is locked.
     pub(super) low: bool,
-    /// On a local file system: since when it has been locked, by the clock of
-    /// [`crate::base::clock`]; 0 if the previous process of the daemon locked it.
+    /// On a local file system: the moment at which the file was locked, on the monotonic clock of
+    /// [`crate::base::clock`]. It is 0 if the previous process of the daemon locked the file.
     pub(super) locked_ms: u64,
-    /// On a local file system: the fences that this process has reserved in it.
+    /// On a local file system: the fences that this process has reserved in the file.
     pub(super) block: Option<Box<Block>>,
-    /// Its name's entry in the roster, from its first grant on.
+    /// The name's entry in the roster of names in use, from its first grant on.
     pub(super) listing: Option<Listing>,
 }
 
-/// The numbers of slots, in the room of one pointer: most files have none.
+/// Slot numbers in ascending order. The list is boxed twice so that it takes the room of one
+/// pointer in [`OpenFile`]: most files have no slots.
 #[derive(Debug, Default)]
 pub(super) struct LockedSlots(Option<Box<Box<[u16]>>>);
 
 impl LockedSlots {
+    /// Sorts and stores the slot numbers. An empty list keeps no allocation.
     pub(super) fn new(mut slots: Vec<u16>) -> Self {
+        if slots.is_empty() {
+            return Self(None);
+        }
         slots.sort_unstable();
-        Self((!slots.is_empty()).then(|| Box::new(slots.into())))
+        Self(Some(Box::new(slots.into_boxed_slice())))
     }
 
+    /// Returns the slot numbers in ascending order.
     pub(super) fn as_slice(&self) -> &[u16] {
-        self.0.as_ref().map_or(&[], |slots| slots)
+        match &self.0 {
+            Some(slots) => slots,
+            None => &[],
+        }
     }
 }
 
-/// What became of an operation on a lock file.
+/// The result of an operation on a lock file.
 #[derive(Debug)]
 pub(crate) struct Performed {
     /// The file, if it is open afterwards.
     pub file: Option<OpenFile>,
     /// What the engine learns.
     pub outcome: Outcome,
-    /// The file was locked when the operation began, in a way that keeps every daemon from deleting
-    /// it, and turned out to be deleted or replaced before it was unlocked.
+    /// The file was deleted or replaced while this daemon had it locked, and `outcome` does not
+    /// report that. The lock keeps every daemon from deleting the file, so something else did it.
     pub gone_while_held: bool,
-    /// The file is closed, and may be there although nobody else is going to delete it.
+    /// The file is closed, but may still exist, and no other process is going to delete it.
     pub leaves_file: bool,
 }
 
-/// Whether the lock that a file had when an operation began protected nothing.
+impl Performed {
+    /// Builds the result of an operation that has nothing to report besides its outcome.
+    pub(super) fn plain(file: Option<OpenFile>, outcome: Outcome) -> Self {
+        Self { file, outcome, gone_while_held: false, leaves_file: false }
+    }
+}
+
+/// Follows, through one operation, the lock that the file had when the operation began. If the file
+/// turns out to be deleted or replaced under that lock, the lock has protected nothing, and the
+/// daemon logs that ([`Performed::gone_while_held`]).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeldBefore {
-    holds: bool,
-    gone: bool,
+    /// The file was locked when the operation began, and has not been unlocked or closed since.
+    is_still_held: bool,
+    /// A check under that lock has found the file deleted or replaced.
+    was_found_gone: bool,
 }
 
 impl HeldBefore {
-    /// At the beginning of an operation.
+    /// Notes whether the file is locked at the start of an operation. A lock that is already known
+    /// to be lost does not count.
     pub(super) fn of(file: Option<&OpenFile>) -> Self {
-        Self { holds: file.is_some_and(|file| file.is_locked() && !file.lost), gone: false }
+        let is_still_held = match file {
+            Some(file) => file.is_locked() && !file.lost,
+            None => false,
+        };
+        Self { is_still_held, was_found_gone: false }
     }
 
-    /// A look at the open file has found this.
+    /// Records the result of a check whether the open file is still in the lock directory. `No` and
+    /// `Gone` mean that it was replaced or deleted.
     pub(super) fn looked(&mut self, found: &CallResult) {
-        self.gone |= self.holds && matches!(found, CallResult::No | CallResult::Gone);
+        let is_gone = matches!(found, CallResult::No | CallResult::Gone);
+        if self.is_still_held && is_gone {
+            self.was_found_gone = true;
+        }
     }
 
-    /// The lock has been given up: from now on anybody may delete the file.
+    /// Records that the file has been unlocked or closed. From then on, any daemon may delete it.
     pub(super) fn given_up(&mut self) {
-        self.holds = false;
+        self.is_still_held = false;
     }
 
-    /// The end of the operation.
+    /// Builds the result of the operation, which says whether the file vanished under its lock.
     pub(super) fn end(self, file: Option<OpenFile>, outcome: Outcome) -> Performed {
-        // A loss is reported to the holders and logged.
-        let told = matches!(outcome, Outcome::Lost(_));
-        Performed { file, outcome, gone_while_held: self.gone && !told, leaves_file: false }
+        // A lost lock is reported to its holders and logged anyway, so it needs no second report.
+        let is_reported = matches!(outcome, Outcome::Lost(_));
+        let gone_while_held = self.was_found_gone && !is_reported;
+        Performed { file, outcome, gone_while_held, leaves_file: false }
     }
 }
 
 impl OpenFile {
-    /// Opens a lock file, with these flags in addition to those for every lock file.
-    /// Without `O_RDWR`, anything but a regular file counts as absent.
+    /// Opens a lock file without locking it. `flags` are added to those that every lock file gets,
+    /// and `permissions` are the mode of a file that is created.
+    ///
+    /// Returns the file and `Yes`, or no file and the reason. Without `O_RDWR`, the caller only
+    /// wants to query the locks: the reason is then `Gone` if the path is missing or is not a
+    /// regular file. With `O_RDWR`, both cases are `Failed`.
     pub(super) fn open(path: CString, flags: OFlag, permissions: u32) -> (Option<Self>, CallResult) {
-        // O_NOFOLLOW: no lock outside the directory; O_NONBLOCK: a FIFO or a device must not block
-        // us.
+        // O_NOFOLLOW keeps a symbolic link from making us create or lock a file outside the
+        // directory. O_NONBLOCK keeps a FIFO or a device from blocking the call.
         let flags = flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-        let opened = open(&*path, flags, Permissions::from_bits_truncate(permissions));
-        let opened = opened.and_then(|descriptor| {
-            if descriptor.as_raw_fd() == REFUSED.load(Ordering::SeqCst) {
-                return Err(Errno::EMFILE);
-            }
-            Ok((fstat(&descriptor)?, descriptor))
-        });
-        let reading = !flags.contains(OFlag::O_RDWR);
-        let (stat, descriptor) = match opened {
+        let is_read_only = !flags.contains(OFlag::O_RDWR);
+        let (descriptor, stat) = match open_and_stat(&path, flags, permissions) {
             Ok(opened) => opened,
-            Err(Errno::ENOENT) if reading => return (None, CallResult::Gone),
+            Err(Errno::ENOENT) if is_read_only => return (None, CallResult::Gone),
             Err(errno) => return (None, failed(Operation::Open, &path, errno)),
         };
-        if stat.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFREG.bits() {
-            return (None, if reading { CallResult::Gone } else { failed(Operation::Open, &path, Errno::EINVAL) });
+
+        let is_regular_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
+        if !is_regular_file {
+            if is_read_only {
+                return (None, CallResult::Gone);
+            }
+            return (None, failed(Operation::Open, &path, Errno::EINVAL));
         }
-        // The file may have been there already. Only one that is opened to be held is changed.
-        if flags.contains(OFlag::O_CREAT) && permissions & STICKY != 0 {
+
+        // open(2) applies `permissions` only to a new file, so one that existed may lack the sticky
+        // bit that protects it from systemd-tmpfiles. We change only a file that we mean to hold.
+        let is_opened_to_hold = flags.contains(OFlag::O_CREAT);
+        let wants_sticky_bit = permissions & STICKY != 0;
+        if is_opened_to_hold && wants_sticky_bit {
             make_sticky(&descriptor, &stat);
         }
-        let id = FileId::from(&stat);
-        (
-            Some(Self {
-                kept: KeptUntilDropped(descriptor.as_raw_fd()),
-                descriptor,
-                path,
-                id,
-                locked: None,
-                slots: LockedSlots::default(),
-                epoch: 0,
-                lost: false,
-                low: false,
-                locked_ms: 0,
-                block: None,
-                listing: None,
-            }),
-            CallResult::Yes,
-        )
+
+        let file = Self {
+            kept: KeptUntilDropped(descriptor.as_raw_fd()),
+            descriptor,
+            path,
+            id: FileId::from(&stat),
+            locked: None,
+            slots: LockedSlots::default(),
+            epoch: 0,
+            lost: false,
+            low: false,
+            locked_ms: 0,
+            block: None,
+            listing: None,
+        };
+        (Some(file), CallResult::Yes)
     }
 
-    /// Its descriptor.
     pub(super) fn descriptor(&self) -> &OwnedFd {
         &self.descriptor
     }
 
-    /// Locks or unlocks a range, if no other process is in the way.
+    /// Locks a range in `mode`, or unlocks it if `mode` is `None`, without waiting. Returns `No` if
+    /// another process has a conflicting lock. This only makes the system call: the caller has to
+    /// update `locked` and `slots`.
     pub(super) fn set(&self, mode: Option<Mode>, range: Range) -> CallResult {
-        match ofd_lock::set(&self.descriptor, mode, self.placed(range)) {
+        match ofd_lock::set(&self.descriptor, mode, self.range_for_kernel(range)) {
             Ok(true) => CallResult::Yes,
             Ok(false) => CallResult::No,
             Err(errno) => self.failed(Operation::Lock, errno),
         }
     }
 
-    /// Returns a lock of another process that would be in the way, if there is one.
+    /// Returns a lock that would keep this file from locking `range` in `mode`, if there is one.
+    /// Locks that were taken through this same open file are never reported.
     pub(super) fn ask(&self, mode: Mode, range: Range) -> Result<Option<flock>, CallResult> {
-        let found = ofd_lock::in_the_way(&self.descriptor, mode, self.placed(range));
-        let found = found.map_err(|errno| self.failed(Operation::Lock, errno))?;
-        Ok(if self.low { found.map(raised) } else { found })
+        match ofd_lock::in_the_way(&self.descriptor, mode, self.range_for_kernel(range)) {
+            // Callers work with the usual offsets, so those of CephFS are translated back.
+            Ok(Some(found)) if self.low => Ok(Some(raised(found))),
+            Ok(found) => Ok(found),
+            Err(errno) => Err(self.failed(Operation::Lock, errno)),
+        }
     }
 
-    fn placed(&self, range: Range) -> Range {
+    /// Returns the range to pass to fcntl(2): `range` itself, except on CephFS, which mishandles
+    /// high offsets.
+    fn range_for_kernel(&self, range: Range) -> Range {
         if self.low { lowered(range) } else { range }
     }
 
+    /// Builds the result of a system call on this file that has failed with `errno`.
     pub(super) fn failed(&self, operation: Operation, errno: Errno) -> CallResult {
         failed(operation, &self.path, errno)
     }
 
-    /// Whether it has a lock, in whichever mode.
+    /// Returns true if this process has locked the file, in any mode.
     #[must_use]
     pub(crate) fn is_locked(&self) -> bool {
         self.locked.is_some()
     }
 
-    /// Whether it has been locked for so long that the release looks whether its file is still
-    /// there. Somebody who deletes lock files by hand is slow, and the call would be felt where
-    /// locks come and go ten thousand times a second.
+    /// Returns true if the file has been locked for so long that its release should check whether
+    /// it was deleted meanwhile.
+    ///
+    /// Short holds skip the check. Somebody who deletes lock files by hand is slow, and one more
+    /// system call would be felt where locks come and go ten thousand times a second.
     pub(super) fn was_locked_for_long(&self, now_ms: u64) -> bool {
-        self.is_locked() && now_ms.saturating_sub(self.locked_ms) >= LOOK_AFTER_MS
+        let locked_for_ms = now_ms.saturating_sub(self.locked_ms);
+        self.is_locked() && locked_for_ms >= LOOK_AFTER_MS
     }
 
-    /// Tells the keeper whether it is locked, which has to come before a grant, and the roster if
-    /// it is not.
+    /// Tells the keeper and the roster about the current state of the file's lock.
+    ///
+    /// The keeper is the process that keeps files locked if the daemon dies, until their holders
+    /// have stopped. It keeps only files that are tagged here, so this must precede every grant.
     pub(super) fn publish_lock(&self) {
-        keep(self.kept.0, self.is_locked().then_some(Kept::LockFile));
-        if let (false, Some(listing)) = (self.is_locked(), &self.listing) {
+        if self.is_locked() {
+            keep(self.kept.0, Some(Kept::LockFile));
+            return;
+        }
+        keep(self.kept.0, None);
+        // The name is no longer in use, so the roster may drop it from this daemon's list.
+        if let Some(listing) = &self.listing {
             listing.release();
         }
     }
 
-    /// The mode of its lock.
+    /// Returns the mode in which this process has locked the file, if it has.
     #[must_use]
     pub(crate) fn locked(&self) -> Option<Mode> {
         self.locked
@@ -226,21 +290,28 @@ impl OpenFile {
 
 /// Calls on a local file system.
 impl OpenFile {
-    /// Locks a range in a mode, or unlocks it, and remembers that.
+    /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
+    /// state of the whole file, which then has no slots, and tells the keeper.
     pub(super) fn lock(&mut self, mode: Option<Mode>, range: Range, now_ms: u64) -> CallResult {
         let answer = self.set(mode, range);
-        if answer == CallResult::Yes {
-            if self.locked.is_none() {
-                self.locked_ms = now_ms;
-            }
-            self.locked = mode;
-            self.slots = LockedSlots::default();
-            self.publish_lock();
+        if answer != CallResult::Yes {
+            return answer;
         }
-        answer
+        // Converting a lock to another mode does not restart its time.
+        if self.locked.is_none() {
+            self.locked_ms = now_ms;
+        }
+        self.locked = mode;
+        self.slots = LockedSlots::default();
+        self.publish_lock();
+        CallResult::Yes
     }
 
-    /// Whether the name means this file.
+    /// Checks that the path still refers to this open file. Returns `No` if it refers to another
+    /// file, and `Gone` if it is missing.
+    ///
+    /// A lock on a deleted or replaced file excludes nobody, because other daemons lock the new
+    /// file. Comparing inodes is enough: an inode number is not reused while the file is open.
     pub(super) fn check(&self) -> CallResult {
         match lstat(&*self.path) {
             Ok(stat) if FileId::from(&stat) == self.id => CallResult::Yes,
@@ -250,7 +321,8 @@ impl OpenFile {
         }
     }
 
-    /// Whether any name means this file.
+    /// Checks that the open file has not been deleted, and returns `No` if it has. This is cheaper
+    /// than [`check`](Self::check), but does not notice a rename.
     pub(super) fn linked(&self) -> CallResult {
         match fstat(&self.descriptor) {
             Ok(stat) if stat.st_nlink > 0 => CallResult::Yes,
@@ -260,31 +332,56 @@ impl OpenFile {
     }
 }
 
-/// What an operation does on a local file system if nothing is in its way. If these return false,
-/// the operation has to be carried out, and finds out why.
+/// The fast path on a local file system: the calls that an operation makes if nothing is in its
+/// way.
 impl OpenFile {
-    /// Locks the file exclusively, if the name still means it.
+    /// Locks an unlocked file exclusively on the fast path, and returns true if that has worked and
+    /// the path still refers to the file. After false, the caller falls back to the full file
+    /// operation, which finds out what is in the way.
     pub(crate) fn lock_at_once(&mut self, now_ms: u64) -> bool {
-        if self.is_locked() || self.lock(Some(Mode::Exclusive), ALL, now_ms) != CallResult::Yes {
+        if self.is_locked() {
             return false;
         }
-        let is_it = self.check() == CallResult::Yes;
-        if !is_it {
-            // If that fails, the operation finds the file locked.
-            self.lock(None, ALL, now_ms);
+        if self.lock(Some(Mode::Exclusive), ALL, now_ms) != CallResult::Yes {
+            return false;
         }
-        is_it
+        // The check has to follow the lock: until then, another daemon may delete the file, and a
+        // lock on a deleted file excludes nobody.
+        if self.check() != CallResult::Yes {
+            // If the unlock fails, `locked` stays set, and the full operation starts from that.
+            self.lock(None, ALL, now_ms);
+            return false;
+        }
+        true
     }
 
-    /// Unlocks the file. If the client asks or the lock was held for long, it first `looks` whether
-    /// the file is still there.
-    pub(crate) fn unlock_at_once(&mut self, now_ms: u64, looks: bool) -> bool {
-        let looks = looks || self.was_locked_for_long(now_ms);
-        let is_there = !looks || self.linked() == CallResult::Yes;
-        is_there && self.lock(None, ALL, now_ms) == CallResult::Yes
+    /// Unlocks the file on the fast path, and returns true if that has worked. After false, the
+    /// file is still locked, and the caller falls back to the full file operation.
+    ///
+    /// If the lock was held for long, or the client wants to know (`must_check`), this first checks
+    /// that the file has not been deleted. The full operation reports a deletion.
+    pub(crate) fn unlock_at_once(&mut self, now_ms: u64, must_check: bool) -> bool {
+        let checks_file = must_check || self.was_locked_for_long(now_ms);
+        // The check has to precede the unlock, after which any daemon may delete the file.
+        if checks_file && self.linked() != CallResult::Yes {
+            return false;
+        }
+        self.lock(None, ALL, now_ms) == CallResult::Yes
     }
 }
 
+/// Opens a path, and returns the descriptor and the file's status. If the file gets the descriptor
+/// number that [`refuse_to_locks`] has reserved, this closes it again and fails with EMFILE.
+fn open_and_stat(path: &CStr, flags: OFlag, permissions: u32) -> Result<(OwnedFd, FileStat), Errno> {
+    let descriptor = open(path, flags, Permissions::from_bits_truncate(permissions))?;
+    if descriptor.as_raw_fd() == RESERVED_DESCRIPTOR.load(Ordering::SeqCst) {
+        return Err(Errno::EMFILE);
+    }
+    let stat = fstat(&descriptor)?;
+    Ok((descriptor, stat))
+}
+
+/// Builds the result of a system call on `path` that has failed with `errno`.
 pub(super) fn failed(operation: Operation, path: &CStr, errno: Errno) -> CallResult {
     CallResult::Failed(Fault::system(operation, path.to_string_lossy(), errno as i32))
 }

@@ -15,75 +15,90 @@ use distrilock_engine::pool::{MEMBERS, place_of};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 
-/// Up to this many members are asked for one by one. For more, it is cheaper to ask what is held.
-const ASKED_SINGLY_MAX: usize = 64;
+/// Up to this many members are queried one by one. For more, it is cheaper to list all locks.
+const QUERIED_SINGLY_MAX: usize = 64;
 
-/// How often the gate of a network file system is tried again, and after what pause. Another thread
-/// of this daemon, or a deletion, has it for a few calls.
-const GATE_TRIES_MAX: usize = 20;
+/// How often a query on a network file system is repeated if the name's gate (`unlink_guard`) is
+/// locked, and after what pause. Another thread of this daemon, or a deletion, has it for a few
+/// calls.
+const GATE_RETRIES_MAX: usize = 20;
 const GATE_PAUSE: Duration = Duration::from_millis(10);
 
 impl Files {
-    /// Those of these members that a job may have from a pool, through any daemon or its keeper.
-    /// The file is opened anew, so that this daemon's own locks count too. This may wait for a file
-    /// server.
+    /// Returns those of `members` that a job may be holding in `pool`, through any daemon or its
+    /// keeper. It errs towards "in use". This may wait for a file server.
     ///
     /// # Errors
-    /// If that cannot be told just now.
+    /// If that cannot be found out at the moment.
     pub(crate) fn members_in_use(&self, pool: &LockName, members: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
-        let mut found = self.read_members(pool, members);
-        for _ in 0..GATE_TRIES_MAX {
-            if found != Err(CallResult::No) {
+        let mut found = self.query_members(pool, members);
+        for _ in 0..GATE_RETRIES_MAX {
+            let must_retry = found == Err(CallResult::No);
+            if !must_retry {
                 break;
             }
             std::thread::sleep(GATE_PAUSE);
-            found = self.read_members(pool, members);
+            found = self.query_members(pool, members);
         }
-        let in_use = match found {
-            Ok(locked) => locked.unwrap_or_default(),
+        let locked = match found {
+            Ok(Some(locked)) => locked,
+            // The pool has no lock file, so nothing is locked.
+            Ok(None) => BTreeSet::new(),
             Err(CallResult::Failed(fault)) => return Err(io::Error::other(fault.to_string())),
             Err(_) => return Err(io::Error::other("its lock file is being deleted, or the lease is in doubt")),
         };
-        // The holders of a daemon that died with its keeper have no locks, and may still work. As
-        // before a grant, this is asked after the file.
-        if self.withheld.left_ms(pool).is_some() || self.is_delayed(pool) || !self.admit(pool, None)? {
+
+        // If a daemon died together with its keeper, its holders have no locks but may still be
+        // working, on any member. As before a grant, we check this after the file: a daemon looks
+        // dead before its locks become free (decision 45).
+        let is_known_withheld = self.withheld.left_ms(pool).is_some() || self.is_delayed(pool);
+        if is_known_withheld || !self.admit(pool, None)? {
             return Ok(members.clone());
         }
-        Ok(in_use)
+        Ok(locked)
     }
 
-    /// Returns `None` if the pool has no file.
-    fn read_members(
+    /// Opens a pool's lock file, and returns those of `members` that are locked in it, or `None` if
+    /// there is no file. `Err(No)` means that the file cannot be queried just now.
+    ///
+    /// The file is opened anew because the kernel does not report the locks of the open file that
+    /// asks, and this daemon's own locks have to count too.
+    fn query_members(
         &self,
         pool: &LockName,
         members: &BTreeSet<String>,
     ) -> Result<Option<BTreeSet<String>>, CallResult> {
-        let read = |file: &OpenFile| file.locked_members(members);
         if let Some(network) = self.network() {
-            return NetworkExecutor::new(self, network, pool, None).read_locks(read);
+            // The executor keeps the file from being deleted while it is open.
+            let executor = NetworkExecutor::new(self, network, pool, None);
+            return executor.read_locks(|file| file.locked_members(members));
         }
         match OpenFile::open(self.c_path(pool), OFlag::O_RDONLY, 0) {
-            (Some(file), _) => read(&file).map(Some),
+            (Some(file), _) => file.locked_members(members).map(Some),
             (None, CallResult::Gone) => Ok(None),
-            (None, answer) => Err(answer),
+            (None, failure) => Err(failure),
         }
     }
 }
 
 impl OpenFile {
+    /// Returns those of `members` whose bytes in this pool's lock file are locked through other
+    /// open files.
     fn locked_members(&self, members: &BTreeSet<String>) -> Result<BTreeSet<String>, CallResult> {
-        // Whoever holds the whole name exclusively may work on any of its members.
-        if self.ask(Mode::Shared, HELD)?.is_some() {
+        // A job that holds the whole name exclusively may work on any of its members.
+        let is_held_exclusively = self.ask(Mode::Shared, HELD)?.is_some();
+        if is_held_exclusively {
             return Ok(members.clone());
         }
-        if members.len() > ASKED_SINGLY_MAX {
+        if members.len() > QUERIED_SINGLY_MAX {
             let held = self.held_elsewhere(MEMBERS)?;
             return Ok(members.iter().filter(|member| held.contains(place_of(member))).cloned().collect());
         }
         let mut locked = BTreeSet::new();
         for member in members {
             let place = place_of(member);
-            if self.ask(Mode::Exclusive, places(&(place..place + 1)))?.is_some() {
+            let conflict = self.ask(Mode::Exclusive, places(&(place..place + 1)))?;
+            if conflict.is_some() {
                 locked.insert(member.clone());
             }
         }

@@ -11,22 +11,27 @@ use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK, SEEK_SET, flock};
 use super::ranges::Range;
 use distrilock_engine::Mode;
 
-/// Locks a range, converts its lock, or unlocks it (`None`). Returns false if another open file's
-/// lock is in the way.
+/// Locks a range in `mode`, converts its lock to that mode, or unlocks it if `mode` is `None`. It
+/// never waits: it returns false if another open file has a conflicting lock.
 ///
 /// # Errors
-/// Any errno but those of a lock in the way.
+/// Any errno of fcntl(2) but those that mean a conflict.
 pub(crate) fn set(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
-    is_set(fcntl(file, FcntlArg::F_OFD_SETLK(&request(mode, range))))
+    was_set(fcntl(file, FcntlArg::F_OFD_SETLK(&request(mode, range))))
 }
 
-/// Like [`set`], but the lock belongs to the process, and ends when that closes any descriptor of
-/// the file. Only the roster needs that kind.
+/// Locks or unlocks a range like [`set`], but with a lock that belongs to the process. Such a lock
+/// ends when the process closes any descriptor of the file.
+///
+/// Only the roster needs this kind. When a process dies, Linux drops these locks before its OFD
+/// locks, so a daemon looks dead before its lock files become free (decision 45).
 pub(super) fn set_for_process(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
-    is_set(fcntl(file, FcntlArg::F_SETLK(&request(mode, range))))
+    was_set(fcntl(file, FcntlArg::F_SETLK(&request(mode, range))))
 }
 
-fn is_set(result: Result<i32, Errno>) -> Result<bool, Errno> {
+/// Interprets the result of a request to lock without waiting: true if it was granted, and false
+/// for a conflict, which fcntl(2) may report as EAGAIN or as EACCES.
+fn was_set(result: Result<i32, Errno>) -> Result<bool, Errno> {
     match result {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
@@ -34,36 +39,44 @@ fn is_set(result: Result<i32, Errno>) -> Result<bool, Errno> {
     }
 }
 
-/// Locks a range, and waits until no other open file's lock is in the way.
+/// Locks a range, and waits for as long as another open file has a conflicting lock.
 ///
 /// # Errors
 /// Any errno of fcntl(2).
 pub(super) fn set_waiting(file: impl AsFd, mode: Mode, range: Range) -> Result<(), Errno> {
-    fcntl(file, FcntlArg::F_OFD_SETLKW(&request(Some(mode), range))).map(drop)
+    fcntl(file, FcntlArg::F_OFD_SETLKW(&request(Some(mode), range)))?;
+    Ok(())
 }
 
-/// Returns a lock that would keep this range from being locked, if there is one.
+/// Returns one lock of another open file that would keep `range` from being locked in `mode`, if
+/// there is any. It locks nothing.
 ///
 /// # Errors
 /// Any errno of fcntl(2).
 pub(crate) fn in_the_way(file: impl AsFd, mode: Mode, range: Range) -> Result<Option<flock>, Errno> {
     let mut found = request(Some(mode), range);
+    // The kernel overwrites the request with a conflicting lock, or sets its type to F_UNLCK.
     fcntl(file, FcntlArg::F_OFD_GETLK(&mut found))?;
-    Ok((i32::from(found.l_type) != F_UNLCK).then_some(found))
+    if i32::from(found.l_type) == F_UNLCK {
+        return Ok(None);
+    }
+    Ok(Some(found))
 }
 
-/// The argument for fcntl(2). `l_pid` has to be 0.
+/// Builds the argument for fcntl(2) that locks a range in `mode`, or unlocks it if `mode` is
+/// `None`.
 fn request(mode: Option<Mode>, (start, length): Range) -> flock {
-    let kind = match mode {
+    let lock_type = match mode {
         Some(Mode::Exclusive) => F_WRLCK,
         Some(Mode::Shared | Mode::Slots(_)) => F_RDLCK,
         None => F_UNLCK,
     };
     flock {
-        l_type: i16::try_from(kind).expect("lock types are small"),
+        l_type: i16::try_from(lock_type).expect("lock types are small"),
         l_whence: i16::try_from(SEEK_SET).expect("SEEK_SET is 0"),
         l_start: start,
         l_len: length,
+        // The commands for OFD locks require 0 here.
         l_pid: 0,
     }
 }

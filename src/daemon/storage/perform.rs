@@ -1,5 +1,8 @@
-//! Carries out a file operation, and withholds a name under which a dead daemon's holder may still
-//! work. The engine takes such a name for one that another process holds.
+//! Carries out a file operation, and decides whether a lock that it has taken may be granted.
+//!
+//! If a daemon is killed together with its keeper, the kernel frees its locks while its holders may
+//! still be working. Such a name is *withheld* until they have had time to stop. To the engine, it
+//! looks like a name that another process holds.
 
 use std::io;
 
@@ -15,15 +18,21 @@ use distrilock_engine::{FileOp, Outcome};
 use distrilock_protocol::name::LockName;
 
 impl Files {
-    /// Carries out one operation: microseconds on a local file system, unless it takes a fence.
+    /// Carries out one operation on a name's lock file. `file` is that file if it is open already.
+    /// Returns the file, if it is open afterwards, and the outcome.
+    ///
+    /// On a local file system this takes microseconds, unless the operation takes a fence.
     #[must_use]
     pub(crate) fn perform(&self, name: &LockName, op: FileOp, file: Option<OpenFile>) -> (Option<OpenFile>, Outcome) {
         let Performed { file, outcome, .. } = self.perform_and_look(name, op, file, None);
         (file, outcome)
     }
 
-    /// Carries out one operation, and reports a file that was deleted although it was locked. A
-    /// take of a pool has a `search`.
+    /// Carries out one operation on a name's lock file, and returns the full result, which also
+    /// says whether the file was deleted while it was locked. A take from a pool needs a `search`.
+    ///
+    /// A name under which a dead daemon's holder may still be working is reported as held by
+    /// another process, even if its file can be locked.
     #[must_use]
     pub(crate) fn perform_and_look(
         &self,
@@ -32,30 +41,50 @@ impl Files {
         file: Option<OpenFile>,
         search: Option<&Search<'_>>,
     ) -> Performed {
+        let is_try = op.tries();
         let is_peek = op == FileOp::Peek;
-        if (op.tries() || is_peek) && self.is_known_withheld(name, op, file.as_ref()) {
+        let is_local = self.network().is_none();
+
+        if (is_try || is_peek) && self.is_known_withheld(name, op, file.as_ref()) {
             let outcome = if is_peek { Outcome::Peeked { locked: true } } else { Outcome::Refused };
-            return Performed { file, outcome, gone_while_held: false, leaves_file: false };
+            return Performed::plain(file, outcome);
         }
-        if let (None, Some(open), Some(search)) = (self.network(), &file, search)
-            && open.lacks_members(op, search)
+
+        // If a few tests show that a pool has nothing for us, we save the cost of a full take.
+        if is_local
+            && let Some(open_file) = &file
+            && let Some(search) = search
+            && open_file.lacks_members(op, search)
         {
-            return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
+            return Performed::plain(file, Outcome::Refused);
         }
-        if op == FileOp::Retire && self.network().is_none() && self.roster.withheld_ms(name).is_some() {
-            // The file is only closed: it shows a daemon that starts which name is delayed.
-            let outcome = Outcome::Unlocked { file_gone: false };
-            return Performed { file: None, outcome, gone_while_held: false, leaves_file: false };
+
+        // The file of a delayed name is closed but not deleted: it shows a daemon that starts later
+        // which name is delayed.
+        if op == FileOp::Retire && is_local && self.roster.withheld_ms(name).is_some() {
+            drop(file);
+            return Performed::plain(None, Outcome::Unlocked { file_gone: false });
         }
-        if matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_)) || op.tries() {
-            // A holder may enter without another admission. If this fails, the lock is lost too.
+
+        let is_probe = matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_));
+        if is_probe || is_try {
+            // Both can lead to a grant (I3), and after a probe it comes without a call of `admit`.
+            // So the roster must learn here how long our holders need to stop if this daemon dies.
+            // The write fails only if the file server has dropped the roster. The lock is then lost
+            // as well, so the error needs no report of its own.
             let _ = self.write_roster_delay();
         }
+
+        // The roster is read after the file. Linux shows a daemon as dead before it frees that
+        // daemon's lock files, so if we find the file free, we also find the death (decision 45).
         let mut performed = self.execute(name, op, file, search);
         match &performed.outcome {
-            Outcome::Locked | Outcome::Fenced(_) | Outcome::Taken { .. } if op.tries() => {
-                if let Some(refusal) = performed.file.as_mut().and_then(|file| self.refusal(name, file)) {
-                    return Performed { outcome: refusal, ..self.undo(name, op, performed) };
+            Outcome::Locked | Outcome::Fenced(_) | Outcome::Taken { .. } if is_try => {
+                if let Some(locked_file) = &mut performed.file
+                    && let Some(refusal) = self.reason_not_to_grant(name, locked_file)
+                {
+                    performed = self.undo_try(name, op, performed);
+                    performed.outcome = refusal;
                 }
             }
             Outcome::Peeked { locked: false } => {
@@ -69,46 +98,83 @@ impl Files {
         performed
     }
 
+    /// Makes the system calls of an operation with the executor for this kind of file system. It
+    /// does not check whether the name is withheld.
     fn execute(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, search: Option<&Search<'_>>) -> Performed {
         let performed = match self.network() {
             Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, search),
             None => LocalExecutor::new(self, name, file).perform(op, search),
         };
-        performed.file.iter().for_each(OpenFile::publish_lock);
+        // The keeper must know of a lock before the engine grants it. Otherwise it would not keep
+        // the file locked if the daemon died.
+        if let Some(file) = &performed.file {
+            file.publish_lock();
+        }
         performed
     }
 
-    /// Whether a try can be refused without touching its file.
+    /// Returns true if we know already that a dead daemon's holder may still be working under
+    /// `name`, so that a try or a peek can be answered without touching the lock file.
     fn is_known_withheld(&self, name: &LockName, op: FileOp, file: Option<&OpenFile>) -> bool {
-        let must_unlock = file.is_some_and(OpenFile::is_locked) && !op.joins();
-        file.is_none() && self.withheld.left_ms(name).is_some() || !must_unlock && self.is_delayed(name)
+        // These names were withheld when this daemon started, for a dead daemon that the roster
+        // does not show. That applies only while we do not have the name's file open.
+        if file.is_none() && self.withheld.left_ms(name).is_some() {
+            return true;
+        }
+        // A refused try has to leave the file unlocked, unless it joins holders of slots. So a
+        // locked file needs the full operation, after which the roster is asked anyway.
+        let is_locked = file.is_some_and(OpenFile::is_locked);
+        let refusal_must_unlock = is_locked && !op.joins();
+        if refusal_must_unlock {
+            return false;
+        }
+        self.is_delayed(name)
     }
 
-    /// Why a file that has just been locked cannot be granted, if it cannot.
-    fn refusal(&self, name: &LockName, file: &mut OpenFile) -> Option<Outcome> {
+    /// Decides whether a file that a try has just locked may be granted. Returns `None` if it may,
+    /// and otherwise the outcome that the engine gets instead.
+    fn reason_not_to_grant(&self, name: &LockName, file: &mut OpenFile) -> Option<Outcome> {
+        // This lists the name as in use by us, and looks for a dead daemon that had it in use.
         match self.admit(name, Some(file)) {
-            // The lease may have run out during those calls.
-            Ok(true) => self.network().filter(|it| !it.is_unbroken_since(file.epoch)).map(|_| Outcome::Disturbed),
-            Ok(false) => Some(Outcome::Refused),
-            Err(error) => Some(self.roster_failed(&error)),
+            Ok(true) => {}
+            Ok(false) => return Some(Outcome::Refused),
+            Err(error) => return Some(self.roster_failed(&error)),
         }
+        // The calls on the roster take time. If the file server's lease has expired meanwhile,
+        // another host may have the lock, so this check comes last.
+        if let Some(network) = self.network()
+            && !network.is_unbroken_since(file.epoch)
+        {
+            return Some(Outcome::Disturbed);
+        }
+        None
     }
 
-    /// Gives back what a try has locked.
-    fn undo(&self, name: &LockName, op: FileOp, mut tried: Performed) -> Performed {
-        let (true, Some((of, _)), Outcome::Taken { slots, .. }) = (op.joins(), op.slots(), &tried.outcome) else {
-            return Performed {
-                gone_while_held: tried.gone_while_held,
-                ..self.execute(name, FileOp::Unlock, tried.file, None)
-            };
-        };
-        for span in places_of(slots).iter() {
-            let give = FileOp::Give { of, first: span.start, count: span.end - span.start };
-            tried.file = self.execute(name, give, tried.file, None).file;
+    /// Gives back what a successful try has locked, because it must not be granted. The caller
+    /// replaces the outcome in the result.
+    fn undo_try(&self, name: &LockName, op: FileOp, mut tried: Performed) -> Performed {
+        // If the take has joined other holders, their slots are locked through the same file and
+        // must stay locked (I2). Only the new slots are given back.
+        if op.joins()
+            && let Some((total, _)) = op.slots()
+            && let Outcome::Taken { slots, .. } = &tried.outcome
+        {
+            for span in places_of(slots).iter() {
+                let give = FileOp::Give { of: total, first: span.start, count: span.end - span.start };
+                // The outcome is ignored: slots that stay locked are granted to nobody.
+                let given = self.execute(name, give, tried.file, None);
+                tried.file = given.file;
+            }
+            return tried;
         }
-        tried
+
+        let mut unlocked = self.execute(name, FileOp::Unlock, tried.file, None);
+        unlocked.gone_while_held = tried.gone_while_held;
+        unlocked
     }
 
+    /// Builds the outcome of an operation that could not use the roster, and therefore cannot tell
+    /// whether the name is withheld.
     fn roster_failed(&self, error: &io::Error) -> Outcome {
         let path = self.dir.path.join(ROSTER);
         Outcome::Failed(Fault::io(Operation::Read, path.to_string_lossy(), error))

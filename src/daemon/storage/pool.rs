@@ -1,9 +1,17 @@
-//! The system calls by which a daemon takes a part of a pool. For slots, their number depends on
-//! how many ranges other daemons hold. For members, it is one for each member that is tried.
+//! The system calls by which a daemon takes a part of a pool (decision 41).
+//!
+//! A pool has either a number of equal slots or named members. Each slot or member is one byte of
+//! the lock file, its *place*. The engine's [`Plan`] chooses among the free places; this module
+//! finds out which are free, and locks the chosen ones.
+//!
+//! For slots, the number of calls depends on how many ranges other daemons hold. For members, there
+//! is one call for each member that is tried.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Range;
+
+use nix::libc::flock;
 
 use super::lock_file::OpenFile;
 use super::ranges::{GUARDS, SLOTS, places};
@@ -11,147 +19,262 @@ use distrilock_engine::pool::{Plan, places_of};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode, Spans, Taken};
 
-/// How many guards are tried. With a thousand daemons in a pool, one in 260 is taken.
+/// How many random guard bytes a daemon tries. With a thousand daemons in a pool, one byte in 260
+/// is taken.
 const GUARD_TRIES_MAX: usize = 8;
 
-/// A request with more members to choose from tests them during its turn. Daemons that search at
-/// the same time spin on the kernel's lock of the file, which costs more than taking turns.
+/// The most members that are tested before the turn is locked. A request that can choose from more
+/// tests them during its turn: daemons that search at the same time spin on the kernel's internal
+/// lock of the file, which costs more than taking turns.
 const EARLY_TESTS_MAX: usize = 32;
 
-/// The plan of a take, and places that it has found held by other processes.
+/// The state of one take from a pool: its plan, and what it has learned about other processes.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     plan: &'a Plan,
-    /// In the order in which they were found, and as a set.
-    busy: RefCell<(Vec<u32>, BTreeSet<u32>)>,
-    /// Whether a batch may lock its members without testing them first.
+    busy: RefCell<BusyPlaces>,
+    /// Whether a batch of waiters may lock its members without testing them first. It is set for a
+    /// take that joins this daemon's holders in a large pool on a local file system.
     may_skip_tests: Cell<bool>,
 }
 
+/// The places that a search has found locked by other processes.
+#[derive(Debug, Default)]
+struct BusyPlaces {
+    /// In the order in which they were found.
+    in_order: Vec<u32>,
+    /// The same places, for lookups.
+    set: BTreeSet<u32>,
+}
+
 impl<'a> Search<'a> {
+    /// Starts a search that knows of no busy place yet.
     pub(crate) fn new(plan: &'a Plan) -> Self {
         Self { plan, busy: RefCell::default(), may_skip_tests: Cell::new(false) }
     }
 
+    /// Returns the places that were found locked by other processes, in the order in which they
+    /// were found. The caller passes them on to the engine.
     pub(crate) fn into_busy(self) -> Vec<u32> {
-        self.busy.into_inner().0
+        self.busy.into_inner().in_order
     }
 
-    fn is_busy(&self, place: u32) -> bool {
-        self.busy.borrow().1.contains(&place)
+    /// Returns true if this search has already found `place` locked by another process.
+    fn is_known_busy(&self, place: u32) -> bool {
+        self.busy.borrow().set.contains(&place)
     }
 
-    fn found_busy(&self, place: u32) {
-        let (list, set) = &mut *self.busy.borrow_mut();
-        list.extend(set.insert(place).then_some(place));
+    /// Records that another process has locked `place`, unless that is known already.
+    fn record_busy(&self, place: u32) {
+        let mut busy = self.busy.borrow_mut();
+        let is_new = busy.set.insert(place);
+        if is_new {
+            busy.in_order.push(place);
+        }
     }
 }
 
 impl OpenFile {
-    /// Locks one of the guards that no other process has.
+    /// Write-locks a random byte of [`GUARDS`]. Returns `No` if all the bytes that it tries are
+    /// locked by other processes.
+    ///
+    /// A pool's places lie beyond the range of a shared lock. The guard lies within that range, and
+    /// so keeps shared holders out. Write locks conflict, so each daemon needs its own byte.
     pub(super) fn lock_guard(&self) -> CallResult {
-        let any = || self.set(Some(Mode::Exclusive), (GUARDS.0 + rand::random_range(0..GUARDS.1), 1));
-        let mut answers = std::iter::repeat_with(any).take(GUARD_TRIES_MAX);
-        answers.find(|answer| *answer != CallResult::No).unwrap_or(CallResult::No)
+        let (guards_start, guards_length) = GUARDS;
+        for _ in 0..GUARD_TRIES_MAX {
+            let guard = guards_start + rand::random_range(0..guards_length);
+            let answer = self.set(Some(Mode::Exclusive), (guard, 1));
+            if answer != CallResult::No {
+                return answer;
+            }
+        }
+        CallResult::No
     }
 
-    /// Whether a few tests show that a take from a large local pool would leave all its requests
-    /// waiting. Finding that out needs no turn, which costs more than the tests and keeps other
-    /// daemons out. A member that is freed meanwhile causes a wake-up, as it would during a turn.
+    /// Returns true if a few tests show that a take from a large local pool would leave all its
+    /// requests waiting, so that the caller can refuse it without carrying it out.
+    ///
+    /// The tests do without the turn, the byte that lets one process at a time take from the pool.
+    /// Locking it costs more than the tests, and keeps other daemons out. A member that is freed
+    /// during the tests causes a wake-up, as it would during a turn.
     pub(super) fn lacks_members(&self, op: FileOp, search: &Search<'_>) -> bool {
-        if !matches!(op, FileOp::TakeFromPool { joins: true, is_long: true, .. }) {
+        let joins_large_pool = matches!(op, FileOp::TakeFromPool { joins: true, is_long: true, .. });
+        if !joins_large_pool {
             return false;
         }
+        // If the take goes ahead, it may lock a batch of members without testing each one first.
         search.may_skip_tests.set(true);
-        // After a failure, and if the file was deleted, the take has more to report.
-        search.plan.first_offers() <= EARLY_TESTS_MAX
-            && search.plan.only_waits(&mut |place| self.is_free(place, search).unwrap_or(true))
-            && self.check() == CallResult::Yes
+        if search.plan.first_offers() > EARLY_TESTS_MAX {
+            return false;
+        }
+        // A member whose test fails counts as free, so that the take runs and reports the failure.
+        let mut may_be_free = |place| self.is_member_free(place, search).unwrap_or(true);
+        if !search.plan.only_waits(&mut may_be_free) {
+            return false;
+        }
+        // If the file was deleted, the take has to run as well, in order to report that.
+        self.check() == CallResult::Yes
     }
 
-    /// Locks what the plan chooses, or nothing. This process has the turn, so others can only give
-    /// places back meanwhile.
-    pub(super) fn lock_share(&self, search: &Search<'_>) -> CallResult {
-        let has_no_slots = || self.held_elsewhere(search.plan.counted()).is_ok_and(|slots| slots.is_empty());
-        if search.may_skip_tests.get() && search.plan.is_batch() && has_no_slots() {
+    /// Locks the slots or members that the plan chooses, and returns them as `Slots`. Locks nothing
+    /// and returns `No` if no request can be served.
+    ///
+    /// The caller has locked the turn, so a place that is found free stays free: other processes
+    /// can only give places back meanwhile.
+    pub(super) fn lock_part_of_pool(&self, search: &Search<'_>) -> CallResult {
+        // A batch takes every free member only if no other process holds slots of the pool. If that
+        // query fails, the general case below makes it again when it matters.
+        if search.may_skip_tests.get()
+            && search.plan.is_batch()
+            && let Ok(slots_elsewhere) = self.held_elsewhere(search.plan.counted())
+            && slots_elsewhere.is_empty()
+        {
             return self.lock_batch(search);
         }
-        let taken = match self.choose(search) {
-            Ok(Some(taken)) => taken,
+
+        let chosen = match self.choose(search) {
+            Ok(Some(chosen)) => chosen,
             Ok(None) => return CallResult::No,
-            Err(answer) => return answer,
+            Err(failure) => return failure,
         };
-        let spans = places_of(&taken);
-        for (n, span) in spans.iter().enumerate() {
+        let spans = places_of(&chosen);
+        for (locked_count, span) in spans.iter().enumerate() {
             let answer = self.set(Some(Mode::Exclusive), places(&span));
             if answer != CallResult::Yes {
-                for span in spans.iter().take(n) {
-                    self.set(None, places(&span));
+                // A take gets all of its places or none. If an unlock fails too, those places stay
+                // locked but are not granted.
+                for locked_span in spans.iter().take(locked_count) {
+                    self.set(None, places(&locked_span));
                 }
                 return answer;
             }
         }
-        CallResult::Slots(taken)
+        CallResult::Slots(chosen)
     }
 
-    /// A batch keeps every member that is free, so the lock can be its test. A failure ends the
-    /// batch, and is reported if nothing was locked before it.
+    /// Locks members for a batch of waiters that want one member each, and returns them as `Slots`.
+    /// Returns `No` if none is free.
+    ///
+    /// The plan of a batch takes every member that it finds free. So we try to lock each member
+    /// instead of testing it first, which saves a call. A failed call ends the batch, and is
+    /// reported only if no member was locked before it.
     fn lock_batch(&self, search: &Search<'_>) -> CallResult {
         let mut failure = None;
-        let mut lock = |place: u32| {
-            let is_worth_a_try = failure.is_none() && !search.is_busy(place);
-            match is_worth_a_try.then(|| self.set(Some(Mode::Exclusive), places(&(place..place + 1)))) {
-                Some(CallResult::Yes) => return true,
-                Some(CallResult::No) => search.found_busy(place),
-                Some(answer) => failure = Some(answer),
-                None => {}
+        let mut try_lock = |place: u32| {
+            if failure.is_some() || search.is_known_busy(place) {
+                return false;
             }
-            false
+            match self.set(Some(Mode::Exclusive), places(&(place..place + 1))) {
+                CallResult::Yes => true,
+                CallResult::No => {
+                    search.record_busy(place);
+                    false
+                }
+                failed => {
+                    failure = Some(failed);
+                    false
+                }
+            }
         };
-        let taken = search.plan.choose(&Spans::default(), &mut lock);
-        taken.map(CallResult::Slots).or(failure).unwrap_or(CallResult::No)
-    }
-
-    /// Whether other processes leave a member's place. A search tests a busy one only once.
-    fn is_free(&self, place: u32, search: &Search<'_>) -> Result<bool, CallResult> {
-        let is_busy = search.is_busy(place) || self.ask(Mode::Exclusive, places(&(place..place + 1)))?.is_some();
-        if is_busy {
-            search.found_busy(place);
+        let no_slots_elsewhere = Spans::default();
+        if let Some(taken) = search.plan.choose(&no_slots_elsewhere, &mut try_lock) {
+            return CallResult::Slots(taken);
         }
-        Ok(!is_busy)
+        failure.unwrap_or(CallResult::No)
     }
 
+    /// Returns true if no other process has locked the member at `place`. A member that is found
+    /// busy is recorded in `search`, and is not tested again during this take.
+    fn is_member_free(&self, place: u32, search: &Search<'_>) -> Result<bool, CallResult> {
+        if search.is_known_busy(place) {
+            return Ok(false);
+        }
+        let conflict = self.ask(Mode::Exclusive, places(&(place..place + 1)))?;
+        if conflict.is_some() {
+            search.record_busy(place);
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Lets the plan choose slots or members, given what other processes have locked. Locks
+    /// nothing. Returns `None` if no request can be served, and an error if any query fails.
     fn choose(&self, search: &Search<'_>) -> Result<Option<Taken>, CallResult> {
-        let (plan, mut failure) = (search.plan, None);
+        let plan = search.plan;
+        // The plan's callback cannot return an error, so the first one is kept here. After it,
+        // every member counts as busy.
+        let mut failure = None;
         let mut is_free = |place: u32| {
-            failure.is_none() && self.is_free(place, search).map_err(|answer| failure = Some(answer)) == Ok(true)
+            if failure.is_some() {
+                return false;
+            }
+            match self.is_member_free(place, search) {
+                Ok(is_free) => is_free,
+                Err(failed) => {
+                    failure = Some(failed);
+                    false
+                }
+            }
         };
-        // Slots elsewhere can only take choices away, so a search that finds nothing need not ask.
-        let mut taken = plan.choose(&Spans::default(), &mut is_free);
-        let elsewhere = if taken.is_some() { self.held_elsewhere(plan.counted())? } else { Spans::default() };
-        if let Some(span) = elsewhere.iter().next() {
-            search.found_busy(span.start);
-            taken = plan.choose(&elsewhere, &mut is_free);
+
+        // First assume that no other process holds slots. Such slots can only take choices away, so
+        // if the plan finds nothing even then, we need not ask the kernel about them.
+        let mut chosen = plan.choose(&Spans::default(), &mut is_free);
+        if chosen.is_some() {
+            let slots_elsewhere = self.held_elsewhere(plan.counted())?;
+            if let Some(first_span) = slots_elsewhere.iter().next() {
+                // The assumption was wrong, so the plan has to choose again.
+                search.record_busy(first_span.start);
+                chosen = plan.choose(&slots_elsewhere, &mut is_free);
+            }
         }
-        failure.map_or(Ok(taken), Err)
+
+        match failure {
+            Some(failure) => Err(failure),
+            None => Ok(chosen),
+        }
     }
 
-    /// Which of these places other processes have. The kernel returns one lock that is in the
-    /// way; both sides of it are then asked for.
+    /// Returns the places in `within` that are locked through other open files. The kernel reports
+    /// only one conflicting lock for each query, so the places on both sides of that lock are
+    /// queried in turn.
     pub(super) fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
-        let (mut held, mut unknown) = (Vec::new(), vec![within]);
-        while let Some(span) = unknown.pop() {
+        let mut held = Vec::new();
+        let mut to_query = vec![within];
+        while let Some(span) = to_query.pop() {
             let Some(found) = self.ask(Mode::Exclusive, places(&span))? else { continue };
-            let end = if found.l_len > 0 { found.l_start.saturating_add(found.l_len) } else { i64::MAX };
-            let place = |byte: i64| {
-                let place = byte.saturating_sub(SLOTS).clamp(span.start.into(), span.end.into());
-                u32::try_from(place).expect("it lies in the span")
-            };
-            // A lock that is in the way, but seems to lie elsewhere, was not reported right.
-            let found = Some(place(found.l_start)..place(end)).filter(|it| !it.is_empty()).unwrap_or(span.clone());
-            unknown.extend([span.start..found.start, found.end..span.end].into_iter().filter(|it| !it.is_empty()));
-            held.push(found);
+            let covered = places_covered(&found, &span);
+            let before = span.start..covered.start;
+            if !before.is_empty() {
+                to_query.push(before);
+            }
+            let after = covered.end..span.end;
+            if !after.is_empty() {
+                to_query.push(after);
+            }
+            held.push(covered);
         }
         Ok(held.into_iter().collect())
     }
+}
+
+/// Returns the places of `span` that a lock covers, which the kernel has reported as conflicting
+/// with `span`.
+fn places_covered(found: &flock, span: &Range<u32>) -> Range<u32> {
+    // A lock without a positive length has no end.
+    let found_end = if found.l_len > 0 { found.l_start.saturating_add(found.l_len) } else { i64::MAX };
+    let covered = place_at(found.l_start, span)..place_at(found_end, span);
+    if covered.is_empty() {
+        // A conflicting lock that seems to lie outside the span was reported wrongly. We cannot
+        // tell which places it covers, so all of them count as held.
+        return span.clone();
+    }
+    covered
+}
+
+/// Converts an offset in the lock file to a place, clamped to the start and the end of `span`.
+fn place_at(offset: i64, span: &Range<u32>) -> u32 {
+    let place = offset.saturating_sub(SLOTS).clamp(i64::from(span.start), i64::from(span.end));
+    u32::try_from(place).expect("it lies in the span")
 }

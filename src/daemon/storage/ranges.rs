@@ -13,92 +13,136 @@
 //! A pool is a name with 0 slots, whose [`places`] lie beyond [`FENCE`]. Each daemon that holds a
 //! part of it also locks one of the [`GUARDS`] for writing.
 //!
-//! A whole-file lock, which daemons of the original take, therefore excludes all of these and is
-//! excluded by each of them. Shared holders and holders of slots exclude each other because slots
-//! cannot be locked under a shared lock.
+//! A whole-file lock, which the daemons of the original distrilock take, therefore conflicts with
+//! all of these. Shared holders and holders of slots exclude each other because slots cannot be
+//! locked under a shared lock.
+//!
+//! These offsets are a format: daemons of two releases that disagree on them grant a lock twice.
 
 use distrilock_protocol::limits::SLOTS_MAX;
 use nix::libc::flock;
 
-/// A range of bytes: the first one and their number; 0 means all that follow.
+/// A range of bytes as fcntl(2) takes it: the offset of the first byte, and the length. A length of
+/// 0 means that the range has no end.
 pub(crate) type Range = (i64, i64);
 
 /// The whole file, whatever its length.
 pub(crate) const ALL: Range = (0, 0);
 
-/// Byte 0 alone: a name is held while it is locked.
+/// Byte 0 alone. A name is held while this byte is locked.
 pub(super) const HELD: Range = (0, 1);
 
-/// What a process locks to delete a file that nobody holds: all but byte 0.
+/// What a process locks to delete a file that nobody holds: all but byte 0. That keeps holders out
+/// without making the name look held.
 pub(super) const DELETION: Range = (1, 0);
 
-/// What holders of slots lock for reading.
+/// What holders of slots lock for reading. It includes [`HELD`].
 pub(super) const SLOTS_HELD: Range = (0, 1 << 61);
 
+/// The offset at which the bytes for slots, pools and fences begin.
 const FAR: i64 = 1 << 62;
 
-/// Locked by the process that is taking slots. There is one such process at a time, so that what it
-/// finds can change in one way only: slots are given back.
+/// The byte that a process locks while it takes slots. Since only one process at a time takes any,
+/// a slot that it finds free stays free.
 pub(super) const TURN: Range = (FAR, 1);
 
-/// One byte for each daemon that holds a part of a pool. That keeps shared holders out, whose lock
-/// does not reach the pool's places.
+/// Each daemon that holds a part of a pool write-locks one of these bytes. That keeps shared
+/// holders out, whose lock does not reach the pool's places.
 pub(super) const GUARDS: Range = (FAR + (1 << 19), 1 << 18);
 
-/// One byte for each number of slots that a name can have.
+/// One byte for each number of slots that a name can have, from 0 to [`SLOTS_MAX`].
 pub(super) const NUMBERS: Range = (FAR + (1 << 20), SLOTS_MAX as i64 + 1);
 
-/// One byte for each slot.
+/// The offset of slot 0. Each slot has one byte.
 pub(super) const SLOTS: i64 = FAR + (1 << 21);
 
-/// Locked by a process that takes a fence while others may hold the name as well.
+/// The byte that a process locks while it takes a fence, if others may hold the name as well.
 pub(super) const FENCE: Range = (FAR + (1 << 22), 1);
 
-/// What shared holders lock: all but [`FENCE`] and what follows it.
+/// What shared holders lock: everything before [`FENCE`].
 pub(super) const SHARED: Range = (0, FENCE.0);
 
-/// The rest of the file.
+/// Everything that [`SHARED`] leaves out.
 pub(super) const BEYOND_SHARED: Range = (FENCE.0, 0);
 
-/// The byte that means `of` slots.
-pub(super) const fn number(of: u16) -> Range {
-    (NUMBERS.0 + of as i64, 1)
+/// Returns the byte that holders read-lock to declare that the name has `total` slots.
+pub(super) const fn number(total: u16) -> Range {
+    let (numbers_start, _) = NUMBERS;
+    (numbers_start + total as i64, 1)
 }
 
-/// The bytes of `count` slots, beginning with `first`.
+/// Returns the bytes of `count` consecutive slots, starting with slot `first`.
 pub(super) const fn slots(first: u16, count: u16) -> Range {
+    debug_assert!(count > 0, "a length of 0 would cover all later slots too");
     (SLOTS + first as i64, count as i64)
 }
 
-/// The bytes of what the engine calls places: slots, and the slots and members of a pool.
+/// Returns the bytes of a span of places. A *place* is the engine's number for anything that has a
+/// byte of its own: a slot of a name, or a slot or member of a pool.
 pub(super) const fn places(span: &std::ops::Range<u32>) -> Range {
-    (SLOTS + span.start as i64, (span.end - span.start) as i64)
+    let start = SLOTS + span.start as i64;
+    let length = (span.end - span.start) as i64;
+    (start, length)
 }
 
-/// Where ranges begin on CephFS: their order and the distances between neighbours stay. Its
-/// metadata servers lose the end of a range beyond 2^31 when the same owner locks it again
-/// (measured).
-const LOW: [(i64, i64); 2] = [(FAR, 1 << 30), (1 << 61, 1 << 29)];
+/// A region of the lock file that lies at a lower offset on CephFS.
+struct MovedRegion {
+    usual_start: i64,
+    ceph_start: i64,
+}
 
-/// The range that stands for this one on CephFS.
+/// The regions that are moved, the highest first. Their order and the distances within each of them
+/// stay the same.
+///
+/// The metadata servers of CephFS lose the end of a range beyond 2^31 when the same owner locks it
+/// again (measured), so all ranges have to stay below that offset there.
+const MOVED_REGIONS: [MovedRegion; 2] =
+    [MovedRegion { usual_start: FAR, ceph_start: 1 << 30 }, MovedRegion { usual_start: 1 << 61, ceph_start: 1 << 29 }];
+
+/// Translates a range to the one that stands for it on CephFS, which mishandles locks beyond 2^31.
 pub(super) fn lowered((start, length): Range) -> Range {
-    let low = |place: i64| moved(place, LOW);
-    // A length of 0 means all that follows.
-    (low(start), if length < 2 { length } else { low(start + length) - low(start) })
+    let ceph_start = ceph_offset(start);
+    // A range without an end (length 0) and a single byte keep their length.
+    if length < 2 {
+        return (ceph_start, length);
+    }
+    // A longer range may end in another region than it starts in.
+    let ceph_end = ceph_offset(start + length);
+    (ceph_start, ceph_end - ceph_start)
 }
 
-/// A lock that was found on CephFS, as it would be elsewhere. The kernel reports one that has no
-/// end with an end before its start.
+/// Translates a lock that the kernel has reported on CephFS back to the usual offsets. This is the
+/// inverse of [`lowered`].
 pub(super) fn raised(found: flock) -> flock {
-    let high = |place: i64| moved(place, LOW.map(|(high, low)| (low, high)));
-    let (start, length) = (found.l_start, found.l_len.max(0));
-    let l_len = if length < 2 { length } else { high(start + length) - high(start) };
-    flock { l_start: high(start), l_len, ..found }
+    // On CephFS, the kernel reports a lock without an end as one that ends before it starts.
+    let length = found.l_len.max(0);
+    let l_start = usual_offset(found.l_start);
+    // A range without an end (length 0) and a single byte keep their length.
+    if length < 2 {
+        return flock { l_start, l_len: length, ..found };
+    }
+    let end = usual_offset(found.l_start + length);
+    flock { l_start, l_len: end - l_start, ..found }
 }
 
-fn moved(place: i64, bounds: [(i64, i64); 2]) -> i64 {
-    let bound = bounds.into_iter().find(|(from, _)| place >= *from);
-    bound.map_or(place, |(from, to)| place - from + to)
+/// Translates a usual offset to the one on CephFS. An offset below all moved regions stays.
+fn ceph_offset(offset: i64) -> i64 {
+    for region in &MOVED_REGIONS {
+        if offset >= region.usual_start {
+            return offset - region.usual_start + region.ceph_start;
+        }
+    }
+    offset
+}
+
+/// Translates an offset on CephFS to the usual one. An offset below all moved regions stays.
+fn usual_offset(offset: i64) -> i64 {
+    for region in &MOVED_REGIONS {
+        if offset >= region.ceph_start {
+            return offset - region.ceph_start + region.usual_start;
+        }
+    }
+    offset
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The system calls by which a daemon takes slots and gives them back.
+//! The system calls by which a daemon takes slots and gives them back (decision 10).
+//!
+//! A name with slots is a counting semaphore: each slot is one byte of the lock file, and all
+//! holders must agree on the number of slots. Only the process that has locked the *turn* byte may
+//! take slots, so other processes can only give slots back while it searches for free ones.
 
 use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, flock};
@@ -12,154 +16,228 @@ use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
 
 impl Files {
-    /// How a name is held, as far as its file shows that without a lock. On a network file system
-    /// only the engine's steps may open a lock file (`unlink_guard`), so nothing is known there.
+    /// Returns the mode in which a name is held, as far as its lock file shows that without being
+    /// locked. Returns `None` if nobody holds the name, or if that cannot be found out.
     pub(crate) fn mode_in_use(&self, name: &LockName) -> Option<Mode> {
+        // On a network file system, a lock file must not be open while it is deleted. Only the
+        // engine's steps see to that (`unlink_guard`), so only they may open one.
         if self.network().is_some() {
             return None;
         }
-        match OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0).0?.uses() {
+        let (file, _) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0);
+        match file?.uses() {
             CallResult::Uses(mode) => Some(mode),
             _ => None,
         }
     }
 
-    /// Whether a take would find too few slots. That costs a file server one call for each run of
-    /// slots that others hold, and a take six more. Without the turn, a slot that is freed
-    /// meanwhile can be missed, so the answer is only for a poll that is going to be repeated
-    /// (`is_poll`).
+    /// Returns true if `op` is a take of slots on a network file system that would find too few of
+    /// them free, so that the caller can refuse it without carrying it out.
+    ///
+    /// This test costs the file server one call for each run of slots that others hold; a take
+    /// costs six more. But it does not lock the turn, and can miss a slot that is freed meanwhile.
+    /// It is therefore made only if `is_poll` says that the take is going to be repeated.
     pub(crate) fn lacks_slots(&self, op: FileOp, file: &OpenFile, is_poll: impl FnOnce() -> bool) -> bool {
-        let FileOp::Take { of, take, joins, .. } = op else { return false };
-        // Otherwise the take also has to unlock the file, or to open it again.
-        let only_takes = !file.lost && (joins || !file.is_locked());
-        let is_trusted = self.network().is_some_and(|network| !network.is_in_doubt());
-        is_trusted && only_takes && is_poll() && file.spare_slots(of).is_ok_and(|free| free.len() < take.into())
+        let FileOp::Take { of: total, take: wanted, joins, .. } = op else { return false };
+        let Some(network) = self.network() else { return false };
+        if network.is_in_doubt() {
+            return false;
+        }
+        // The take cannot be skipped if it has more to do than to lock slots.
+        let must_reopen = file.lost;
+        let must_unlock = file.is_locked() && !joins;
+        if must_reopen || must_unlock {
+            return false;
+        }
+        if !is_poll() {
+            return false;
+        }
+        match file.free_slots(total) {
+            Ok(free) => free.len() < usize::from(wanted),
+            // The take will meet the same failure, and report it.
+            Err(_) => false,
+        }
     }
 }
 
 impl OpenFile {
+    /// Locks the turn: the byte that lets one process at a time take slots. Returns `No` if another
+    /// process has locked that byte.
     pub(super) fn lock_turn(&mut self) -> CallResult {
         self.set(Some(Mode::Exclusive), TURN)
     }
 
+    /// Unlocks the turn, so that another process can take slots.
     pub(super) fn unlock_turn(&mut self) -> CallResult {
         self.set(None, TURN)
     }
 
+    /// Takes the read lock that all holders of slots share. It includes byte 0, so it shows that
+    /// the name is held, and it keeps exclusive holders out.
     pub(super) fn lock_held(&mut self) -> CallResult {
         self.set(Some(Mode::Shared), SLOTS_HELD)
     }
 
-    /// No other process changes the number of slots in between: only the one whose turn it is may.
-    pub(super) fn lock_number(&mut self, of: u16) -> CallResult {
-        let (start, _) = number(of);
-        let before = (NUMBERS.0, start - NUMBERS.0);
-        let after = (start + 1, NUMBERS.0 + NUMBERS.1 - start - 1);
-        for range in [before, after] {
-            // A length of 0 would mean everything.
-            if range.1 > 0 {
-                match self.ask(Mode::Exclusive, range) {
-                    Ok(None) => {}
-                    Ok(Some(found)) => return CallResult::Uses(mode_of(&found)),
-                    Err(answer) => return answer,
-                }
+    /// Declares that the name has `total` slots, by a read lock on the byte for that number. If
+    /// another process has declared another number, or holds the name in another mode, this locks
+    /// nothing and returns `Uses` with that process's mode.
+    ///
+    /// The caller has locked the turn, so nobody can declare a number between our test and our
+    /// lock.
+    pub(super) fn lock_number(&mut self, total: u16) -> CallResult {
+        let (numbers_start, numbers_length) = NUMBERS;
+        let numbers_end = numbers_start + numbers_length;
+        let (own_byte, _) = number(total);
+        let lower_numbers = (numbers_start, own_byte - numbers_start);
+        let higher_numbers = (own_byte + 1, numbers_end - own_byte - 1);
+        for (start, length) in [lower_numbers, higher_numbers] {
+            // An empty range must be skipped: to fcntl(2), a length of 0 means "to the end".
+            if length <= 0 {
+                continue;
+            }
+            match self.ask(Mode::Exclusive, (start, length)) {
+                Ok(None) => {}
+                Ok(Some(found)) => return CallResult::Uses(mode_of(&found)),
+                Err(failure) => return failure,
             }
         }
-        let answer = self.set(Some(Mode::Shared), number(of));
-        if answer == CallResult::Yes {
-            self.locked = Some(Mode::Slots(of));
+
+        let answer = self.set(Some(Mode::Shared), number(total));
+        if answer != CallResult::Yes {
+            return answer;
         }
-        if answer == CallResult::Yes && self.locked == Some(Mode::POOL) {
+        let mode = Mode::Slots(total);
+        self.locked = Some(mode);
+        if mode == Mode::POOL {
+            // The bytes of a pool lie beyond a shared lock, so they do not keep shared holders out.
             return self.lock_guard();
         }
-        answer
+        CallResult::Yes
     }
 
+    /// Finds out how other processes hold the name. Returns `Uses` with their mode, or `No` if none
+    /// does. A single query of [`NUMBERS`] tells, because the kinds of holders lock these bytes in
+    /// different ways.
     pub(super) fn uses(&mut self) -> CallResult {
-        match self.ask(Mode::Exclusive, NUMBERS) {
-            // A process that deletes the file does not use it.
-            Ok(Some(found)) if found.l_start > 0 && mode_of(&found) == Mode::Exclusive => CallResult::No,
-            Ok(Some(found)) => CallResult::Uses(mode_of(&found)),
-            Ok(None) => CallResult::No,
-            Err(answer) => answer,
-        }
+        let found = match self.ask(Mode::Exclusive, NUMBERS) {
+            Ok(Some(found)) => found,
+            Ok(None) => return CallResult::No,
+            Err(failure) => return failure,
+        };
+        let mode = mode_of(&found);
+        // An exclusive lock that leaves out byte 0 is that of a process which is deleting the file.
+        // That process does not hold the name (decision 2).
+        let is_deletion = mode == Mode::Exclusive && found.l_start > 0;
+        if is_deletion { CallResult::No } else { CallResult::Uses(mode) }
     }
 
-    pub(super) fn lock_slots(&mut self, of: u16, take: u16, search: Option<&Search<'_>>) -> CallResult {
-        if Mode::Slots(of) == Mode::POOL {
-            return search.map_or(CallResult::No, |search| self.lock_share(search));
+    /// Locks the lowest `wanted` free slots of a name that has `total`, and returns them as
+    /// `Slots`. Locks none and returns `No` if too few are free. The caller has locked the turn.
+    ///
+    /// If the name is a pool, `search` decides what to lock, and `wanted` is ignored.
+    pub(super) fn lock_slots(&mut self, total: u16, wanted: u16, search: Option<&Search<'_>>) -> CallResult {
+        if Mode::Slots(total) == Mode::POOL {
+            return match search {
+                Some(search) => self.lock_part_of_pool(search),
+                None => CallResult::No,
+            };
         }
-        let mut free = match self.spare_slots(of) {
+
+        let mut chosen = match self.free_slots(total) {
             Ok(free) => free,
-            Err(answer) => return answer,
+            Err(failure) => return failure,
         };
-        free.truncate(take.into());
-        if free.len() < take.into() {
+        if chosen.len() < usize::from(wanted) {
             return CallResult::No;
         }
-        for (n, slot) in free.iter().enumerate() {
-            let answer = self.set(Some(Mode::Exclusive), slots(*slot, 1));
+        chosen.truncate(usize::from(wanted));
+
+        for (locked_count, &slot) in chosen.iter().enumerate() {
+            let answer = self.set(Some(Mode::Exclusive), slots(slot, 1));
             if answer != CallResult::Yes {
-                // Another program locks what it should not. Give back what was taken.
-                for taken in &free[..n] {
-                    self.set(None, slots(*taken, 1));
+                // The call has failed, or another program has locked the slot without the turn. A
+                // take gets all of its slots or none. If an unlock fails too, that slot stays
+                // locked but is not granted.
+                for &locked_slot in &chosen[..locked_count] {
+                    self.set(None, slots(locked_slot, 1));
                 }
                 return answer;
             }
         }
-        self.slots = LockedSlots::new([self.slots.as_slice(), &free].concat());
-        CallResult::Slots(free.into())
+        self.slots = LockedSlots::new([self.slots.as_slice(), &chosen].concat());
+        CallResult::Slots(chosen.into())
     }
 
+    /// Unlocks `count` consecutive slots, or places of a pool, starting at `first`. The file keeps
+    /// its other locks.
     pub(super) fn unlock_slots(&mut self, first: u32, count: u32) -> CallResult {
         let span = first..first + count;
         let answer = self.set(None, places(&span));
         if answer == CallResult::Yes {
-            let left = self.slots.as_slice().iter().copied().filter(|slot| !span.contains(&u32::from(*slot)));
-            self.slots = LockedSlots::new(left.collect());
+            let before = self.slots.as_slice().iter().copied();
+            let still_locked = before.filter(|slot| !span.contains(&u32::from(*slot))).collect();
+            self.slots = LockedSlots::new(still_locked);
         }
         answer
     }
-}
 
-impl OpenFile {
-    /// The slots that no process has, this one included.
-    fn spare_slots(&self, of: u16) -> Result<Vec<u16>, CallResult> {
+    /// Returns the slots below `total` that no process has locked, in ascending order.
+    fn free_slots(&self, total: u16) -> Result<Vec<u16>, CallResult> {
         let mut free = Vec::new();
-        self.free_slots(0, of, &mut free)?;
+        self.find_slots_not_held_elsewhere(0, total, &mut free)?;
+        // The kernel does not report our own locks, and would let us lock those slots again. That
+        // would give one slot to two of our sessions (I1).
         free.retain(|slot| !self.slots.as_slice().contains(slot));
         Ok(free)
     }
 
-    /// Appends to `free`, in ascending order, the slots from `from` to before `to` that no other
-    /// process has. The kernel returns one lock that is in the way; both sides of it are then asked
-    /// for in turn.
-    fn free_slots(&self, from: u16, to: u16, free: &mut Vec<u16>) -> Result<(), CallResult> {
+    /// Appends to `free`, in ascending order, the slots in `from..to` that no other process has
+    /// locked. The kernel reports only one conflicting lock for each query, so this recurses into
+    /// the slots on both sides of that lock.
+    fn find_slots_not_held_elsewhere(&self, from: u16, to: u16, free: &mut Vec<u16>) -> Result<(), CallResult> {
+        debug_assert!(from <= to, "the bounds of a search lie within those of its caller");
         if from == to {
             return Ok(());
         }
-        let (start, length) = slots(from, to - from);
-        let Some(found) = self.ask(Mode::Exclusive, (start, length))? else {
+        let Some(found) = self.ask(Mode::Exclusive, slots(from, to - from))? else {
             free.extend(from..to);
             return Ok(());
         };
-        let place = |offset: i64| u16::try_from((offset - start).clamp(0, length)).expect("there are few slots") + from;
-        let end = if found.l_len == 0 { i64::MAX } else { found.l_start + found.l_len };
-        // A lock that is in the way, but seems to lie elsewhere, was not reported right.
-        if (place(found.l_start), place(end)) == (from, from) {
+
+        // A length of 0 means that the lock has no end.
+        let found_end = if found.l_len == 0 { i64::MAX } else { found.l_start + found.l_len };
+        let held_from = slot_at(found.l_start, from, to);
+        let held_to = slot_at(found_end, from, to);
+        // A conflicting lock that seems to lie before the range was reported wrongly. We cannot
+        // tell which slots it covers, so none of them counts as free.
+        if held_from == from && held_to == from {
             return Ok(());
         }
-        self.free_slots(from, place(found.l_start), free)?;
-        self.free_slots(place(end), to, free)
+        self.find_slots_not_held_elsewhere(from, held_from, free)?;
+        self.find_slots_not_held_elsewhere(held_to, to, free)
     }
 }
 
-/// The mode in which a process uses the file, given its lock among the numbers of slots.
+/// Converts an offset in the lock file to a slot number, clamped to `from..=to`.
+fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
+    let (start, length) = slots(from, to - from);
+    let distance = (offset - start).clamp(0, length);
+    from + u16::try_from(distance).expect("there are few slots")
+}
+
+/// Returns the mode in which a process holds the name, given a lock of that process that overlaps
+/// [`NUMBERS`].
 fn mode_of(found: &flock) -> Mode {
     if i32::from(found.l_type) != F_RDLCK {
         return Mode::Exclusive;
     }
-    u16::try_from(found.l_start - NUMBERS.0).map_or(Mode::Shared, Mode::Slots)
+    // A holder of slots read-locks only the byte for its number of slots. The read lock of a shared
+    // holder begins before all of these bytes.
+    let (numbers_start, _) = NUMBERS;
+    match u16::try_from(found.l_start - numbers_start) {
+        Ok(total) => Mode::Slots(total),
+        Err(_) => Mode::Shared,
+    }
 }
 
 #[cfg(test)]
