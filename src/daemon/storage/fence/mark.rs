@@ -1,20 +1,20 @@
-//! [`Mark`]: a number for the whole lock directory, `.distrilock/fence`, above which the fences of
-//! names without one start. A fence that would exceed the mark is granted only once a higher mark
-//! is on the disk. Whatever happens to a lock file, the mark is therefore never below a fence that
-//! was granted, and deleting a lock file takes no further care.
+//! [`Mark`]: one number for the whole lock directory, in `.distrilock/fence`. If a name's lock file
+//! has no fence, its next fence is above the mark. A fence that would exceed the mark is granted
+//! only once a higher mark is on the disk. Whatever happens to a lock file, the mark is therefore
+//! never below a fence that was granted, and deleting a lock file needs no further care.
 //!
-//! The mark is in its file twice, and the lower copy is the one that is replaced, so that a torn
-//! text spoils only what did not count.
+//! The file has two copies of the mark. The higher one counts, and a write replaces the lower one,
+//! so a torn write spoils only a copy that did not count.
 //!
 //! A mark that vanished, or is lower than it was, must not make fences start over. So fences are
 //! refused (docs/internals/mechanisms.md, docs/internals/decisions/0038) when
 //!
-//! - the file is missing or empty, although a witness says that it had a number: a note in
+//! - the file is missing or empty, although there is evidence that it had a number: a note in
 //!   `.distrilock/`, or a lock file that has a fence;
 //! - it is another file than the one this process has used, or has a lower number;
 //! - a lock file has a higher number.
 //!
-//! The threads of a process that need a higher mark at the same time share one write:
+//! The threads of a process that need a higher mark at the same time share one write, a *raise*:
 //!
 //! ```text
 //!   collecting ──▶ running ──▶ done       while one runs, the next one collects
@@ -47,86 +47,129 @@ use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Reservation;
 
-/// Where the second copy of the mark is: in another sector of the disk.
+/// The offset of the first copy of the mark in its file.
+const FIRST_COPY: u64 = 0;
+
+/// The offset of the second copy, which is in another sector of the disk.
 const SECOND_COPY: u64 = 4096;
 
 /// The pause between two tries of a lock under which a fence is written.
 pub(super) const PAUSE_MS: RangeInclusive<u64> = 1..=1;
 
-/// What the note says that fences were granted.
+/// The text of the note that records that fences were granted.
 const NOTE: &str = "Fences were granted in this lock directory. Without the file \"fence\" beside this one, the daemons refuse \
                     to grant any: they could start over, below the fences that are remembered elsewhere.\n";
 
-/// The mark of a lock directory.
+/// The mark of a lock directory: a number on the disk that is never below a granted fence.
 #[derive(Debug)]
 pub(in crate::daemon::storage) struct Mark {
     dir: DaemonDir,
-    /// How the names of lock files end.
+    /// The suffix of the names of lock files.
     suffix: &'static str,
-    /// A lower bound of the mark, which only increases.
+    /// The highest mark that this process knows to be safely on the disk. It only increases.
     known: AtomicU64,
     raises: Mutex<Raises>,
-    /// A raise is done.
+    /// Wakes the waiting threads when a raise is done.
     raised: Condvar,
-    used: Mutex<Option<Used>>,
-    /// Until this time, another process that has the mark locked is known to be paused.
+    /// The mark's file, once this process has relied on a number in it.
+    used: Mutex<Option<UsedFile>>,
+    /// After a wait for the file's lock has timed out: the moment, on the monotonic clock, until
+    /// which the process that has the lock is assumed to be paused. Otherwise 0.
     paused_until_ms: AtomicU64,
     /// Why the latest raise has failed, if it has.
     last_fault: Mutex<Option<Fault>>,
 }
 
-/// The raises of this process, one after the other.
+/// The raises of this process, which run one after the other.
 #[derive(Debug, Default)]
 struct Raises {
-    /// The one that has not begun.
+    /// The next raise, which has not begun and which threads can still join.
     collecting: Arc<Raise>,
-    /// What it is made for: as many as threads take fences.
+    /// What the next raise has to cover: one entry for each thread that has joined it.
     needs: Vec<Need>,
+    /// A thread is carrying out an earlier raise.
     is_running: bool,
 }
 
-/// A name needs this many fences after its last one.
+/// The fences that one name needs.
 #[derive(Clone, Copy, Debug)]
 struct Need {
+    /// The fence in the name's lock file, if there is one.
     last: Option<u64>,
+    /// How many fences it needs after that one.
     count: u64,
 }
 
-/// What the mark was, once it has been raised as far as is needed.
+/// The result of a raise, once it is done: the value that the mark had before it.
 type Raise = OnceLock<Result<u64, Fault>>;
 
-/// The file of the mark as this process has used it.
+/// The mark's file as this process has used it, so that a replacement is noticed.
 #[derive(Debug)]
-struct Used {
+struct UsedFile {
     id: FileId,
-    /// Stays open, so that its inode is not used for another file; but not on a network file
-    /// system, which forgets open files, and whose server does not keep what another host deletes.
+    /// A local file stays open, so that its inode number is not reused for another file. On a
+    /// network file system this is `None`: the server can forget open files, and does not keep a
+    /// file that another host deletes.
     file: Option<Arc<SharedFile>>,
 }
 
-/// Why there is no mark: about its own file, or about a lock file.
+/// The two copies of the mark in its file. A copy is `None` if it is missing or torn.
+#[derive(Clone, Copy)]
+struct Copies {
+    first: Option<u64>,
+    second: Option<u64>,
+}
+
+impl Copies {
+    /// Reads both copies from the mark's file.
+    fn read(file: &SharedFile) -> io::Result<Self> {
+        let first = read_copy(file, FIRST_COPY)?;
+        let second = read_copy(file, SECOND_COPY)?;
+        Ok(Self { first, second })
+    }
+
+    /// Returns the higher copy, which is the mark, or `None` if neither copy is whole.
+    fn higher(self) -> Option<u64> {
+        // `None` is less than any number.
+        self.first.max(self.second)
+    }
+
+    /// Returns the offset of the copy that a new mark replaces: a missing or torn one, or else the
+    /// lower one. If that write is torn, the other copy still has the current mark.
+    fn offset_to_replace(self) -> u64 {
+        // `None` is less than any number.
+        if self.first < self.second { FIRST_COPY } else { SECOND_COPY }
+    }
+}
+
+/// Why the mark cannot be raised or trusted.
 struct MarkFailure {
     cause: Cause,
+    /// The lock file that is at fault, or `None` if it is the mark's own file.
     lock_file: Option<PathBuf>,
 }
 
 impl From<Cause> for MarkFailure {
+    /// Builds a failure that concerns the mark's own file.
     fn from(cause: Cause) -> Self {
         Self { cause, lock_file: None }
     }
 }
 
-/// A file that is locked until this is dropped, even if it stays open.
+/// The mark's file, locked until this is dropped.
 struct LockedFile(Arc<SharedFile>);
 
 impl Drop for LockedFile {
+    /// Unlocks the file explicitly, because it may stay open for the next raise.
     fn drop(&mut self) {
-        // If that fails, the lock ends with the descriptor.
+        // If that fails, the lock ends when the descriptor is closed.
         let _ = self.0.unlock_range(ALL);
     }
 }
 
 impl Mark {
+    /// Describes the mark in `dir`, for lock files whose names end in `suffix`. No file is touched
+    /// until the first fence is needed.
     pub(in crate::daemon::storage) fn new(dir: DaemonDir, suffix: &'static str) -> Self {
         Self {
             dir,
@@ -140,11 +183,11 @@ impl Mark {
         }
     }
 
-    /// Returns `count` fences that follow the last one of a name, which is in its lock file, once
-    /// the mark is not below them.
+    /// Returns a name's next `count` fences, once the mark on the disk is not below any of them.
+    /// `last` is the fence in the name's lock file, whose path is needed only for an error.
     ///
     /// # Errors
-    /// If the mark cannot be raised or trusted, or the last fence is above it.
+    /// If the mark cannot be raised or trusted, or if the last fence is above it.
     pub(in crate::daemon::storage) fn reserve(
         &self,
         last: Option<u64>,
@@ -152,138 +195,198 @@ impl Mark {
         lock_file: &CStr,
     ) -> Result<Reservation, Fault> {
         let known = self.known.load(Ordering::SeqCst);
-        let mark = match last {
-            Some(last) if last < known && count <= known - last => known,
-            last => self.raised_for(Need { last, count })?,
+        let is_covered = match last {
+            Some(last) => last < known && count <= known - last,
+            // Without a last fence, the name has to start above the current mark, which another
+            // daemon may have raised since we read it.
+            None => false,
         };
-        Reservation::after(last, mark, count).map_err(|cause| match cause {
-            Cause::FenceAboveMark => Fault { cause, path: lock_file.to_string_lossy().into() },
-            cause => self.fault(cause.into()),
-        })
+        let mark = if is_covered { known } else { self.join_raise(Need { last, count })? };
+        match Reservation::after(last, mark, count) {
+            Ok(reservation) => Ok(reservation),
+            // This is blamed on the lock file; everything else on the mark's file.
+            Err(cause @ Cause::FenceAboveMark) => Err(Fault { cause, path: lock_file.to_string_lossy().into() }),
+            Err(cause) => Err(self.fault(cause.into())),
+        }
     }
 
-    /// Whether the directory is on a local file system.
+    /// Returns true if the lock directory is on a local file system.
     pub(super) fn is_local(&self) -> bool {
         !self.dir.is_remote
     }
 
-    /// Whether there is a mark that has a number.
+    /// Returns true if the mark's file exists and is not empty.
     pub(in crate::daemon::storage) fn exists(&self) -> bool {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
 
-    /// Why the latest raise has failed, if somebody has to repair the mark.
+    /// Returns why the latest raise has failed, if an operator has to repair the mark. A failed
+    /// system call or a busy lock can pass by itself, and does not count as damage.
     pub(in crate::daemon::storage) fn damage(&self) -> Option<Fault> {
-        let lasts = |fault: &Fault| !matches!(fault.cause, Cause::System { .. } | Cause::MarkBusy);
-        locked(&self.last_fault).clone().filter(lasts)
+        let fault = locked(&self.last_fault).clone()?;
+        match fault.cause {
+            Cause::System { .. } | Cause::MarkBusy => None,
+            _ => Some(fault),
+        }
     }
 
+    /// Returns the path of the mark's file.
     fn path(&self) -> PathBuf {
         self.dir.path.join(FENCE_MARK)
     }
 
-    fn fault(&self, refusal: MarkFailure) -> Fault {
-        let MarkFailure { cause, lock_file } = refusal;
-        Fault { cause, path: lock_file.unwrap_or_else(|| self.path()).to_string_lossy().into() }
+    /// Turns a failure into a fault that names the file concerned: a lock file, or the mark's own.
+    fn fault(&self, failure: MarkFailure) -> Fault {
+        let path = match failure.lock_file {
+            Some(lock_file) => lock_file,
+            None => self.path(),
+        };
+        Fault { cause: failure.cause, path: path.to_string_lossy().into() }
     }
 
-    /// Takes part in a raise that has not begun: the mark that it finds is not below any fence that
-    /// the name had. Returns that mark, once there is one that is high enough for the need.
-    fn raised_for(&self, need: Need) -> Result<u64, Fault> {
+    /// Has the mark raised far enough for `need`, and returns the value that it had before. Threads
+    /// that call this at the same time share one raise: one of them carries it out, and the others
+    /// wait for its result.
+    ///
+    /// A thread joins only a raise that has not begun. That raise reads the mark after the caller
+    /// has read the lock file, so the mark that it finds is not below any fence that the name had.
+    fn join_raise(&self, need: Need) -> Result<u64, Fault> {
         let mut raises = locked(&self.raises);
         raises.needs.push(need);
-        let raise = Arc::clone(&raises.collecting);
+        let our_raise = Arc::clone(&raises.collecting);
         loop {
-            if let Some(done) = raise.get() {
-                return done.clone();
+            if let Some(result) = our_raise.get() {
+                return result.clone();
             }
             if raises.is_running {
                 raises = self.raised.wait(raises).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
+
+            // Our raise has not begun and no other is running, so this thread carries it out.
             raises.is_running = true;
             raises.collecting = Arc::default();
             let needs = std::mem::take(&mut raises.needs);
+            debug_assert!(!needs.is_empty(), "a raise that has not begun has the need of this thread");
+            // Without the mutex, other threads can join the next raise while we wait for the disk.
             drop(raises);
-            let done = self.raise(&needs).map_err(|refusal| self.fault(refusal));
-            *locked(&self.last_fault) = done.clone().err();
+            let result = self.raise(&needs).map_err(|failure| self.fault(failure));
+            *locked(&self.last_fault) = result.clone().err();
+
             raises = locked(&self.raises);
             raises.is_running = false;
-            raise.set(done).expect("a raise is made once");
+            our_raise.set(result).expect("a raise is made once");
             self.raised.notify_all();
         }
     }
 
-    /// Raises the mark as far as is needed. Returns what it was.
+    /// Locks the mark's file, checks that the mark can be trusted, and raises it on the disk far
+    /// enough for all `needs`. Returns the value that it had before, from which each thread
+    /// computes its own fences.
     fn raise(&self, needs: &[Need]) -> Result<u64, MarkFailure> {
-        let path = self.path();
         let mut used = locked(&self.used);
-        let LockedFile(file) = &self.lock(used.as_ref())?;
-        let id = FileId::from(&fstat(&file.0).map_err(system(Operation::Stat))?);
-        match lstat(&path) {
-            Ok(stat) if FileId::from(&stat) == id => {}
-            Ok(_) => return Err(Cause::MarkReplaced.into()),
-            Err(Errno::ENOENT) => return Err(Cause::MarkMissing.into()),
-            Err(errno) => return Err(system(Operation::Stat)(errno).into()),
-        }
-        if used.as_ref().is_some_and(|used| used.id != id) {
-            return Err(Cause::MarkReplaced.into());
-        }
-        let read = |place| read_copy(file, place).map_err(failed(Operation::Read));
-        let copies = [read(0)?, read(SECOND_COPY)?];
-        let is_new = file.metadata().map_err(failed(Operation::Stat))?.len() == 0;
-        let mark = match copies.iter().filter_map(|copy| *copy).max() {
+        let locked_file = self.lock(used.as_ref())?;
+        let file = &locked_file.0;
+        let id = self.check_not_replaced(file, used.as_ref())?;
+
+        let copies = Copies::read(file).map_err(io_cause(Operation::Read))?;
+        let is_empty = file.metadata().map_err(io_cause(Operation::Stat))?.len() == 0;
+        let mark = match copies.higher() {
             Some(mark) => mark,
-            None if is_new => self.start()?,
+            // The file is new, unless somebody has emptied it.
+            None if is_empty => {
+                self.check_no_fence_was_granted()?;
+                0
+            }
             None => return Err(Cause::ForeignMark.into()),
         };
+        // A mark that has gone down would make fences repeat.
         let known = self.known.load(Ordering::SeqCst);
         if mark < known {
-            return Err(if is_new { Cause::MarkMissing } else { Cause::MarkReplaced }.into());
+            let cause = if is_empty { Cause::MarkMissing } else { Cause::MarkReplaced };
+            return Err(cause.into());
         }
-        if is_new {
-            // A daemon that finds something in the file relies on it surviving a loss of power.
-            self.keep(file).map_err(failed(Operation::Write))?;
+        if is_empty {
+            // This precedes the first write: a daemon that finds a number in the file relies on the
+            // file surviving a loss of power.
+            self.sync_new_file(file).map_err(io_cause(Operation::Write))?;
         }
-        let reservations = needs.iter().filter_map(|need| Reservation::after(need.last, mark, need.count).ok());
-        let needed = reservations.map(|reservation| reservation.mark).max().unwrap_or(mark);
-        if needed > mark {
-            let place = if copies[0] < copies[1] { 0 } else { SECOND_COPY };
-            file.write_all_at(text(needed).as_bytes(), place).map_err(failed(Operation::Write))?;
+
+        let new_mark = mark_needed_for(needs, mark);
+        if new_mark > mark {
+            let offset = copies.offset_to_replace();
+            file.write_all_at(text(new_mark).as_bytes(), offset).map_err(io_cause(Operation::Write))?;
         }
-        // Even if another process wrote the number: it may have died before that was on the disk.
-        if needed > known {
-            file.sync_all().map_err(failed(Operation::Write))?;
+        // We sync even a number that another process wrote: it may have died before its own sync.
+        if new_mark > known {
+            file.sync_all().map_err(io_cause(Operation::Write))?;
         }
-        // The note is there only if the mark has a number.
-        if used.is_none() && needed > 0 {
+        // The note follows the number, because an empty mark beside a note counts as damaged.
+        if used.is_none() && new_mark > 0 {
             self.write_note()?;
-            *used = Some(Used { id, file: self.is_local().then(|| Arc::clone(file)) });
+            let kept_open = if self.is_local() { Some(Arc::clone(file)) } else { None };
+            *used = Some(UsedFile { id, file: kept_open });
         }
-        self.known.fetch_max(needed, Ordering::SeqCst);
+        // This comes last: from here on, `reserve` grants fences up to this mark without a raise.
+        self.known.fetch_max(new_mark, Ordering::SeqCst);
         Ok(mark)
     }
 
-    /// The file of the mark, locked. Creates it if there never was one.
-    fn lock(&self, used: Option<&Used>) -> Result<LockedFile, MarkFailure> {
-        let file = match used {
-            Some(Used { file: Some(file), .. }) => Arc::clone(file),
-            _ => Arc::new(self.open(used)?),
-        };
-        let wait_ms = match self.dir.is_remote {
-            _ if now_ms() < self.paused_until_ms.load(Ordering::SeqCst) => MARK_WAIT_MS_MIN,
-            // A raise takes several calls to the server.
-            true => FENCE_WAIT_MS_MAX,
-            false => MARK_WAIT_MS_MAX,
-        };
-        let locked = poll(wait_ms, &PAUSE_MS, || file.lock_range(Mode::Exclusive, ALL));
-        let paused_until_ms = if matches!(locked, Ok(false)) { now_ms() + MARK_WAIT_MS_MAX } else { 0 };
-        self.paused_until_ms.store(paused_until_ms, Ordering::SeqCst);
-        if locked.map_err(failed(Operation::Lock))? { Ok(LockedFile(file)) } else { Err(Cause::MarkBusy.into()) }
+    /// Checks that the locked `file` is still the one at the mark's path, and is the one that this
+    /// process has `used` before, if any. Returns its identity. Another file may have a lower mark,
+    /// and a lock on a deleted one excludes no other daemon.
+    fn check_not_replaced(&self, file: &SharedFile, used: Option<&UsedFile>) -> Result<FileId, Cause> {
+        let stat = fstat(&file.0).map_err(errno_cause(Operation::Stat))?;
+        let id = FileId::from(&stat);
+        match lstat(&self.path()) {
+            Ok(at_path) if FileId::from(&at_path) == id => {}
+            Ok(_) => return Err(Cause::MarkReplaced),
+            Err(Errno::ENOENT) => return Err(Cause::MarkMissing),
+            Err(errno) => return Err(errno_cause(Operation::Stat)(errno)),
+        }
+        if let Some(used) = used
+            && used.id != id
+        {
+            return Err(Cause::MarkReplaced);
+        }
+        Ok(id)
     }
 
-    fn open(&self, used: Option<&Used>) -> Result<SharedFile, MarkFailure> {
-        if let Some(file) = if_exists(self.dir.open(FENCE_MARK)).map_err(failed(Operation::Open))? {
+    /// Locks the mark's file against other processes, and first opens it unless it is still open.
+    /// Creates it if there never was one. Fails with `MarkBusy` if another process keeps it locked
+    /// for too long.
+    fn lock(&self, used: Option<&UsedFile>) -> Result<LockedFile, MarkFailure> {
+        let file = match used {
+            Some(UsedFile { file: Some(file), .. }) => Arc::clone(file),
+            _ => Arc::new(self.open(used)?),
+        };
+        let has_just_timed_out = now_ms() < self.paused_until_ms.load(Ordering::SeqCst);
+        let wait_ms = if has_just_timed_out {
+            // The process that has the lock seems to be paused. Waiting requests keep trying, and
+            // must not tie up our threads for as long as that lasts.
+            MARK_WAIT_MS_MIN
+        } else if self.dir.is_remote {
+            // The other process's raise takes several calls to the server.
+            FENCE_WAIT_MS_MAX
+        } else {
+            MARK_WAIT_MS_MAX
+        };
+
+        let answer = poll(wait_ms, &PAUSE_MS, || file.lock_range(Mode::Exclusive, ALL));
+        let has_timed_out = matches!(answer, Ok(false));
+        let paused_until_ms = if has_timed_out { now_ms() + MARK_WAIT_MS_MAX } else { 0 };
+        self.paused_until_ms.store(paused_until_ms, Ordering::SeqCst);
+        match answer {
+            Ok(true) => Ok(LockedFile(file)),
+            Ok(false) => Err(Cause::MarkBusy.into()),
+            Err(error) => Err(Cause::io(Operation::Lock, &error).into()),
+        }
+    }
+
+    /// Opens the mark's file, or creates it if there never was one. If this process has `used` a
+    /// file that is now missing, it fails instead: a new mark would make fences start over.
+    fn open(&self, used: Option<&UsedFile>) -> Result<SharedFile, MarkFailure> {
+        if let Some(file) = self.open_if_exists()? {
             return Ok(file);
         }
         if used.is_some() {
@@ -292,84 +395,123 @@ impl Mark {
         self.create()
     }
 
-    /// Creates the file of a mark that was not found, unless fences were granted.
-    fn create(&self) -> Result<SharedFile, MarkFailure> {
-        if let Err(failure) = self.start() {
-            // Another daemon may have created it and granted the first fence meanwhile.
-            return if_exists(self.dir.open(FENCE_MARK)).map_err(failed(Operation::Open))?.ok_or(failure);
-        }
-        Ok(self.dir.create_file(FENCE_MARK).map_err(failed(Operation::Create))?.0)
+    /// Opens the mark's file, or returns `None` if it is missing.
+    fn open_if_exists(&self) -> Result<Option<SharedFile>, Cause> {
+        if_exists(self.dir.open(FENCE_MARK)).map_err(io_cause(Operation::Open))
     }
 
-    /// What a mark without a number starts from, unless there is a witness that fences were
-    /// granted.
-    fn start(&self) -> Result<u64, MarkFailure> {
+    /// Creates the mark's file, which the caller has found missing. Fails if fences were granted
+    /// before, because a new mark would make them start over.
+    fn create(&self) -> Result<SharedFile, MarkFailure> {
+        if let Err(failure) = self.check_no_fence_was_granted() {
+            // Another daemon may have created the file and granted the first fence meanwhile.
+            return match self.open_if_exists()? {
+                Some(file) => Ok(file),
+                None => Err(failure),
+            };
+        }
+        let (file, _mode) = self.dir.create_file(FENCE_MARK).map_err(io_cause(Operation::Create))?;
+        Ok(file)
+    }
+
+    /// Checks that a missing or empty mark may start from 0. Fails if there is evidence that fences
+    /// were granted in this directory: the note in `.distrilock/`, or a lock file with a fence.
+    fn check_no_fence_was_granted(&self) -> Result<(), MarkFailure> {
+        // An NFS client's cache could hide evidence that another host has created.
         for directory in [&self.dir.lock_directory, &self.dir.path] {
-            if_exists(refresh(CWD, directory)).map_err(failed(Operation::Stat))?;
+            if_exists(refresh(CWD, directory)).map_err(io_cause(Operation::Stat))?;
         }
         match lstat(&self.dir.path.join(FENCE_NOTE)) {
             Err(Errno::ENOENT) => {}
             Ok(_) => return Err(Cause::MarkMissing.into()),
-            Err(errno) => return Err(system(Operation::Stat)(errno).into()),
+            Err(errno) => return Err(errno_cause(Operation::Stat)(errno).into()),
         }
-        for entry in fs::read_dir(&self.dir.lock_directory).map_err(failed(Operation::Read))? {
-            let entry = entry.map_err(failed(Operation::Read))?;
-            if !entry.file_name().as_bytes().ends_with(self.suffix.as_bytes()) {
-                continue;
-            }
-            let Some(metadata) = if_exists(entry.metadata()).map_err(failed(Operation::Stat))? else { continue };
-            if metadata.is_file() {
-                match content_of(&entry.path(), metadata.len(), self.dir.open_flags) {
-                    Ok(Content::Fence(_)) => {
-                        return Err(MarkFailure { cause: Cause::FenceAboveMark, lock_file: Some(entry.path()) });
-                    }
-                    // It was deleted meanwhile, or no daemon of this user could lock it.
-                    Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {}
-                    content => drop(content.map_err(failed(Operation::Read))?),
-                }
+
+        for entry in fs::read_dir(&self.dir.lock_directory).map_err(io_cause(Operation::Read))? {
+            let entry = entry.map_err(io_cause(Operation::Read))?;
+            if self.is_lock_file_with_fence(&entry)? {
+                return Err(MarkFailure { cause: Cause::FenceAboveMark, lock_file: Some(entry.path()) });
             }
         }
-        Ok(0)
+        Ok(())
     }
 
-    /// Makes sure that the file of the mark is still there after a loss of power.
-    fn keep(&self, file: &SharedFile) -> io::Result<()> {
+    /// Returns true if an entry of the lock directory is a lock file that contains a fence.
+    fn is_lock_file_with_fence(&self, entry: &fs::DirEntry) -> Result<bool, Cause> {
+        if !entry.file_name().as_bytes().ends_with(self.suffix.as_bytes()) {
+            return Ok(false);
+        }
+        let Some(metadata) = if_exists(entry.metadata()).map_err(io_cause(Operation::Stat))? else { return Ok(false) };
+        if !metadata.is_file() {
+            return Ok(false);
+        }
+        match content_of(&entry.path(), metadata.len(), self.dir.open_flags) {
+            Ok(Content::Fence(_)) => Ok(true),
+            Ok(Content::Nothing | Content::Foreign) => Ok(false),
+            // It was deleted meanwhile, or no daemon of this user could have locked it.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(false),
+            Err(error) => Err(Cause::io(Operation::Read, &error)),
+        }
+    }
+
+    /// Makes a new mark's file survive a loss of power. That takes a sync of the file, of its entry
+    /// in `.distrilock/`, and of that directory's entry in the lock directory.
+    fn sync_new_file(&self, file: &SharedFile) -> io::Result<()> {
         file.sync_all()?;
-        sync_directory(&self.dir.path).and_then(|()| sync_directory(&self.dir.lock_directory))
+        sync_directory(&self.dir.path)?;
+        sync_directory(&self.dir.lock_directory)
     }
 
-    /// Writes down, for later processes, that fences were granted.
+    /// Creates and syncs the note that fences were granted, unless it exists. A later process that
+    /// finds the note but no mark refuses fences instead of starting over.
     fn write_note(&self) -> Result<(), Cause> {
-        let written = || {
+        let create_and_sync = || {
             let file = match self.dir.folder()?.create_new(FENCE_NOTE, self.dir.file_mode()?) {
+                Ok(file) => file,
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
-                file => file?,
+                Err(error) => return Err(error),
             };
             file.write_all_at(NOTE.as_bytes(), 0)?;
             file.sync_all()?;
             sync_directory(&self.dir.path)
         };
-        written().map_err(failed(Operation::Create))
+        create_and_sync().map_err(io_cause(Operation::Create))
     }
 }
 
-fn failed(operation: Operation) -> impl Fn(io::Error) -> Cause {
+/// Returns the lowest value to which `mark` has to be raised to cover all `needs`. That is `mark`
+/// itself if it is high enough.
+fn mark_needed_for(needs: &[Need], mark: u64) -> u64 {
+    let mut needed = mark;
+    for need in needs {
+        // A need that cannot be met must not fail the others. Its own thread gets the same error
+        // when it computes its reservation.
+        if let Ok(reservation) = Reservation::after(need.last, mark, need.count) {
+            needed = needed.max(reservation.mark);
+        }
+    }
+    needed
+}
+
+/// Returns a function for `map_err` that turns an I/O error of `operation` into a [`Cause`].
+fn io_cause(operation: Operation) -> impl Fn(io::Error) -> Cause {
     move |error| Cause::io(operation, &error)
 }
 
-fn system(operation: Operation) -> impl Fn(Errno) -> Cause {
+/// Returns a function for `map_err` that turns an errno of `operation` into a [`Cause`].
+fn errno_cause(operation: Operation) -> impl Fn(Errno) -> Cause {
     move |errno| Cause::System { operation, errno: errno as i32 }
 }
 
-/// A copy of the mark; none if the file ends before it, or its text is torn. A copy that cannot be
-/// read is an error: it may be the higher one.
-fn read_copy(file: &SharedFile, place: u64) -> io::Result<Option<u64>> {
+/// Reads the copy of the mark at `offset`. Returns `None` if the file ends before the copy does, or
+/// if its text is torn. A failed read is an error and not `None`: that copy may be the higher one.
+fn read_copy(file: &SharedFile, offset: u64) -> io::Result<Option<u64>> {
     let mut bytes = [0; TEXT_BYTES];
-    let is_whole = file.fill(&mut bytes, place)?;
-    Ok(match content(&bytes) {
-        Content::Fence(mark) if is_whole => Some(mark),
-        _ => None,
-    })
+    let is_whole = file.fill(&mut bytes, offset)?;
+    match content(&bytes) {
+        Content::Fence(mark) if is_whole => Ok(Some(mark)),
+        _ => Ok(None),
+    }
 }
 
 #[cfg(test)]

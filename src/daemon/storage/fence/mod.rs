@@ -1,8 +1,10 @@
-//! Fences: per-name numbers that only increase (fencing tokens). A name's last fence is in its lock
-//! file, written there under the lock. But a lock file can vanish: it is deleted when nobody uses
-//! it, or by hand, or by a loss of power before its directory was written. So the fences of a file
-//! that has none start above the [`Mark`] of the lock directory. A torn text in a lock file is as
-//! good as none, since the mark is above it.
+//! Fences: per-name numbers that only increase (fencing tokens).
+//!
+//! A name's last fence is in its lock file, and is written there under the lock. But a lock file
+//! can vanish: it is deleted when nobody uses it, or by hand, or is lost if the power fails before
+//! its directory was written. So the fences of a file that has none start above the [`Mark`] of the
+//! lock directory, which is never below a granted fence. For the same reason, a partly written text
+//! in a lock file can count as no fence.
 //!
 //! On a local file system, a daemon that takes many fences of a name in a row reserves a [`Block`]
 //! of them: it writes the highest into the file, and counts up to it in memory (decision 38).
@@ -29,100 +31,152 @@ use mark::{Mark, PAUSE_MS};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
-    /// Takes the next fence: waits for other processes and for the disk. An exclusive holder is
-    /// alone; others exclude each other while they do it.
+    /// Takes the name's next fence while the file is locked in `mode`, and returns it as `Fence`.
+    /// This may wait for other processes and for the disk.
     pub(super) fn take_fence(&mut self, mode: Mode, mark: &Mark) -> CallResult {
+        // An exclusive lock already keeps every other process from taking a fence.
         if mode == Mode::Exclusive {
-            return self.fence(mark);
+            return self.next_fence(mark);
         }
-        let answer = poll(FENCE_WAIT_MS_MAX, &PAUSE_MS, || match self.set(Some(Mode::Exclusive), FENCE) {
+        // Other daemons may hold the name too. Without a lock on the fence byte, two of them could
+        // read the same last fence, and grant the same next one.
+        match poll(FENCE_WAIT_MS_MAX, &PAUSE_MS, || self.try_lock_fence_byte()) {
+            Ok(true) => {}
+            Ok(false) => return self.fence_failed(Cause::FenceBusy),
+            Err(failure) => return failure,
+        }
+        let fence = self.next_fence(mark);
+        // If this unlock fails, the byte is unlocked together with the name. Until then, others
+        // wait for it, and are refused with `FenceBusy`.
+        self.set(None, FENCE);
+        fence
+    }
+
+    /// Tries once to lock the byte that lets one holder at a time take a fence. Returns false if
+    /// another process has it.
+    fn try_lock_fence_byte(&self) -> Result<bool, CallResult> {
+        match self.set(Some(Mode::Exclusive), FENCE) {
             CallResult::Yes => Ok(true),
             CallResult::No => Ok(false),
-            failed => Err(failed),
-        });
-        match answer {
-            Ok(true) => {
-                let fence = self.fence(mark);
-                // If the unlock fails, the byte is unlocked together with the name. Until then
-                // others wait, and are refused with that reason.
-                self.set(None, FENCE);
-                fence
-            }
-            Err(failed) => failed,
-            Ok(false) => self.failed_for(Cause::FenceBusy),
+            failure => Err(failure),
         }
     }
 
-    fn failed_for(&self, cause: Cause) -> CallResult {
+    /// Builds the result that says why no fence can be taken from this file.
+    fn fence_failed(&self, cause: Cause) -> CallResult {
         CallResult::Failed(Fault { cause, path: self.path.to_string_lossy().into() })
     }
 
-    fn fence(&mut self, mark: &Mark) -> CallResult {
+    /// Returns the fence that follows the last one in the file, once the disk has a number that is
+    /// at least as high. The caller keeps all other processes from taking a fence meanwhile.
+    fn next_fence(&mut self, mark: &Mark) -> CallResult {
+        // The extra byte shows whether the file is longer than a fence's text, and thus not ours.
         let mut bytes = [0; TEXT_BYTES + 1];
-        let last = match pread(self.descriptor(), &mut bytes, 0).map(|count| content(&bytes[..count])) {
-            Ok(Content::Nothing) => None,
-            Ok(Content::Fence(number)) => Some(number),
-            Ok(Content::Foreign) => return self.failed_for(Cause::ForeignContent),
+        let byte_count = match pread(self.descriptor(), &mut bytes, 0) {
+            Ok(byte_count) => byte_count,
             Err(errno) => return self.failed(Operation::Read, errno),
         };
-        if let Some(fence) = self.block.as_mut().and_then(|block| block.take(last)) {
+        let last = match content(&bytes[..byte_count]) {
+            Content::Nothing => None,
+            Content::Fence(number) => Some(number),
+            // Another program's data is never overwritten.
+            Content::Foreign => return self.fence_failed(Cause::ForeignContent),
+        };
+
+        // A block of reserved fences needs no write. It is valid only while the file still has its
+        // highest number: another daemon that takes a fence writes a higher one.
+        if let Some(block) = &mut self.block
+            && let Some(fence) = block.take(last)
+        {
             return CallResult::Fence(fence);
         }
-        let previous = self.block.take().map(|block| *block);
-        let reservation = match mark.reserve(last, Block::count_after(previous, last), &self.path) {
+
+        // The directory's mark is raised first, so that it covers these fences even if the lock
+        // file is lost.
+        let previous_block = self.block.take().map(|block| *block);
+        let fence_count = Block::count_after(previous_block, last);
+        let reservation = match mark.reserve(last, fence_count, &self.path) {
             Ok(reservation) => reservation,
             Err(fault) => return CallResult::Failed(fault),
         };
-        let text = text(reservation.end);
-        let written = pwrite(self.descriptor(), text.as_bytes(), 0).and_then(|count| match count {
-            TEXT_BYTES => fdatasync(self.descriptor()),
-            _ => Err(Errno::ENOSPC),
-        });
-        if let Err(errno) = written {
+        if let Err(errno) = self.write_fence(reservation.end) {
             return self.failed(Operation::Write, errno);
         }
-        // A block rests on the lock, and a file server may take that away unnoticed.
+        // A block relies on the lock, and a file server may take a lock away unnoticed.
         if mark.is_local() {
-            self.block = Some(Box::new(Block::new(reservation, previous, last)));
+            self.block = Some(Box::new(Block::new(reservation, previous_block, last)));
         }
         CallResult::Fence(reservation.first)
     }
 
-    /// Locks the file exclusively and takes a fence from its block, if nothing has to be waited
-    /// for. Otherwise the operation has to be carried out, and may find the file locked already.
-    pub(crate) fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
-        self.block.as_ref().filter(|block| block.has_more())?;
-        let is_held = match self.locked {
-            Some(Mode::Exclusive) => self.check() == CallResult::Yes,
-            _ => self.lock_at_once(now_ms),
-        };
-        let last = is_held.then(|| self.cached_fence()).flatten();
-        self.block.as_mut()?.take(last)
+    /// Writes the highest reserved fence into the lock file, and waits for the disk, so that a loss
+    /// of power cannot bring back a lower number. A short write counts as a full disk.
+    fn write_fence(&self, highest: u64) -> Result<(), Errno> {
+        let text = text(highest);
+        let written_bytes = pwrite(self.descriptor(), text.as_bytes(), 0)?;
+        if written_bytes != TEXT_BYTES {
+            return Err(Errno::ENOSPC);
+        }
+        fdatasync(self.descriptor())
     }
 
-    /// Takes a fence at once for the fast path, where a failure must leave the file unlocked: the
-    /// request may be refused before any operation begins.
+    /// Locks the file exclusively, unless it is locked so already, and takes a fence from its block
+    /// of reserved ones, without waiting for the disk or for another process.
+    ///
+    /// After `None`, the caller falls back to the full file operation. The file may have been left
+    /// locked then.
+    pub(crate) fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+        let has_reserved_fence = self.block.as_ref().is_some_and(|block| block.has_more());
+        if !has_reserved_fence {
+            return None;
+        }
+        let is_held = if self.locked == Some(Mode::Exclusive) {
+            // I3: a grant needs a fresh check that the path still refers to the locked file.
+            self.check() == CallResult::Yes
+        } else {
+            self.lock_at_once(now_ms)
+        };
+        if !is_held {
+            return None;
+        }
+        debug_assert_eq!(self.locked, Some(Mode::Exclusive), "I2: a fence is granted through a locked file");
+        // The file is read under the lock. If another daemon has taken a fence since the block was
+        // reserved, the number has changed, and the block gives nothing.
+        let last = self.cached_fence();
+        let block = self.block.as_mut()?;
+        block.take(last)
+    }
+
+    /// Locks an unlocked file exclusively and takes a fence from its block, for the fast path.
+    ///
+    /// Unlike [`fence_at_once`](Self::fence_at_once), this undoes its lock if it gets no fence. The
+    /// request may then be refused before any file operation begins, and nothing would unlock the
+    /// file.
     pub(crate) fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
         if self.is_locked() {
             return None;
         }
         let fence = self.fence_at_once(now_ms);
         if fence.is_none() && self.is_locked() {
-            // If that fails, the operation finds the file locked.
+            // If the unlock fails, `locked` stays set, and the next operation starts from that.
             self.lock(None, ALL, now_ms);
         }
         fence
     }
 
-    /// The number in the file, unless it would have to be read from the disk.
+    /// Returns the fence in the lock file if it can be read without waiting for the disk. Returns
+    /// `None` if it cannot, if the read fails, or if the file has no fence. The full file operation
+    /// then reads the file again, and reports any error.
     fn cached_fence(&self) -> Option<u64> {
         let mut bytes = [0; TEXT_BYTES + 1];
-        let count = match preadv2(self.descriptor(), &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT) {
+        let read = preadv2(self.descriptor(), &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT);
+        let byte_count = match read {
+            Ok(byte_count) => byte_count,
             // Some file systems lack the flag, tmpfs among them (readv(2)).
             Err(rustix::io::Errno::OPNOTSUPP) => pread(self.descriptor(), &mut bytes, 0).ok()?,
-            count => count.ok()?,
+            Err(_) => return None,
         };
-        match content(&bytes[..count]) {
+        match content(&bytes[..byte_count]) {
             Content::Fence(number) => Some(number),
             Content::Nothing | Content::Foreign => None,
         }

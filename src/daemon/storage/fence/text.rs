@@ -1,5 +1,5 @@
-//! How a fence is written into a file: as text with a checksum, so that a torn text is told from a
-//! whole one.
+//! How a fence is written into a file: as text with a checksum, so that a reader can tell a torn
+//! (partly written) text from a whole one.
 
 use std::io;
 use std::path::Path;
@@ -9,10 +9,11 @@ use nix::fcntl::OFlag;
 use crate::base::checksum::{checked_line, number_of};
 use crate::daemon::storage::daemon_dir::{SharedFile, safe_options};
 
-/// How each of our texts begins.
+/// The beginning of every fence's text.
 const MAGIC: &str = "distrilock fence ";
 
-/// MAGIC, twenty digits, a space, eight digits of the checksum, a line feed.
+/// The length of a fence's text: [`MAGIC`], twenty digits, a space, eight digits of the checksum,
+/// and a line feed.
 pub(in crate::daemon::storage) const TEXT_BYTES: usize = MAGIC.len() + 20 + 1 + 8 + 1;
 
 /// What is in a lock file.
@@ -20,38 +21,52 @@ pub(in crate::daemon::storage) const TEXT_BYTES: usize = MAGIC.len() + 20 + 1 + 
 pub(in crate::daemon::storage) enum Content {
     /// No fence, or one that was not written completely.
     Nothing,
+    /// The highest fence that was granted or reserved through the file.
     Fence(u64),
-    /// Somebody else's text.
+    /// Another program's data.
     Foreign,
 }
 
+/// Returns the text that stands for a fence in a file. It is always [`TEXT_BYTES`] long.
 pub(in crate::daemon::storage) fn text(number: u64) -> String {
     MAGIC.to_owned() + &checked_line(number)
 }
 
+/// Classifies the bytes of a file. A write that a daemon did not complete counts as `Nothing`, and
+/// may be overwritten. Whatever no daemon can have written is `Foreign`.
 pub(in crate::daemon::storage) fn content(bytes: &[u8]) -> Content {
-    if let Some(number) = bytes.strip_prefix(MAGIC.as_bytes()).and_then(number_of) {
+    if let Some(line) = bytes.strip_prefix(MAGIC.as_bytes())
+        && let Some(number) = number_of(line)
+    {
         return Content::Fence(number);
     }
-    // Blocks that were allocated to a file and never written read as zeros.
-    let begun =
-        bytes.len() <= TEXT_BYTES && (bytes.starts_with(MAGIC.as_bytes()) || bytes.iter().all(|byte| *byte == 0));
-    if begun { Content::Nothing } else { Content::Foreign }
+    if bytes.len() > TEXT_BYTES {
+        return Content::Foreign;
+    }
+    let is_torn = bytes.starts_with(MAGIC.as_bytes());
+    // This is true of an empty file, and of blocks that were allocated but never written.
+    let is_blank = bytes.iter().all(|byte| *byte == 0);
+    if is_torn || is_blank { Content::Nothing } else { Content::Foreign }
 }
 
-/// What a lock file of this size contains. It is opened with these flags besides; a link is not
-/// followed, and a FIFO is not waited for.
+/// Returns what the lock file at `path` contains, given its size. The file is opened only if the
+/// size leaves that in question, and then with `flags` in addition to the usual ones: a symbolic
+/// link is not followed, and a FIFO is not waited for.
 ///
 /// # Errors
 /// If it cannot be read.
-pub(in crate::daemon::storage) fn content_of(path: &Path, bytes: u64, flags: OFlag) -> io::Result<Content> {
-    match usize::try_from(bytes) {
-        Ok(0) => Ok(Content::Nothing),
-        Ok(1..=TEXT_BYTES) => {
-            Ok(content(&SharedFile(safe_options(flags).open(path)?).read_all(0, TEXT_BYTES as u64 + 1)?))
-        }
-        _ => Ok(Content::Foreign),
+pub(in crate::daemon::storage) fn content_of(path: &Path, file_bytes: u64, flags: OFlag) -> io::Result<Content> {
+    let text_bytes = TEXT_BYTES as u64;
+    if file_bytes == 0 {
+        return Ok(Content::Nothing);
     }
+    if file_bytes > text_bytes {
+        return Ok(Content::Foreign);
+    }
+    let file = SharedFile(safe_options(flags).open(path)?);
+    // The extra byte shows whether the file has meanwhile grown beyond a fence's text.
+    let bytes = file.read_all(0, text_bytes + 1)?;
+    Ok(content(&bytes))
 }
 
 #[cfg(test)]
