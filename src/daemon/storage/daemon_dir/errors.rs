@@ -4,20 +4,24 @@ use std::io;
 
 use rustix::io::Errno;
 
-/// Turns ENOENT into `None`.
+/// Turns the error "not found" into `Ok(None)`, for callers to which a missing file is normal. All
+/// other errors stay.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
+        Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
+        Err(error) => Err(error),
     }
 }
 
+/// Returns true if the error comes from a system call, and its errno is one of `causes`.
 pub(crate) fn is_one_of(error: &io::Error, causes: &[Errno]) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| causes.contains(&errno))
 }
 
-/// Whether an open has failed because no file of a daemon is there, rather than because one cannot
-/// be read.
+/// Returns true if an open has failed because no daemon's file is at that name: nothing is there
+/// (any more), or something else is, such as a link, a directory or a socket. Any other error means
+/// that a daemon's file may be there but cannot be read.
 pub(crate) fn is_no_file(error: &io::Error) -> bool {
     let causes = [Errno::NOENT, Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NOTDIR, Errno::NXIO, Errno::STALE];
     is_one_of(error, &causes)

@@ -3,7 +3,6 @@
 //! Anyone who can write a directory can put anything there. So a symbolic link is never followed,
 //! and a FIFO is never waited for.
 
-use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -18,48 +17,69 @@ use super::errors::if_exists;
 use super::shared_file::SharedFile;
 use crate::limits::FOLDER_ENTRIES_MAX;
 
+/// The flags that make it safe to open whatever is at a name: do not follow a symbolic link, do not
+/// wait for a FIFO, and do not adopt a terminal.
 const SAFE: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_NONBLOCK).union(OFlag::O_NOCTTY);
 
-/// `.distrilock/` or a directory in it, whatever becomes of its name.
+/// An open directory: `.distrilock/`, or one in it. It stays the same directory even if it is
+/// renamed or replaced.
 #[derive(Debug)]
 pub(crate) struct Folder {
     pub(crate) descriptor: File,
-    /// What files are opened with on this file system.
+    /// The additional flags with which files are opened on this file system.
     open_flags: OFlag,
 }
 
 impl Folder {
-    /// `access` is `PATH`, which costs a file server no call, or `RDONLY`.
+    /// Opens the directory at `path`. `access` is `PATH`, which costs a file server no call, or
+    /// `RDONLY`. `open_flags` are for the files that are opened in it later.
     pub(super) fn at(path: &Path, access: OFlags, open_flags: OFlag) -> io::Result<Self> {
-        Ok(Self { descriptor: open_at(CWD, path, access | OFlags::DIRECTORY, 0)?, open_flags })
+        let descriptor = open_at(CWD, path, access | OFlags::DIRECTORY, 0)?;
+        Ok(Self { descriptor, open_flags })
     }
 
+    /// Opens a subdirectory for reading, even one that another host has just created.
     pub(super) fn subfolder(&self, name: &str) -> io::Result<Self> {
         let descriptor = self.uncached(|| open_at(&self.descriptor, name, OFlags::DIRECTORY, 0))?;
         Ok(Self { descriptor, open_flags: self.open_flags })
     }
 
-    /// Makes sure that a lookup's ENOENT does not come from a cache. An NFS client remembers a
-    /// missing name until it sees the directory change (nfs(5), "Directory entry caching"). Opening
-    /// the directory does not make it look if that is done with `O_PATH`, or under `nocto`.
+    /// Runs a lookup in this directory. If the name is not found, this refreshes the directory and
+    /// runs the lookup once more, so that an ENOENT never comes from a cache.
+    ///
+    /// An NFS client remembers a missing name until it sees the directory change (nfs(5),
+    /// "Directory entry caching"). Opening the directory does not make it ask the server if that is
+    /// done with `O_PATH`, or under the mount option `nocto`.
     fn uncached<T>(&self, look_up: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        if_exists(look_up())?.map_or_else(|| refresh(&self.descriptor, "").and_then(|()| look_up()), Ok)
+        if let Some(found) = if_exists(look_up())? {
+            return Ok(found);
+        }
+        refresh(&self.descriptor, "")?;
+        look_up()
     }
 
-    /// Opens a file with a single call: it may be of any kind, and ENOENT may come from a cache.
+    /// Opens a file with a single system call. The file may be of any kind, and an ENOENT may come
+    /// from an NFS client's cache.
     pub(crate) fn open_unchecked(&self, name: &str, flags: OFlags, mode: u32) -> io::Result<SharedFile> {
-        let usual = OFlags::from_bits_retain((SAFE | self.open_flags).bits().cast_unsigned());
-        open_at(&self.descriptor, name, usual | flags, mode).map(SharedFile)
+        // This converts nix's type for flags to that of rustix.
+        let usual_flags = OFlags::from_bits_retain((SAFE | self.open_flags).bits().cast_unsigned());
+        let file = open_at(&self.descriptor, name, usual_flags | flags, mode)?;
+        Ok(SharedFile(file))
     }
 
-    /// Fails with EINVAL for a FIFO, a directory, a device, or a hard link to a file elsewhere.
+    /// Opens a regular file, even one that another host has just created. Fails with EINVAL for a
+    /// FIFO, a directory or a device, and for a hard link, which could lead to a file elsewhere.
     pub(super) fn open_checked(&self, name: &str, flags: OFlags, mode: u32) -> io::Result<SharedFile> {
         let file = self.uncached(|| self.open_unchecked(name, flags, mode))?;
         let metadata = file.metadata()?;
-        if metadata.is_file() && metadata.nlink() <= 1 { Ok(file) } else { Err(Errno::INVAL.into()) }
+        let has_other_names = metadata.nlink() > 1;
+        if !metadata.is_file() || has_other_names {
+            return Err(Errno::INVAL.into());
+        }
+        Ok(file)
     }
 
-    /// Opens a regular file to read and write.
+    /// Opens an existing regular file to read and write.
     pub(crate) fn open(&self, name: &str) -> io::Result<SharedFile> {
         self.open_checked(name, OFlags::RDWR, 0)
     }
@@ -69,92 +89,126 @@ impl Folder {
         self.open_checked(name, OFlags::RDWR | OFlags::CREATE, mode)
     }
 
-    /// Creates a file, or fails with EEXIST.
+    /// Creates a file, or fails with EEXIST if there is one.
     pub(crate) fn create_new(&self, name: &str, mode: u32) -> io::Result<SharedFile> {
         self.open_checked(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)
     }
 
-    /// Opens a file, or creates it with this mode whatever the umask.
+    /// Creates a file with exactly this `mode`, whatever the umask, so that the daemons of other
+    /// users can use it. If the file exists, this opens it and leaves its mode alone.
     pub(crate) fn open_for_all(&self, name: &str, mode: u32) -> io::Result<SharedFile> {
-        self.create_new(name, mode).inspect(|file| file.set_mode(mode)).or_else(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => self.open(name),
-            // A file server may refuse to create it before it looks whether it exists.
-            _ => self.open(name).map_err(|_| error),
-        })
+        match self.create_new(name, mode) {
+            Ok(file) => {
+                file.set_mode(mode);
+                Ok(file)
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.open(name),
+            // A file server may refuse to create the file before it checks whether the file exists.
+            // If it cannot be opened either, the first error is the one to report.
+            Err(create_error) => self.open(name).map_err(|_| create_error),
+        }
     }
 
-    /// Opens a socket for connect(2) by its [`proc_path`]: by name, that would follow a link. Fails
-    /// with ENOTSOCK unless it is a socket with this name alone.
+    /// Opens a Unix socket's file, and returns it with its status. The caller connects through its
+    /// [`proc_path`], because connect(2) by name would follow a symbolic link. Fails with ENOTSOCK
+    /// unless the file is a socket that has no other name.
     pub(crate) fn open_socket(&self, name: &str) -> io::Result<(File, Stat)> {
         let socket = open_at(&self.descriptor, name, OFlags::PATH, 0)?;
         let stat = fstat(&socket)?;
-        let is_socket = FileType::from_raw_mode(stat.st_mode) == FileType::Socket && stat.st_nlink == 1;
-        if is_socket { Ok((socket, stat)) } else { Err(Errno::NOTSOCK.into()) }
+        let is_socket = FileType::from_raw_mode(stat.st_mode) == FileType::Socket;
+        let has_one_name = stat.st_nlink == 1;
+        if is_socket && has_one_name { Ok((socket, stat)) } else { Err(Errno::NOTSOCK.into()) }
     }
 
-    /// The names of all entries. One that is not UTF-8 comes as an empty name.
+    /// Lists the names of all entries. A name that is not UTF-8 is listed as an empty one.
     pub(crate) fn names(&self) -> io::Result<impl Iterator<Item = io::Result<String>>> {
-        Ok(Dir::read_from(&self.descriptor)?.map(|entry| Ok(entry?.file_name().to_str().unwrap_or_default().into())))
+        let entries = Dir::read_from(&self.descriptor)?;
+        Ok(entries.map(|entry| {
+            let entry = entry?;
+            let name = entry.file_name().to_str().unwrap_or_default();
+            Ok(name.to_owned())
+        }))
     }
 
+    /// Returns the status of an entry, without following a symbolic link.
     pub(crate) fn stat(&self, name: &str) -> Result<Stat, Errno> {
         statat(&self.descriptor, name, AtFlags::SYMLINK_NOFOLLOW)
     }
 
+    /// Deletes a file of this directory.
     pub(crate) fn remove(&self, name: &str) -> Result<(), Errno> {
         unlinkat(&self.descriptor, name, AtFlags::empty())
     }
 }
 
+/// Opens `path` relative to the directory `base`. It refuses a symbolic link as the last component,
+/// and the descriptor is closed on exec.
 pub(super) fn open_at(base: impl AsFd, path: impl AsRef<Path>, flags: OFlags, mode: u32) -> io::Result<File> {
-    Ok(openat(base, path.as_ref(), flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::from_raw_mode(mode))?.into())
+    let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let descriptor = openat(base, path.as_ref(), flags, Mode::from_raw_mode(mode))?;
+    Ok(descriptor.into())
 }
 
-/// The options for reading a lock file by its path, on a file system with these flags.
+/// Returns the options for reading a lock file by its path, without following a symbolic link or
+/// waiting for a FIFO. `open_flags` are those that its file system needs in addition.
 pub(crate) fn safe_options(open_flags: OFlag) -> OpenOptions {
-    File::options().read(true).custom_flags((SAFE | open_flags).bits()).clone()
+    let mut options = File::options();
+    options.read(true).custom_flags((SAFE | open_flags).bits());
+    options
 }
 
-/// Makes an NFS client drop what it has cached of a directory's names, if they have changed.
-/// `path` is relative to `base`, and may be empty.
+/// Asks the file server for a directory's attributes. That makes an NFS client drop the names that
+/// it has cached, if the directory has changed. `path` is relative to `base`, and may be empty.
 pub(crate) fn refresh(base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()> {
     statx(base, path.as_ref(), AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS)?;
     Ok(())
 }
 
-/// The wanted names among a directory's first [`FOLDER_ENTRIES_MAX`] entries.
+/// Lists the names that `is_wanted` accepts, among the first [`FOLDER_ENTRIES_MAX`] entries of a
+/// directory. Names that are not UTF-8 are skipped, but errors are passed on.
 pub(crate) fn names_in(
     path: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> io::Result<impl Iterator<Item = io::Result<String>>> {
-    let wanted = move |name: &OsStr| name.to_str().filter(|name| is_wanted(name)).map(str::to_owned);
     let entries = fs::read_dir(path)?.take(FOLDER_ENTRIES_MAX);
-    Ok(entries.filter_map(move |entry| entry.map(|entry| wanted(&entry.file_name())).transpose()))
+    Ok(entries.filter_map(move |entry| {
+        let file_name = match entry {
+            Ok(entry) => entry.file_name(),
+            Err(error) => return Some(Err(error)),
+        };
+        match file_name.to_str() {
+            Some(name) if is_wanted(name) => Some(Ok(name.to_owned())),
+            _ => None,
+        }
+    }))
 }
 
-/// Makes the names in a directory survive a loss of power.
+/// Syncs a directory, so that the names in it survive a loss of power.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// A short path to an open file, whatever becomes of its name.
+/// Returns a short path in /proc that leads to an open file, even if the file is renamed or
+/// replaced.
 pub(crate) fn proc_path(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// The path of an open file, if /proc shows it.
+/// Returns the current path of an open file, if /proc shows it.
 pub(crate) fn path_of(file: &impl AsRawFd) -> Option<PathBuf> {
     fs::read_link(proc_path(file)).ok()
 }
 
-/// A name that nobody else uses: the prefix, and 128 random bits in the form of a UUID.
+/// Returns a file name that nobody else uses: the prefix, and 128 random bits in the form of a
+/// UUID.
 pub(crate) fn unique_name(prefix: &str) -> String {
     let hex = format!("{:032x}", rand::random::<u128>());
     format!("{prefix}{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
-/// Removes a file whose name nobody uses again, so that it does not matter when the deletion takes
-/// effect. If it fails, a daemon that looks around later removes the file.
+/// Deletes a file whose name is never used again. On a network file system a deletion can take
+/// effect late, which is harmless only for such a name.
 pub(crate) fn remove(path: &Path) {
+    // If this fails, a daemon that finds the file later removes it.
     let _ = fs::remove_file(path);
 }

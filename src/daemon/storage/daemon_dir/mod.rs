@@ -1,5 +1,5 @@
-//! `.distrilock/`, where the daemons of a lock directory keep their own files: what these are
-//! called, and the file layer through which all of them are used.
+//! `.distrilock/`, where the daemons of a lock directory keep their own files. This module has the
+//! names of those files, and the file layer through which all of them are used.
 //!
 //! [`DaemonDir`] and [`Folder`] open, create and list files, past the caches of an NFS client. What
 //! they open is a [`SharedFile`]. An [`OwnedFile`] belongs to one process, which keeps it locked.
@@ -28,7 +28,7 @@
 //! - [`HISTORY`]`/START-UUID`: who held and who waited, each file locked while its one process
 //!   appends to it (`history`). A daemon creates one when a hold or a wait has lasted a second.
 //! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
-//!   [`ARRIVALS`]: when the last granted requests that replace others came (`newest`).
+//!   [`ARRIVALS`]: when the last granted requests that replace others came (`sequence`).
 //! - `FOLDER`[`TALLY_SUFFIX`]: how many files one of those directories has, if many (`tally`).
 //! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
 //!   ([`DaemonDir::time_ms`]).
@@ -62,7 +62,7 @@ pub(super) use root::file_mode;
 pub(crate) use shared_file::note_death;
 pub(crate) use shared_file::{SharedFile, modified_ms, timestamp_ms};
 
-/// Its name, which no lock file can have.
+/// The name of the directory. No lock file can have this name.
 pub(crate) const NAME: &str = ".distrilock";
 
 /// The file of the fence mark.
@@ -77,17 +77,18 @@ pub(super) const GATE: &str = "gate";
 /// The table of the daemons.
 pub(super) const ROSTER: &str = "roster";
 
-/// How the names of their lists of names in use begin.
+/// The prefix of the files in which daemons list the names that they have in use.
 pub(super) const HELD_PREFIX: &str = "held-";
 
-/// How the names of files begin that end a delay after a crash.
+/// The prefix of the files that end a delay after a crash.
 pub(super) const KICKED_PREFIX: &str = "kicked-";
 
 /// The file of the queues.
 pub(crate) const QUEUE: &str = "queue";
 
-/// The file of the queues for daemons to which the directory is local. One on the file server has
-/// another clock than its clients, and cannot lock a file that they keep open while they defer.
+/// The file of the queues for daemons to which the directory is local. A daemon on the file
+/// server uses another clock than those on its clients, and cannot lock a file that they keep open
+/// while they defer.
 pub(crate) const LOCAL_QUEUE: &str = "queue-local";
 
 /// The two copies of the settings of names.
@@ -99,7 +100,7 @@ pub(crate) const SETTINGS_NOTE: &str = "settings-note";
 /// The directory of the stamps.
 pub(crate) const STAMPS: &str = "stamps";
 
-/// The directory of how runs ended.
+/// The directory of the files that record how runs ended.
 pub(crate) const ENDS: &str = "ends";
 
 /// The directory of the history.
@@ -108,32 +109,32 @@ pub(crate) const HISTORY: &str = "history";
 /// The directory of the sequence numbers.
 pub(crate) const SEQUENCES: &str = "sequences";
 
-/// What is added to the name of such a directory for the file that counts its files.
+/// The suffix that turns a subdirectory's name into that of the file which counts its files.
 pub(super) const TALLY_SUFFIX: &str = ".count";
 
 /// The table of granted requests that replace others.
 pub(crate) const ARRIVALS: &str = "arrivals";
 
-/// How the names of presence files begin.
+/// The prefix of presence files.
 pub(crate) const PRESENCE_PREFIX: &str = "node-";
 
-/// How the names of boards begin.
+/// The prefix of boards.
 pub(crate) const BOARD_PREFIX: &str = "board-";
 
-/// How the names of keeper files begin.
+/// The prefix of keeper files.
 pub(crate) const KEEPER_PREFIX: &str = "keeper-";
 
-/// How they begin once the daemon has died, and the keeper has its locks.
+/// The prefix of a keeper file once its daemon has died and the keeper has the locks.
 pub(super) const KEPT_PREFIX: &str = "kept-";
 
-/// How the names of files begin that are created only to read the file server's clock.
+/// The prefix of the files that are created only to read the file server's clock.
 const CLOCK_PREFIX: &str = "clock-";
 
-/// How the names of files begin for which the server may grant a delegation.
+/// The prefix of the files that test whether the server grants delegations.
 pub(super) const DELEGATION_PREFIX: &str = "delegation-";
 
-/// How the name of a socket ends once a daemon listens on it.
+/// The suffix of a socket once a daemon listens on it.
 pub(crate) const SOCKET_SUFFIX: &str = ".sock";
 
-/// How the name of a socket ends before that.
+/// The suffix of a socket before the daemon listens on it.
 pub(crate) const NEW_SOCKET_SUFFIX: &str = ".new";

@@ -17,42 +17,61 @@ use distrilock_engine::Mode;
 pub(crate) struct OwnedFile {
     pub(crate) name: String,
     pub(crate) path: PathBuf,
-    /// The lease's epoch before it was locked: a lease that is broken later takes the lock away.
+    /// The lease's epoch before the file was locked. If the lease is broken later, the epoch rises
+    /// and the lock is gone.
     pub(crate) epoch: u64,
-    /// Before the file, so that it is dropped first.
+    /// The descriptor's tag for the keeper. It is declared before the file, so that the tag is
+    /// removed before the file is closed.
     kept: KeptUntilDropped,
     pub(crate) file: SharedFile,
 }
 
 impl OwnedFile {
-    /// Creates a file with a unique name, and locks it while it is empty: nobody takes an empty
-    /// file for that of a dead daemon.
+    /// Creates and locks an empty file in `.distrilock/`, or in its `subfolder`. Its name is
+    /// `prefix` followed by a random UUID. `epoch` is the current epoch of the lease.
+    ///
+    /// An unlocked file means that its owner has died. That is why the file is locked before
+    /// anything is written to it: nobody takes an empty file for that of a dead daemon.
     pub(crate) fn create(dir: &DaemonDir, subfolder: Option<&str>, prefix: &str, epoch: u64) -> io::Result<Self> {
         let folder = match subfolder {
-            Some(name) => dir.create_subfolder(name).and_then(|()| dir.subfolder(name))?,
-            None => dir.create().and_then(|()| dir.folder())?,
+            Some(subfolder) => {
+                dir.create_subfolder(subfolder)?;
+                dir.subfolder(subfolder)?
+            }
+            None => {
+                dir.create()?;
+                dir.folder()?
+            }
         };
         let name = unique_name(prefix);
         let path = dir.path.join(subfolder.unwrap_or_default()).join(&name);
         let file = folder.create_new(&name, dir.file_mode()?)?;
         let owned = Self { name, path, epoch, kept: KeptUntilDropped(file.as_raw_fd()), file };
-        let error = match owned.file.lock_range(Mode::Exclusive, ALL) {
-            Ok(true) => return Ok(owned),
-            Ok(false) => io::Error::other("another process has locked this daemon's new file"),
-            Err(error) => error,
-        };
-        owned.remove();
-        Err(error)
+        match owned.file.lock_range(Mode::Exclusive, ALL) {
+            Ok(true) => Ok(owned),
+            Ok(false) => {
+                owned.remove();
+                Err(io::Error::other("another process has locked this daemon's new file"))
+            }
+            Err(error) => {
+                owned.remove();
+                Err(error)
+            }
+        }
     }
 
-    /// Tells the keeper what the file is, or that it does not matter.
+    /// Tells the keeper what kind of file this is, so that it can take care of the file if the
+    /// daemon dies. With `None`, the keeper ignores the file.
     pub(crate) fn keep_as(&self, kept: Option<Kept>) {
         keep(self.kept.0, kept);
     }
 
-    /// Closes the file and deletes it. NFS would turn the deletion of an open file into a rename.
+    /// Closes the file and then deletes it. In the other order, NFS would turn the deletion into a
+    /// rename.
     pub(crate) fn remove(self) {
-        drop((self.kept, self.file));
+        // The keeper's tag has to go before the descriptor does.
+        drop(self.kept);
+        drop(self.file);
         remove(&self.path);
     }
 }

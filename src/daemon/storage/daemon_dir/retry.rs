@@ -6,34 +6,44 @@ use std::time::Duration;
 
 use crate::base::clock::now_ms;
 
-/// Tries a lock for `wait_ms`, and once after that, with random pauses. A lock that waits in the
-/// kernel could not be given up, and NFS polls it slowly.
+/// Calls `try_lock` until it returns true or fails, for a duration of `wait_ms`, with a random
+/// pause from `pause_ms` between the tries. Returns false if the time runs out.
+///
+/// We poll because a lock that waits in the kernel could not be given up, and NFS polls such a lock
+/// slowly.
 pub(crate) fn poll<E>(
     wait_ms: u64,
     pause_ms: &RangeInclusive<u64>,
     mut try_lock: impl FnMut() -> Result<bool, E>,
 ) -> Result<bool, E> {
-    let until_ms = now_ms() + wait_ms;
+    let deadline_ms = now_ms() + wait_ms;
     loop {
-        let is_last = now_ms() >= until_ms;
-        let is_locked = try_lock()?;
-        if is_locked || is_last {
-            return Ok(is_locked);
+        // The clock is read before the try, so that we give up only after a try that began after
+        // the deadline, however slow the earlier ones were.
+        let is_last_try = now_ms() >= deadline_ms;
+        if try_lock()? {
+            return Ok(true);
+        }
+        if is_last_try {
+            return Ok(false);
         }
         sleep(Duration::from_millis(rand::random_range(pause_ms.clone())));
     }
 }
 
-/// Repeats a read that returns `None` for a torn text, with pauses that double from 2 ms. `read`
-/// gets the number of earlier attempts.
+/// Calls `read` up to `attempts` times, until it returns a value or fails. `read` gets the number
+/// of earlier attempts, and returns `None` for a torn text, which another process may be in the
+/// middle of writing. The pauses between the attempts double, starting at 2 ms.
 pub(crate) fn reread<T, E>(attempts: u32, mut read: impl FnMut(u32) -> Result<Option<T>, E>) -> Result<Option<T>, E> {
-    let attempt = |earlier: u32| {
-        if earlier > 0 {
-            sleep(Duration::from_millis(1 << earlier));
+    for earlier_attempts in 0..attempts {
+        if earlier_attempts > 0 {
+            sleep(Duration::from_millis(1 << earlier_attempts));
         }
-        read(earlier).transpose()
-    };
-    (0..attempts).find_map(attempt).transpose()
+        if let Some(value) = read(earlier_attempts)? {
+            return Ok(Some(value));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -22,12 +22,15 @@ const MODE_BITS: u32 = 0o1777;
 /// The set-group-ID bit: new files get the directory's group.
 const SET_GROUP_ID: u32 = 0o2000;
 
-/// `.distrilock/` of a lock directory. It need not exist, and each call resolves its path anew.
+/// The directory `.distrilock/` of a lock directory. It need not exist, and each call resolves its
+/// path again.
 #[derive(Clone, Debug)]
 pub(crate) struct DaemonDir {
+    /// The path of the lock directory.
     pub(in crate::daemon::storage) lock_directory: PathBuf,
+    /// The path of `.distrilock/`.
     pub(crate) path: PathBuf,
-    /// See [`Mount::open_flags`].
+    /// The additional flags with which files are opened; see [`Mount::open_flags`].
     pub(in crate::daemon::storage) open_flags: OFlag,
     /// It is on a network file system.
     pub(crate) is_remote: bool,
@@ -36,139 +39,179 @@ pub(crate) struct DaemonDir {
 }
 
 impl DaemonDir {
+    /// Describes `.distrilock/` in a lock directory that is on `mount`. It touches no file.
     pub(crate) fn new(lock_directory: impl Into<PathBuf>, mount: &Mount) -> Self {
         let lock_directory = lock_directory.into();
+        let is_nocto = match mount {
+            Mount::Nfs4(nfs) => nfs.options.iter().any(|option| option == "nocto"),
+            _ => false,
+        };
         Self {
             path: lock_directory.join(NAME),
             lock_directory,
             open_flags: mount.open_flags(),
             is_remote: *mount != Mount::Local,
-            is_nocto: matches!(mount, Mount::Nfs4(nfs) if nfs.options.iter().any(|option| option == "nocto")),
+            is_nocto,
         }
     }
 
-    /// Creates the directory if there is none.
+    /// Creates `.distrilock/` with the mode of the lock directory, unless it exists.
     pub(crate) fn create(&self) -> io::Result<()> {
         create_like(&self.lock_directory, &self.path)
     }
 
-    /// Creates the directory and one in it, unless they exist.
+    /// Creates `.distrilock/` and a subdirectory of it, unless they exist.
     pub(in crate::daemon::storage) fn create_subfolder(&self, name: &str) -> io::Result<()> {
-        self.create().and_then(|()| create_like(&self.lock_directory, &self.path.join(name)))
+        self.create()?;
+        create_like(&self.lock_directory, &self.path.join(name))
     }
 
-    /// Opens the directory, to open files in it.
+    /// Opens `.distrilock/` in order to open files in it. The descriptor cannot list the directory.
     pub(crate) fn folder(&self) -> io::Result<Folder> {
         Folder::at(&self.path, OFlags::PATH, self.open_flags)
     }
 
-    /// Opens the directory, and fails unless it may be listed.
+    /// Opens `.distrilock/` for reading. This fails unless the directory may be listed.
     pub(crate) fn readable_folder(&self) -> io::Result<Folder> {
         Folder::at(&self.path, OFlags::RDONLY, self.open_flags)
     }
 
+    /// Opens an existing subdirectory of `.distrilock/`.
     pub(crate) fn subfolder(&self, name: &str) -> io::Result<Folder> {
         self.folder()?.subfolder(name)
     }
 
-    /// Opens a subdirectory, if it exists, so that it lists what other hosts have just created.
+    /// Opens a subdirectory so that its listing includes what other hosts have just created.
+    /// Returns `None` if it does not exist.
     pub(crate) fn subfolder_to_list(&self, name: &str) -> io::Result<Option<Folder>> {
         let Some(folder) = if_exists(self.subfolder(name))? else { return Ok(None) };
-        self.refresh_listing(&folder.descriptor, "").map(|()| Some(folder))
+        self.refresh_listing(&folder.descriptor, "")?;
+        Ok(Some(folder))
     }
 
-    /// Refreshes a directory's cached listing, unless opening the directory does that.
+    /// Makes sure that the next listing of a directory does not come from a stale cache. `path` is
+    /// relative to `base`, and may be empty. Only an NFS mount with the option `nocto` needs a call
+    /// for that: on others, opening the directory refreshes it.
     pub(in crate::daemon::storage) fn refresh_listing(
         &self,
         base: impl AsFd,
         path: impl AsRef<Path>,
     ) -> io::Result<()> {
-        if self.is_nocto { refresh(base, path) } else { Ok(()) }
+        if self.is_nocto {
+            refresh(base, path)?;
+        }
+        Ok(())
     }
 
-    /// The names that begin with one of these prefixes.
+    /// Lists the names in `.distrilock/` that begin with one of `prefixes`. It fails if the
+    /// directory cannot be opened; an error while reading the entries is not reported.
     pub(crate) fn names(&self, prefixes: &[&str]) -> io::Result<Vec<String>> {
         self.refresh_listing(CWD, &self.path)?;
-        Ok(names_in(&self.path, |name| prefixes.iter().any(|prefix| name.starts_with(prefix)))?.flatten().collect())
+        let has_prefix = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        let names = names_in(&self.path, has_prefix)?;
+        Ok(names.flatten().collect())
     }
 
-    /// The mode for a new file.
+    /// Returns the mode for a new file, which follows from the current mode of the lock directory.
     pub(in crate::daemon::storage) fn file_mode(&self) -> io::Result<u32> {
-        Ok(file_mode(fs::metadata(&self.lock_directory)?.mode()))
+        let directory_mode = fs::metadata(&self.lock_directory)?.mode();
+        Ok(file_mode(directory_mode))
     }
 
-    /// Opens a regular file to read and write.
+    /// Opens an existing regular file in `.distrilock/` to read and write.
     pub(crate) fn open(&self, name: &str) -> io::Result<SharedFile> {
         self.folder()?.open(name)
     }
 
+    /// Opens an existing regular file in `.distrilock/` only to read.
     pub(in crate::daemon::storage) fn open_to_read(&self, name: &str) -> io::Result<SharedFile> {
         self.folder()?.open_checked(name, OFlags::RDONLY, 0)
     }
 
-    /// Opens a file, and creates it only if it is missing: a sticky directory refuses `O_CREAT` for
-    /// another user's file (proc_sys_fs(5), protected_regular). Also returns the mode that a new
-    /// file would have without the umask.
+    /// Opens a file in `.distrilock/`, or creates it if it is missing. If it was missing, this also
+    /// returns the mode that it would have without the umask.
     pub(crate) fn open_or_create(&self, name: &str) -> io::Result<(SharedFile, Option<u32>)> {
-        match if_exists(self.open(name))? {
-            Some(file) => Ok((file, None)),
-            None => self.create_file(name).map(|(file, mode)| (file, Some(mode))),
+        // The first try is without `O_CREAT`, which a sticky directory refuses for another user's
+        // file (proc_sys_fs(5), protected_regular).
+        if let Some(file) = if_exists(self.open(name))? {
+            return Ok((file, None));
         }
+        let (file, mode) = self.create_file(name)?;
+        Ok((file, Some(mode)))
     }
 
-    /// Creates a file that was found missing. Also returns its mode before the umask.
+    /// Creates a file that the caller has found missing, and `.distrilock/` too if necessary. If
+    /// another daemon was faster, this opens its file. Also returns the mode that a new file would
+    /// have without the umask.
     pub(in crate::daemon::storage) fn create_file(&self, name: &str) -> io::Result<(SharedFile, u32)> {
-        let mode = self.create().and_then(|()| self.file_mode())?;
-        Ok((self.folder()?.create(name, mode)?, mode))
+        self.create()?;
+        let mode = self.file_mode()?;
+        let file = self.folder()?.create(name, mode)?;
+        Ok((file, mode))
     }
 
-    /// Opens a file, or creates it for all users of the lock directory.
+    /// Opens a file in `.distrilock/`, or creates it so that all users of the lock directory can
+    /// use it, whatever the umask.
     pub(in crate::daemon::storage) fn open_for_all(&self, name: &str) -> io::Result<SharedFile> {
-        self.file_mode().and_then(|mode| self.folder()?.open_for_all(name, mode))
+        let mode = self.file_mode()?;
+        self.folder()?.open_for_all(name, mode)
     }
 
-    /// Removes a file whose name nobody uses again; see [`remove`].
+    /// Deletes a file in `.distrilock/` whose name is never used again, and ignores a failure; see
+    /// [`remove`].
     pub(crate) fn remove(&self, name: &str) {
         remove(&self.path.join(name));
     }
 
-    /// The time in milliseconds since 1970 on the clock that stamps files. A file server's clock
-    /// may differ from this host's.
+    /// Returns the wall-clock time, in milliseconds since 1970, on the clock that stamps files. A
+    /// file server's clock may differ from this host's, so this creates a temporary file and reads
+    /// its modification time.
     pub(in crate::daemon::storage) fn time_ms(&self) -> io::Result<i64> {
         self.create()?;
-        let (name, flags) = (unique_name(CLOCK_PREFIX), OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL);
-        let stamped = open_at(self.folder()?.descriptor, &name, flags, 0o666)?.metadata();
+        let name = unique_name(CLOCK_PREFIX);
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let file = open_at(self.folder()?.descriptor, &name, flags, 0o666)?;
+        let metadata = file.metadata();
+        // The file is deleted even if its time could not be read. It is closed first, since NFS
+        // would turn the deletion of an open file into a rename.
+        drop(file);
         self.remove(&name);
-        Ok(modified_ms(&stamped?))
+        Ok(modified_ms(&metadata?))
     }
 }
 
-/// Creates a directory if there is none, with the mode of the lock directory.
-fn create_like(directory: &Path, folder: &Path) -> io::Result<()> {
-    let mode = fs::metadata(directory)?.mode() & (MODE_BITS | SET_GROUP_ID);
-    // The kernel makes the directory inherit the set-group-ID bit; a unit with RestrictSUIDSGID=
-    // may not ask for it.
-    match DirBuilder::new().mode(mode & MODE_BITS).create(folder) {
+/// Creates the directory `path` with the mode of `lock_directory`, so that the same users can use
+/// both. A directory that exists is left as it is.
+fn create_like(lock_directory: &Path, path: &Path) -> io::Result<()> {
+    let wanted_mode = fs::metadata(lock_directory)?.mode() & (MODE_BITS | SET_GROUP_ID);
+    // We do not ask for the set-group-ID bit, which a systemd unit with RestrictSUIDSGID= may not
+    // do. The kernel makes the new directory inherit it.
+    match DirBuilder::new().mode(wanted_mode & MODE_BITS).create(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
         Err(error) => return Err(error),
     }
-    let created = fs::metadata(folder)?.mode() & (MODE_BITS | SET_GROUP_ID);
-    if created != mode {
-        match fs::set_permissions(folder, Permissions::from_mode(mode)) {
-            // Such a unit cannot undo its umask where the directory has the set-group-ID bit. The
-            // umask then narrows the directory as it narrows the lock files.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && (created ^ mode) & SET_GROUP_ID == 0 => {}
-            set => set?,
-        }
+
+    // The umask may have removed some bits.
+    let created_mode = fs::metadata(path)?.mode() & (MODE_BITS | SET_GROUP_ID);
+    if created_mode == wanted_mode {
+        return Ok(());
     }
-    Ok(())
+    let set_group_id_is_right = created_mode & SET_GROUP_ID == wanted_mode & SET_GROUP_ID;
+    match fs::set_permissions(path, Permissions::from_mode(wanted_mode)) {
+        // Such a unit cannot undo its umask where the directory has the set-group-ID bit. The umask
+        // then narrows the directory as it narrows the lock files.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && set_group_id_is_right => Ok(()),
+        result => result,
+    }
 }
 
-/// The mode of a file that the daemons of several hosts and users share, for a lock directory of
-/// this mode: anyone who may read or write the directory may read or write the file.
+/// Returns the mode of a file that the daemons of several hosts and users share, given the mode of
+/// the lock directory: anyone who may read or write the directory may read or write the file.
 pub(crate) fn file_mode(directory_mode: u32) -> u32 {
-    0o600 | (directory_mode & 0o066)
+    let for_owner = 0o600;
+    let for_group_and_others = directory_mode & 0o066;
+    for_owner | for_group_and_others
 }
 
 #[cfg(test)]

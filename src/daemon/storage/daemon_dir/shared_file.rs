@@ -10,7 +10,8 @@ use crate::daemon::storage::ofd_lock;
 use crate::daemon::storage::ranges::Range;
 use distrilock_engine::Mode;
 
-/// The bit of a file's mode that says that its change time is when its daemon died.
+/// The mode bit (execute for the owner) that marks the file of a daemon that has died. The file's
+/// change time is then the time of the death.
 const DIED_MODE: u32 = 0o100;
 
 /// A file with byte-range locks and bounded reads.
@@ -26,21 +27,24 @@ impl Deref for SharedFile {
 }
 
 impl SharedFile {
-    /// Locks a range. Returns false if another open file's lock is in the way.
+    /// Locks a range without waiting. Returns false if another open file has a conflicting lock.
     pub(crate) fn lock_range(&self, mode: Mode, range: Range) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, Some(mode), range)?)
     }
 
+    /// Unlocks whatever this open file has locked in a range. Returns true if that has worked.
     pub(crate) fn unlock_range(&self, range: Range) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, None, range)?)
     }
 
-    /// Whether another open file has locked any part of a range.
+    /// Returns true if another open file has locked any part of a range, in any mode.
     pub(crate) fn is_locked(&self, range: Range) -> io::Result<bool> {
-        Ok(ofd_lock::in_the_way(&self.0, Mode::Exclusive, range)?.is_some())
+        let conflict = ofd_lock::in_the_way(&self.0, Mode::Exclusive, range)?;
+        Ok(conflict.is_some())
     }
 
-    /// Reads a small record with a single call, which is one round trip to a file server.
+    /// Reads up to `bytes_max` bytes at `offset`. It is meant for small records, and makes a single
+    /// call, which is one round trip to a file server.
     pub(crate) fn read_record(&self, offset: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; bytes_max];
         let count = self.read_at(&mut bytes, offset)?;
@@ -48,59 +52,79 @@ impl SharedFile {
         Ok(bytes)
     }
 
-    /// Reads into zeroed bytes, and returns whether the file had them all. Those beyond its end
-    /// stay as they are.
+    /// Fills a zeroed buffer from the file at `offset`. Returns false if the file ends before the
+    /// buffer is full; the rest of the buffer then stays as it is.
     pub(crate) fn fill(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
         match self.read_exact_at(bytes, offset) {
+            Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-            read => read.map(|()| true),
+            Err(error) => Err(error),
         }
     }
 
-    /// Reads a file that has just been opened, into a buffer that starts with this `capacity`.
+    /// Reads the file to its end, but at most `bytes_max` bytes, into a buffer that starts with
+    /// this `capacity`. It reads from the current position, so the file must have just been opened.
     pub(crate) fn read_all(&self, capacity: usize, bytes_max: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(capacity);
-        (&self.0).take(bytes_max).read_to_end(&mut bytes).map(|_| bytes)
+        (&self.0).take(bytes_max).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
-    /// Replaces the content in place, and waits for the disk. A rename would be simpler, but that
-    /// of a host which is cut off may take effect after another host's change (decision 8); a file
-    /// server refuses the write of a host that has lost its lock.
+    /// Replaces the content in place, and waits for the disk.
+    ///
+    /// Renaming a new file would be simpler. But if this host is cut off, its rename may take
+    /// effect after another host's change (decision 8), whereas a file server refuses the write of
+    /// a host that has lost its lock.
     pub(crate) fn replace(&self, content: &[u8]) -> io::Result<()> {
         self.write_all_at(content, 0)?;
         self.set_len(content.len() as u64)?;
         self.sync_all()
     }
 
-    /// Sets the mode if possible: the file may be another user's, and some file systems have none.
+    /// Sets the file's mode if possible. A failure is ignored: the file may be another user's, and
+    /// some file systems have no modes.
     pub(crate) fn set_mode(&self, mode: u32) {
         let _ = self.set_permissions(Permissions::from_mode(mode));
     }
 
-    /// Whether nobody has deleted it.
+    /// Returns true if the file has not been deleted, and false if it has or if stat(2) fails.
     pub(crate) fn is_linked(&self) -> bool {
         self.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 
-    /// When its daemon died, on the clock that stamps files, if that was [noted](note_death).
+    /// Returns when the file's daemon died, in milliseconds since 1970 on the clock that stamps
+    /// files. Returns `None` if no death was [noted](note_death), or if stat(2) fails.
     pub(crate) fn noted_death_ms(&self) -> Option<i64> {
-        let found = self.metadata().ok().filter(|found| found.mode() & DIED_MODE != 0)?;
-        Some(timestamp_ms(found.ctime(), found.ctime_nsec()))
+        let metadata = self.metadata().ok()?;
+        if metadata.mode() & DIED_MODE == 0 {
+            return None;
+        }
+        Some(timestamp_ms(metadata.ctime(), metadata.ctime_nsec()))
     }
 }
 
-/// Notes in a daemon's file that the daemon has just died, and unlocks the file. Changing the mode
-/// sets the change time, and leaves the modification time, from which ages count (inode(7)).
+/// Notes in a daemon's board or history file that the daemon has just died, and closes the file,
+/// which unlocks it. The daemon's keeper calls this.
+///
+/// The note is a mode bit. Changing the mode sets the change time to now, and leaves the
+/// modification time, from which ages count (inode(7)).
 pub(crate) fn note_death(file: OwnedFd) {
     let file = SharedFile(file.into());
-    let _ = file.metadata().map(|found| file.set_mode(found.mode() | DIED_MODE));
+    // Without the note, readers merely lack the exact time of the death.
+    if let Ok(metadata) = file.metadata() {
+        file.set_mode(metadata.mode() | DIED_MODE);
+    }
 }
 
-/// A time of stat(2) in milliseconds since 1970. The types of its fields differ by architecture.
+/// Converts a time of stat(2) to milliseconds since 1970. The arguments are generic because the
+/// types of those fields differ by architecture.
 pub(crate) fn timestamp_ms(seconds: impl Into<i64>, nanoseconds: impl TryInto<i64>) -> i64 {
-    seconds.into().saturating_mul(1000).saturating_add(nanoseconds.try_into().unwrap_or(0) / 1_000_000)
+    let whole_seconds_ms = seconds.into().saturating_mul(1000);
+    let fraction_ms = nanoseconds.try_into().unwrap_or(0) / 1_000_000;
+    whole_seconds_ms.saturating_add(fraction_ms)
 }
 
+/// Returns a file's modification time in milliseconds since 1970.
 pub(crate) fn modified_ms(metadata: &Metadata) -> i64 {
     timestamp_ms(metadata.mtime(), metadata.mtime_nsec())
 }
