@@ -29,30 +29,31 @@ use crate::base::kept::{Kept, keep};
 /// The sticky bit, S_ISVTX in inode(7).
 pub(super) const STICKY: u32 = 0o1000;
 
-/// Gives the sticky bit to a local lock file that an earlier release or another program has made.
+/// Sets the sticky bit on a local lock file that lacks it, so that systemd-tmpfiles does not delete
+/// the file while it is held. An earlier release or another program may have created it without.
 pub(super) fn make_sticky(file: &OwnedFd, stat: &FileStat) {
     if stat.st_mode & STICKY == 0 {
-        // Only the file's owner may. The lock works without the bit.
+        // This fails unless we own the file. The lock works without the bit, so we go on.
         let _ = fchmod(file, Mode::from_bits_truncate(stat.st_mode | STICKY));
     }
 }
 
-/// Takes the BSD locks, which last until this process and its keeper have ended. Returns the
-/// directories that have them. This may wait for a file server.
+/// Takes shared BSD locks that keep systemd-tmpfiles out of `.distrilock/` and, on NFSv4, out of
+/// the lock directory. They last until this process and its keeper have ended. Returns the
+/// descriptors that have them; a failure is only logged. This may wait for a file server.
 pub(super) fn lock_directories(dir: &DaemonDir, mount: &Mount) -> Vec<BorrowedFd<'static>> {
-    let open_own = || dir.create().and_then(|()| dir.readable_folder()).map(|folder| folder.descriptor);
     let opened = match mount {
-        Mount::Local => vec![open_own()],
+        Mount::Local => vec![open_daemon_dir(dir)],
         // Linux keeps a lock on a directory of NFS to itself (nfs_dir_operations in fs/nfs/dir.c),
         // so the server learns nothing of it.
-        Mount::Nfs4(_) => vec![open_own(), File::open(&dir.lock_directory)],
-        // CephFS would send it to the metadata server (ceph_dir_fops in fs/ceph/dir.c), where it
-        // would be lost with the host's session.
+        Mount::Nfs4(_) => vec![open_daemon_dir(dir), File::open(&dir.lock_directory)],
+        // CephFS would send the lock to the metadata server (ceph_dir_fops in fs/ceph/dir.c), where
+        // it would be lost with the host's session.
         Mount::Ceph(_) | Mount::Unknown { .. } => Vec::new(),
     };
     let mut locked = Vec::new();
     for directory in opened {
-        match directory.and_then(lock) {
+        match directory.and_then(lock_for_good) {
             Ok(directory) => locked.push(directory),
             // The daemon reports elsewhere if it cannot use its directories.
             Err(error) => tracing::info!("cannot keep systemd-tmpfiles out of the lock directory: {error}"),
@@ -61,19 +62,34 @@ pub(super) fn lock_directories(dir: &DaemonDir, mount: &Mount) -> Vec<BorrowedFd
     locked
 }
 
-fn lock(directory: File) -> io::Result<BorrowedFd<'static>> {
-    let is_being_cleaned = match flock(&directory, FlockOperation::NonBlockingLockShared) {
+/// Opens `.distrilock/` for reading, and first creates it if it is missing.
+fn open_daemon_dir(dir: &DaemonDir) -> io::Result<File> {
+    dir.create()?;
+    let folder = dir.readable_folder()?;
+    Ok(folder.descriptor)
+}
+
+/// Takes a shared BSD lock on a directory, and returns a descriptor that is never closed. If
+/// another process, such as a running systemd-tmpfiles, has locked the directory exclusively, a
+/// background thread takes the lock as soon as it is free.
+fn lock_for_good(directory: File) -> io::Result<BorrowedFd<'static>> {
+    let must_wait = match flock(&directory, FlockOperation::NonBlockingLockShared) {
         Ok(()) => false,
         Err(Errno::WOULDBLOCK) => true,
         Err(errno) => return Err(errno.into()),
     };
-    // It is never closed: the keeper shares this process's descriptors.
+    // The keeper shares this process's descriptors, so closing this one would end its lock too.
     let directory: &'static File = Box::leak(Box::new(directory));
     keep(directory.as_raw_fd(), Some(Kept::Directory));
-    if is_being_cleaned {
-        // The start does not wait, since anybody who can read the directory can lock it.
-        let wait = move || while flock(directory, FlockOperation::LockShared) == Err(Errno::INTR) {};
-        std::thread::Builder::new().name("directory-lock".into()).spawn(wait)?;
+    if must_wait {
+        // The daemon's start must not wait, since anybody who can read the directory can lock it.
+        std::thread::Builder::new().name("directory-lock".into()).spawn(move || wait_for_shared_lock(directory))?;
     }
     Ok(directory.as_fd())
+}
+
+/// Blocks until it has a shared BSD lock on the directory. It tries again if a signal interrupts
+/// it, and gives up on any other error.
+fn wait_for_shared_lock(directory: &File) {
+    while flock(directory, FlockOperation::LockShared) == Err(Errno::INTR) {}
 }

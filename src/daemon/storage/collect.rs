@@ -14,7 +14,6 @@ use nix::sys::stat::lstat;
 
 use super::daemon_dir::{SharedFile, safe_options};
 use super::fence::text::{Content, content_of};
-use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::ranges::ALL;
@@ -39,59 +38,73 @@ pub(crate) enum Collected {
 pub(crate) enum User {
     /// Daemons have created `.distrilock/` in it.
     Daemons,
-    /// Nothing is in it. Perhaps no daemon has needed it yet.
+    /// It is empty. Perhaps no daemon has needed it yet.
     Nobody,
-    /// Somebody else.
+    /// It has entries, but no `.distrilock/`.
     Others,
 }
 
 impl Files {
-    /// Deletes the lock files that nobody locks and that contain nothing but a fence, as the files
-    /// of daemons do: daemons that were killed left them. Returns how many were deleted. A fence
-    /// stays if the mark is missing, as it shows that there was one (`fence::mark`).
+    /// Deletes the lock files that killed daemons have left behind: those that nobody has locked
+    /// and that contain at most a fence. Returns how many it has deleted.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub(crate) fn collect(&self) -> Result<usize, Fault> {
-        let mut collected = 0;
-        self.each_file(|name, metadata| {
-            if self.is_ours(name, metadata) && self.collect_one(name) {
-                collected += 1;
+        let mut deleted_count = 0;
+        self.for_each_lock_file(|name, metadata| {
+            if self.has_disposable_content(name, metadata) && self.delete_if_unused(name) {
+                deleted_count += 1;
             }
         })?;
-        Ok(collected)
+        Ok(deleted_count)
     }
 
-    /// Deletes the lock files that nobody has open and that were created at least `idle` ago, on
-    /// every kind of file system. Reports what became of each file. If a daemon was killed together
-    /// with its keeper, this first waits for its holders.
+    /// Deletes the lock files that nobody uses and that have not changed for `idle`, on every kind
+    /// of file system. Calls `report` with what became of each file.
+    ///
+    /// If a daemon was killed together with its keeper, this first waits for its holders to stop.
     ///
     /// # Errors
     /// If the directory cannot be read or written.
     pub(crate) fn sweep(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
-        self.crashed().into_iter().for_each(Crashed::outwait);
-        let now = self.time_ms().map_err(|error| self.failed(Operation::Write, &error))?.div_euclid(1000);
-        self.each_file(|name, metadata| {
-            let collects = self.may_go(name, metadata, now, idle) && self.collect_one(name);
-            report(name, if collects { Collected::Deleted } else { Collected::Used });
+        // A daemon that starts learns from the dead daemon's lock files which names to withhold, so
+        // none of them may be deleted while its holders can still be working.
+        if let Some(crashed) = self.crashed() {
+            crashed.outwait();
+        }
+        // Ages are measured on the clock that stamps the files, which may be a file server's.
+        let file_clock_ms = self.time_ms().map_err(|error| self.directory_fault(Operation::Write, &error))?;
+        let now_s = file_clock_ms.div_euclid(1000);
+        self.for_each_lock_file(|name, metadata| {
+            if self.may_be_swept(name, metadata, now_s, idle) && self.delete_if_unused(name) {
+                report(name, Collected::Deleted);
+            } else {
+                report(name, Collected::Used);
+            }
         })
     }
 
-    /// Finds the files that [`sweep`](Self::sweep) would try to delete and that nobody has locked,
-    /// and writes nothing. Ages are by this host's clock.
+    /// Makes a dry run of [`sweep`](Self::sweep): reports as `Idle` the files that it would try to
+    /// delete and that nobody has locked. It writes nothing, so it measures ages on this host's
+    /// wall clock: reading the file server's would create a file.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub(crate) fn survey(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        self.each_file(|name, metadata| {
-            let is_idle = self.may_go(name, metadata, now, idle) && !self.is_locked(name);
-            report(name, if is_idle { Collected::Idle } else { Collected::Used });
+        let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now_s = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
+        self.for_each_lock_file(|name, metadata| {
+            if self.may_be_swept(name, metadata, now_s, idle) && !self.may_be_locked(name) {
+                report(name, Collected::Idle);
+            } else {
+                report(name, Collected::Used);
+            }
         })
     }
 
-    /// Whose directory it is. Only in that of daemons, files that look like theirs are theirs.
+    /// Finds out whether the directory belongs to daemons. The collector has to know: in any other
+    /// directory, a file that looks like a lock file may be somebody else's.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -99,65 +112,89 @@ impl Files {
         if self.dir.path.is_dir() {
             return Ok(User::Daemons);
         }
-        let mut entries = self.list()?;
-        // A new file system has such a directory.
-        let is_used = entries.any(|entry| !matches!(entry, Ok(entry) if entry.file_name() == "lost+found"));
-        Ok(if is_used { User::Others } else { User::Nobody })
+        for entry in self.list()? {
+            match entry {
+                // Even a new file system has this directory.
+                Ok(entry) if entry.file_name() == "lost+found" => {}
+                Ok(_) | Err(_) => return Ok(User::Others),
+            }
+        }
+        Ok(User::Nobody)
     }
 
-    /// Whether a file is old enough to be deleted, and one of those that daemons leave behind.
-    fn may_go(&self, name: &LockName, metadata: &fs::Metadata, now: i64, idle: Duration) -> bool {
-        let latest = now.saturating_sub(i64::try_from(idle.as_secs()).unwrap_or(i64::MAX));
-        let is_old = metadata.mtime().max(metadata.ctime()) <= latest;
-        is_old && (self.network().is_some() || self.is_ours(name, metadata))
+    /// Returns true if a sweep may try to delete a lock file: it has not changed for `idle` and, on
+    /// a local file system, contains nothing worth keeping. `now_s` is the wall-clock time in
+    /// seconds since 1970.
+    fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now_s: i64, idle: Duration) -> bool {
+        let idle_s = i64::try_from(idle.as_secs()).unwrap_or(i64::MAX);
+        let changed_at_s = metadata.mtime().max(metadata.ctime());
+        if changed_at_s > now_s.saturating_sub(idle_s) {
+            return false;
+        }
+        // On a network file system only the engine's steps may open a lock file (`unlink_guard`),
+        // so we do not read its content.
+        if self.network().is_some() {
+            return true;
+        }
+        self.has_disposable_content(name, metadata)
     }
 
-    /// Whether anybody has locked any part of the file. One that cannot be looked at counts as
-    /// locked.
-    fn is_locked(&self, name: &LockName) -> bool {
-        let file = safe_options(self.dir.open_flags).open(self.path(name.as_str()));
-        file.and_then(|file| SharedFile(file).is_locked(ALL)).unwrap_or(true)
+    /// Returns true if any process has locked any part of a name's lock file, or if the file cannot
+    /// be opened or queried.
+    fn may_be_locked(&self, name: &LockName) -> bool {
+        let Ok(file) = safe_options(self.dir.open_flags).open(self.path(name.as_str())) else { return true };
+        SharedFile(file).is_locked(ALL).unwrap_or(true)
     }
 
-    fn each_file(&self, mut see: impl FnMut(&LockName, &fs::Metadata)) -> Result<(), Fault> {
-        for entry in self.list().map_err(|error| self.failed(Operation::Read, &error))? {
-            let entry = entry.map_err(|error| self.failed(Operation::Read, &error))?;
-            let file = entry.file_name();
-            let Some(name) = Self::name_of(file.as_bytes()) else { continue };
-            // The file may have been deleted meanwhile.
+    /// Calls `visit` for each regular file in the lock directory that is named like a lock file.
+    fn for_each_lock_file(&self, mut visit: impl FnMut(&LockName, &fs::Metadata)) -> Result<(), Fault> {
+        let entries = self.list().map_err(|error| self.directory_fault(Operation::Read, &error))?;
+        for entry in entries {
+            let entry = entry.map_err(|error| self.directory_fault(Operation::Read, &error))?;
+            let file_name = entry.file_name();
+            let Some(name) = Self::name_of(file_name.as_bytes()) else { continue };
+            // The file may have been deleted since it was listed.
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.is_file() {
-                see(&name, &metadata);
+                visit(&name, &metadata);
             }
         }
         Ok(())
     }
 
-    /// Whether the file contains nothing but what daemons write, and nothing that is still needed.
-    fn is_ours(&self, name: &LockName, metadata: &fs::Metadata) -> bool {
+    /// Returns true if deleting a lock file would lose nothing: it is empty, or has only a fence
+    /// that is no longer needed. A file with another program's content, or that cannot be read, has
+    /// to stay.
+    fn has_disposable_content(&self, name: &LockName, metadata: &fs::Metadata) -> bool {
         match content_of(&self.path(name.as_str()), metadata.len(), OFlag::empty()) {
             Ok(Content::Nothing) => true,
+            // If the directory's fence mark is missing, this fence is the evidence that there was
+            // one, and keeps fences from starting over (`fence::mark`).
             Ok(Content::Fence(_)) => self.mark.exists(),
             Ok(Content::Foreign) | Err(_) => false,
         }
     }
 
-    fn collect_one(&self, name: &LockName) -> bool {
-        let file = if self.network().is_some() {
-            // The steps open the file themselves there.
-            None
-        } else {
+    /// Tries to delete a name's lock file, and returns true if it is gone afterwards. It takes the
+    /// steps of a daemon that retires the name, which delete a file only under a lock that excludes
+    /// every holder.
+    fn delete_if_unused(&self, name: &LockName) -> bool {
+        // On a network file system the steps open the file themselves. Local steps need it open.
+        let mut file = None;
+        if self.network().is_none() {
             let mut executor = LocalExecutor::new(self, name, None);
             if executor.open(OFlag::O_RDWR) != CallResult::Yes {
                 return false;
             }
-            executor.into_file()
-        };
+            file = executor.into_file();
+        }
+        // The outcome does not say whether the file was deleted, so we look at the path afterwards.
         drop(self.perform(name, FileOp::Retire, file));
         lstat(&*self.c_path(name)) == Err(Errno::ENOENT)
     }
 
-    fn failed(&self, operation: Operation, error: &io::Error) -> Fault {
+    /// Describes a failed call on the lock directory itself.
+    fn directory_fault(&self, operation: Operation, error: &io::Error) -> Fault {
         Fault::io(operation, self.directory().to_string_lossy(), error)
     }
 }

@@ -20,45 +20,57 @@ use super::roster::state::Roster;
 use super::withheld::Withheld;
 use distrilock_protocol::name::LockName;
 
-/// A lock file is called after its lock, with this suffix.
+/// The name of a lock file is the name of its lock, followed by this suffix.
 const SUFFIX: &str = ".lck";
 
-/// The lock files of a directory.
+/// A lock directory, and the state that all operations on its lock files share.
 #[derive(Debug)]
 pub(crate) struct Files {
+    /// The daemons' own directory, `.distrilock/`, within the lock directory.
     pub(crate) dir: DaemonDir,
     /// What is known of the server, if the directory is on a network file system.
     network: Option<Network>,
+    /// The number that is never below any fence granted in this directory.
     pub(super) mark: Mark,
+    /// The daemons of this directory, and the names that each has in use.
     pub(super) roster: Roster,
+    /// The names that are not granted for a while after a crash that the roster does not cover.
     pub(super) withheld: Withheld,
 }
 
 impl Files {
-    /// The lock files in a directory, an absolute path. Paths are resolved at every call. So if the
-    /// directory is replaced, or a file system is mounted over it, the checks notice that instead
-    /// of locking files that nobody else sees.
+    /// Describes a lock directory on a local file system, given its absolute path.
+    ///
+    /// The directory is not kept open: every call resolves the path again. So if the directory is
+    /// replaced, or a file system is mounted over it, the checks notice that instead of locking
+    /// files that nobody else sees.
     #[must_use]
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self::on(DaemonDir::new(directory, &Mount::Local), None)
     }
 
-    /// The lock files beside `dir`, on a network file system or a local one.
+    /// Describes the lock directory that contains `dir`. `network` is `None` on a local file
+    /// system.
     pub(super) fn on(dir: DaemonDir, network: Option<Network>) -> Self {
         let mark = Mark::new(dir.clone(), SUFFIX);
         Self { dir, network, mark, roster: Roster::default(), withheld: Withheld::default() }
     }
 
-    /// What is known of the server, if the directory is on a network file system. There, every call
-    /// may take as long as the server does not answer.
+    /// Returns what is known of the server, if the directory is on a network file system. There,
+    /// every call can block for as long as the server does not answer.
     #[must_use]
     pub(crate) fn network(&self) -> Option<&Network> {
         self.network.as_ref()
     }
 
-    /// Counts the broken leases: a file that was opened in an earlier epoch has lost its locks.
+    /// Returns the epoch: a number that rises whenever the lease with the file server is broken. A
+    /// file that was opened in an earlier epoch has lost its locks.
     pub(crate) fn epoch(&self) -> u64 {
-        self.network().map_or(0, Network::epoch)
+        match self.network() {
+            Some(network) => network.epoch(),
+            // A local file system has no lease.
+            None => 0,
+        }
     }
 
     /// Lists the lock directory, including what other hosts have just created.
@@ -67,14 +79,17 @@ impl Files {
         fs::read_dir(self.directory())
     }
 
-    /// The names that have lock files.
+    /// Lists the names that have lock files. Other entries are skipped, but errors are passed on.
     pub(super) fn lock_names(&self) -> io::Result<impl Iterator<Item = io::Result<LockName>>> {
-        Ok(self
-            .list()?
-            .filter_map(|entry| entry.map(|it| Self::name_of(it.file_name().as_encoded_bytes())).transpose()))
+        let entries = self.list()?;
+        Ok(entries.filter_map(|entry| match entry {
+            Ok(entry) => Self::name_of(entry.file_name().as_encoded_bytes()).map(Ok),
+            Err(error) => Some(Err(error)),
+        }))
     }
 
-    /// An inotify(7) instance that reports when a file of the lock directory is closed.
+    /// Creates a non-blocking inotify(7) instance that reports when a file in the lock directory is
+    /// closed. Closing a file frees its lock, so such an event is a reason for waiters to try.
     pub(crate) fn watch_closes(&self) -> io::Result<OwnedFd> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let any_close = WatchFlags::CLOSE_WRITE | WatchFlags::CLOSE_NOWRITE | WatchFlags::ONLYDIR;
@@ -82,7 +97,8 @@ impl Files {
         Ok(events)
     }
 
-    /// The time in milliseconds since 1970 on the clock that stamps files.
+    /// Returns the wall-clock time, in milliseconds since 1970, on the clock that stamps the files
+    /// of this directory. It creates a temporary file to find that out.
     ///
     /// # Errors
     /// If no file can be created.
@@ -90,18 +106,20 @@ impl Files {
         self.dir.time_ms()
     }
 
-    /// Whether names can be looked up in the lock directory.
+    /// Returns true if the lock directory exists and this process may look up names in it.
     pub(crate) fn is_searchable(&self) -> bool {
+        // Resolving "." needs the search permission, which a stat of the directory itself does not.
         stat(&self.directory().join(".")).is_ok()
     }
 
-    /// The lock directory.
+    /// Returns the path of the lock directory.
     #[must_use]
     pub(crate) fn directory(&self) -> &Path {
         &self.dir.lock_directory
     }
 
-    /// Which directory it is, whatever its path: locks in another one would exclude nobody.
+    /// Returns the device and inode of the lock directory, which show whether its path still leads
+    /// to the same directory. Locks in another one would exclude nobody.
     ///
     /// # Errors
     /// Those of stat(2).
@@ -109,33 +127,35 @@ impl Files {
         Ok(FileId::from(&stat(self.directory())?))
     }
 
-    /// A text that is the same for all daemons which use this directory, on any host, and for no
-    /// others. On a network file system, inodes are the server's; those of the directory and of
-    /// `.distrilock/` in it tell two directories apart.
+    /// Returns an identifier of 16 hexadecimal digits that is the same for all daemons that use
+    /// this directory, on any host, and differs for other directories.
     ///
     /// # Errors
-    /// Those of stat(2), also if there is no such directory yet.
+    /// Those of stat(2), even if the directory merely does not exist yet.
     pub(crate) fn shared_id(&self) -> io::Result<String> {
-        let place = match self.network {
-            Some(_) => {
-                let (directory, folder) = (stat(self.directory())?, stat(&self.dir.path)?);
-                format!("network {} {}", directory.st_ino, folder.st_ino)
-            }
-            None => {
-                let FileId(device, inode) = self.directory_id()?;
-                let boot = libsystemd::id128::get_boot().map_err(io::Error::other)?;
-                format!("local {} {device} {inode}", boot.dashed_hex())
-            }
+        let description = if self.network.is_some() {
+            // Inode numbers come from the server, so all hosts see the same ones. Those of the lock
+            // directory and of `.distrilock/` together tell two directories apart.
+            let lock_directory = stat(self.directory())?;
+            let daemon_dir = stat(&self.dir.path)?;
+            format!("network {} {}", lock_directory.st_ino, daemon_dir.st_ino)
+        } else {
+            // A device and an inode are unique only on one host, so the boot ID is added.
+            let FileId(device, inode) = self.directory_id()?;
+            let boot = libsystemd::id128::get_boot().map_err(io::Error::other)?;
+            format!("local {} {device} {inode}", boot.dashed_hex())
         };
-        let digest = Sha256::digest(place.as_bytes());
+        let digest = Sha256::digest(description.as_bytes());
         Ok(data_encoding::HEXLOWER.encode(&digest[..8]))
     }
 
-    /// The path of a name's lock file.
+    /// Returns the path of a name's lock file: `DIRECTORY/NAME.lck`.
     #[must_use]
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        // With room for a slash and a NUL byte: a path is allocated once.
-        let mut path = OsString::with_capacity(self.directory().as_os_str().len() + name.len() + SUFFIX.len() + 2);
+        // The two extra bytes are for the slash and for the NUL that `c_path` appends, so that the
+        // path is allocated only once.
+        let capacity = self.directory().as_os_str().len() + name.len() + SUFFIX.len() + 2;
+        let mut path = OsString::with_capacity(capacity);
         path.push(self.directory());
         let mut path = PathBuf::from(path);
         path.push(name);
@@ -143,14 +163,17 @@ impl Files {
         path
     }
 
+    /// Returns the path of a name's lock file as a C string, for system calls.
     pub(super) fn c_path(&self, name: &LockName) -> CString {
-        CString::new(self.path(name.as_str()).into_os_string().into_encoded_bytes())
-            .expect("neither a lock name nor a directory's path has a NUL byte")
+        let bytes = self.path(name.as_str()).into_os_string().into_encoded_bytes();
+        CString::new(bytes).expect("neither a lock name nor a directory's path has a NUL byte")
     }
 
-    /// The lock whose file has this name, if it is the name of a lock file.
+    /// Returns the lock that a file name stands for, or `None` unless it is a valid lock name
+    /// followed by the suffix of lock files.
     #[must_use]
     pub(crate) fn name_of(file: &[u8]) -> Option<LockName> {
-        LockName::parse(file.strip_suffix(SUFFIX.as_bytes())?).ok()
+        let name = file.strip_suffix(SUFFIX.as_bytes())?;
+        LockName::parse(name).ok()
     }
 }

@@ -9,23 +9,33 @@ use super::lock_directory::Files;
 use distrilock_engine::fault::Fault;
 
 impl Files {
-    /// Checks that lock files may be created. This may wait for a file server.
+    /// Checks that this process has the permission to create lock files. This may wait for a file
+    /// server.
     pub(crate) fn check_writable(&self) -> io::Result<()> {
-        Ok(access(self.directory(), AccessFlags::W_OK | AccessFlags::X_OK)?)
+        access(self.directory(), AccessFlags::W_OK | AccessFlags::X_OK)?;
+        Ok(())
     }
 
-    /// Whether no block is left. Empty files can usually still be created then. This may wait for a
-    /// file server.
+    /// Returns true if the file system reports that it has no free block left. Empty files can
+    /// usually still be created then. This may wait for a file server.
     pub(crate) fn is_full(&self) -> bool {
-        statvfs(self.directory()).is_ok_and(|found| found.f_blocks > 0 && found.f_bavail == 0)
+        let Ok(usage) = statvfs(self.directory()) else { return false };
+        let reports_its_size = usage.f_blocks > 0;
+        reports_its_size && usage.f_bavail == 0
     }
 
-    /// For how many more milliseconds this daemon withholds every name after a crash.
+    /// Returns for how many more milliseconds this daemon withholds every name after a crash, or
+    /// `None` if it withholds only some names or none.
     pub(crate) fn all_withheld_ms(&self) -> Option<u64> {
-        self.withheld.now().filter(|(names, _)| names.all).map(|(_, left_ms)| left_ms)
+        let (names, left_ms) = self.withheld.now()?;
+        if !names.all {
+            return None;
+        }
+        Some(left_ms)
     }
 
-    /// The damage that the latest raise of the fence mark has found.
+    /// Returns the damage that the latest attempt to raise the fence mark has found, if an operator
+    /// has to repair it.
     pub(crate) fn fence_fault(&self) -> Option<Fault> {
         self.mark.damage()
     }

@@ -8,13 +8,20 @@ use super::ofd_lock;
 use super::ranges::ALL;
 use distrilock_engine::Mode;
 
-/// Names one that this kernel lacks. The calls go to /proc, so that no file server delays them.
+/// Returns the name of a required system call that this kernel or sandbox lacks, if there is one.
+/// The test calls go to /proc, so that no file server can delay them.
 pub(super) fn missing() -> Option<&'static str> {
-    let asked = File::open("/proc").map(|file| ofd_lock::in_the_way(file, Mode::Shared, ALL));
-    if matches!(asked, Ok(Err(nix::errno::Errno::EINVAL))) {
+    // fcntl(2) answers a command that it does not know with EINVAL. If /proc cannot be opened, this
+    // test shows nothing, and is skipped.
+    if let Ok(proc) = File::open("/proc")
+        && matches!(ofd_lock::in_the_way(proc, Mode::Shared, ALL), Err(nix::errno::Errno::EINVAL))
+    {
         return Some("open file description locks (F_OFD_SETLK)");
     }
     // rustix also reports ENOSYS if a seccomp filter refuses the call.
     let found = statx(CWD, "/proc", AtFlags::empty(), StatxFlags::TYPE);
-    matches!(found, Err(rustix::io::Errno::NOSYS)).then_some("statx(2)")
+    if matches!(found, Err(rustix::io::Errno::NOSYS)) {
+        return Some("statx(2)");
+    }
+    None
 }

@@ -1,4 +1,5 @@
-//! Locks with which the doctor tries out a file system: no names, no checks.
+//! Plain file locks with which `distrilock doctor` tests a file system. They take a path instead of
+//! a lock name, make none of the daemon's checks, and are never granted to a session.
 
 use std::fs::File;
 use std::io;
@@ -13,33 +14,48 @@ use super::ranges::ALL;
 use crate::base::shortage::is_shortage;
 use distrilock_engine::Mode;
 
-/// Locks a file, and creates it if there is none; dropping the returned file unlocks it. Returns
-/// `None` if another process has locked it.
+/// Locks a whole file exclusively, and creates it if it is missing. Dropping the returned file
+/// unlocks it. If another process has locked it, this blocks if `wait` is set, and otherwise
+/// returns `None`.
 ///
 /// # Errors
 /// If the file cannot be opened or locked.
 pub(crate) fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
-    // Otherwise the lock might stay on this host, and prove nothing of the server.
-    let mount = match path.parent().map(Mount::under) {
-        Some(Err(MountError::Unreadable(error))) if is_shortage(&error) => return Err(error),
-        // What is wrong with the mount is another finding.
-        mount => mount.and_then(Result::ok),
-    };
-    let flags = mount.map_or(OFlag::empty(), |mount| mount.open_flags());
+    let flags = open_flags_for(path)?;
     let file = safe_options(flags).write(true).create(true).truncate(false).open(path)?;
-    let locked = if wait {
-        ofd_lock::set_waiting(&file, Mode::Exclusive, ALL).map(|()| true)
-    } else {
-        ofd_lock::set(&file, Some(Mode::Exclusive), ALL)
-    };
-    Ok(locked?.then_some(file))
+    if wait {
+        ofd_lock::set_waiting(&file, Mode::Exclusive, ALL)?;
+        return Ok(Some(file));
+    }
+    let is_locked = ofd_lock::set(&file, Some(Mode::Exclusive), ALL)?;
+    if !is_locked {
+        return Ok(None);
+    }
+    Ok(Some(file))
 }
 
-/// Opens a lock file as daemons do, and closes it.
+/// Returns the flags with which a daemon would open a file at `path`. On NFS they decline a
+/// delegation, under which a lock would stay on this host and prove nothing about the server.
+///
+/// # Errors
+/// If the mount cannot be examined because the system is short of resources.
+fn open_flags_for(path: &Path) -> io::Result<OFlag> {
+    let Some(directory) = path.parent() else { return Ok(OFlag::empty()) };
+    match Mount::under(directory) {
+        Ok(mount) => Ok(mount.open_flags()),
+        Err(MountError::Unreadable(error)) if is_shortage(&error) => Err(error),
+        // The doctor reports what is wrong with the mount in a finding of its own.
+        Err(_) => Ok(OFlag::empty()),
+    }
+}
+
+/// Tests whether a daemon could open an existing lock file: opens it as daemons do, and closes it.
 ///
 /// # Errors
 /// If it cannot be opened to read and write.
 pub(crate) fn open(path: &Path, mount: &Mount) -> io::Result<()> {
-    // A delegation would outlive this descriptor, and cover the daemon's locks.
-    safe_options(mount.open_flags()).write(true).open(path).map(drop)
+    // The mount's flags decline an NFS delegation, which would outlive this descriptor and cover
+    // the locks of this host's daemon.
+    safe_options(mount.open_flags()).write(true).open(path)?;
+    Ok(())
 }
