@@ -1,16 +1,32 @@
-//! Lock files: the only module that knows paths, fcntl(2) and the kind of file system under the
-//! lock directory.
+//! Lock files: the only module that locks, opens or deletes them, and that knows the kind of file
+//! system under the lock directory.
 //!
 //! It carries out the engine's `FileOp`s. [`distrilock_engine::steps`] decides, without a system
-//! call, which steps an operation takes, so that models run the very same steps. Two executors make
-//! the calls: `local` on a local file system, [`network`] on one that several hosts mount. Both
-//! work on an open lock file (`lock_file`, `slots`, `fence`, `runs`). Before a grant, `perform`
-//! asks the `roster` whether a dead daemon's holder may still work under the name.
+//! call, which steps an operation takes, so that models run the very same steps. An executor makes
+//! the calls:
 //!
-//! [`directory`] finds the lock directory, and refuses one in which locks cannot be trusted:
-//! [`mount`] recognises the file system, and [`network`] has the times on which exclusion over a
-//! network rests, and tracks the lease and the server's restarts. The daemons keep their own files
-//! in `.distrilock/`, through one file layer (`daemon_dir`).
+//! ```text
+//! FileOp ──▶ perform ──▶ local or network executor ──▶ OpenFile ──▶ ofd_lock ──▶ fcntl(2)
+//!               └──▶ roster, withheld: may a dead daemon's holder still work under the name?
+//! ```
+//!
+//! | job | modules |
+//! |---|---|
+//! | finding the lock directory, and refusing one in which locks cannot be trusted | [`directory`], [`mount`], `system_calls` |
+//! | naming the lock files, and holding the state that all of them share | [`lock_directory`] |
+//! | carrying out an operation | `perform`, `local`, [`network`] |
+//! | the calls on an open lock file | `lock_file`, `slots`, `pool`, `fence`, `ofd_lock` |
+//! | the meaning of each byte of a lock file, and the identity of a file | [`ranges`], `file_id` |
+//! | delaying the names of a daemon that has died | `roster`, [`keeper_file`], [`kept_file`], `withheld`, `kick_marker` |
+//! | passing locked files to the daemon's next process | `hand_over` |
+//! | deleting unused lock files, and protecting used ones from systemd-tmpfiles | `collect`, `cleaners` |
+//! | answering questions of the pools, the health checks and the doctor | `members_in_use`, `probes`, [`trial_lock`] |
+//!
+//! [`network`] also has the times on which exclusion over a network rests, and tracks the lease and
+//! the server's restarts.
+//!
+//! The daemons keep their own files in `.distrilock/`, through one file layer, [`daemon_dir`]. The
+//! format of a feature's files, such as boards, queues or stamps, is in that feature's folder.
 
 mod cleaners;
 mod collect;
