@@ -9,6 +9,7 @@
 mod peek;
 
 use std::fs;
+use std::io;
 use std::num::NonZeroUsize;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::OnceLock;
@@ -34,23 +35,36 @@ const STACK_BYTES: usize = 512 << 10;
 /// The inaccessible memory below the stack: whole pages, on every processor.
 const GUARD_BYTES: usize = 256 << 10;
 
+/// The tag of a descriptor that has none.
+const NO_TAG: u32 = 0;
+
 /// The memory that both processes share.
 #[derive(Clone, Copy)]
 struct Table {
     /// No descriptor from this one on has ever had a tag.
     used: &'static AtomicUsize,
-    /// By the numbers of the descriptors; 0 is no tag.
+    /// The tags, by the numbers of the descriptors.
     tags: &'static [AtomicU32],
 }
 
+/// Set when the keeper is started.
 static TABLE: OnceLock<Table> = OnceLock::new();
 
-/// Gives a descriptor a tag, or takes it away (0). Take it away before the descriptor is closed.
-/// Without a keeper this does nothing.
+/// Gives a descriptor a tag, or takes it away (0). Take it away before the descriptor is closed:
+/// its number will be reused. This does nothing without a keeper, or for a descriptor beyond the
+/// limit with which the keeper was started.
 #[inline]
 pub fn tag(descriptor: RawFd, tag: u32) {
-    let (Some(table), Ok(number)) = (TABLE.get(), usize::try_from(descriptor)) else { return };
-    let Some(entry) = table.tags.get(number) else { return };
+    let Some(table) = TABLE.get() else {
+        return;
+    };
+    let Ok(number) = usize::try_from(descriptor) else {
+        return;
+    };
+    let Some(entry) = table.tags.get(number) else {
+        return;
+    };
+    // The plain load spares most calls a write to memory that all threads use.
     if number >= table.used.load(Ordering::Relaxed) {
         table.used.fetch_max(number + 1, Ordering::Relaxed);
     }
@@ -60,8 +74,12 @@ pub fn tag(descriptor: RawFd, tag: u32) {
 
 /// The descriptors that have a tag, in ascending order, and their tags.
 pub fn tags() -> impl Iterator<Item = (RawFd, u32)> {
-    let entries = TABLE.get().map_or(&[][..], |table| &table.tags[..table.used.load(Ordering::Relaxed)]);
-    (0..).zip(entries).map(|(number, tag)| (number, tag.load(Ordering::Relaxed))).filter(|(_, tag)| *tag != 0)
+    let entries = match TABLE.get() {
+        Some(table) => &table.tags[..table.used.load(Ordering::Relaxed)],
+        None => &[],
+    };
+    let all = (0..).zip(entries).map(|(number, tag)| (number, tag.load(Ordering::Relaxed)));
+    all.filter(|(_, tag)| *tag != NO_TAG)
 }
 
 /// The keeper, as the daemon knows it. If this is dropped, the keeper lives on.
@@ -80,14 +98,16 @@ pub struct Inherited {
 /// The descriptors of a dead daemon that have no tag.
 #[derive(Debug)]
 pub struct Untagged {
-    /// The numbers that are not among them, in ascending order.
+    /// The numbers that must stay open, in ascending order: the tagged ones, and standard error.
     spared: Vec<RawFd>,
+    /// The limit of descriptors with which the keeper was started.
     descriptors_max: RawFd,
 }
 
 impl Keeper {
     /// Starts the keeper, in a process group of its own and with all signals blocked. It calls
-    /// `prepare` at once, and `keep` when this process has ended.
+    /// `prepare` at once, and `keep` when this process has ended. Descriptors below
+    /// `descriptors_max` can have tags from now on.
     ///
     /// The process must have one thread: as after fork(2), the keeper has a copy of every mutex,
     /// and of whatever another thread has half written.
@@ -96,42 +116,51 @@ impl Keeper {
     /// EDEADLK if the process has other threads, and EEXIST if there is a keeper already. Others if
     /// /proc does not show the threads, or the system refuses the memory or the process.
     pub fn start(descriptors_max: u64, prepare: fn(), keep: fn(Inherited)) -> Result<Self, Errno> {
-        if numbered_entries("/proc/self/task")?.len() != 1 {
+        let thread_count = numbered_entries("/proc/self/task")?.len();
+        if thread_count != 1 {
             return Err(Errno::EDEADLK);
         }
-        let count = usize::try_from(descriptors_max).unwrap_or(usize::MAX).min(DESCRIPTORS_MAX);
-        TABLE.set(Table::map(count)?).map_err(|_| Errno::EEXIST)?;
+        let tag_count = usize::try_from(descriptors_max).unwrap_or(usize::MAX).min(DESCRIPTORS_MAX);
+        let table = Table::map(tag_count)?;
+        if TABLE.set(table).is_err() {
+            return Err(Errno::EEXIST);
+        }
+
         let daemon = getpid();
-        let life = move || {
-            let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
-            prepare();
-            if await_end_of(daemon).is_ok() {
-                keep(inherit(RawFd::try_from(count).unwrap_or(RawFd::MAX)));
-            }
+        let keeper_main = move || {
+            run_keeper(daemon, tag_count, prepare, keep);
             0
         };
         let stack = map_stack()?;
-        let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-        // SAFETY: Without CLONE_VM the keeper runs on a copy of the memory and the stack, which
-        // no other thread is changing. It touches no descriptor of the daemon while that lives.
-        let keeper = unsafe { clone(Box::new(life), stack, CloneFlags::CLONE_FILES, Some(libc::SIGCHLD)) };
-        before.thread_set_mask()?;
-        keeper.map(Self)
+        // The keeper inherits the mask, so there is no moment at which a signal could end it.
+        let daemon_mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+        // SAFETY: Without CLONE_VM the keeper runs on a copy of the memory and the stack, which no
+        // other thread is changing: there is none, as checked above. The keeper touches no
+        // descriptor of the daemon while that lives.
+        let cloned = unsafe { clone(Box::new(keeper_main), stack, CloneFlags::CLONE_FILES, Some(libc::SIGCHLD)) };
+        // The daemon gets its own mask back even if there is no keeper.
+        daemon_mask.thread_set_mask()?;
+        cloned.map(Self)
     }
 
-    /// Its process.
+    /// The number of its process.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.0.as_raw()
     }
 
-    /// Returns the keeper if it still lives.
+    /// Returns the keeper if it still lives. One that has ended is reaped, and must then be given
+    /// up: another process may get its number.
     #[must_use]
     pub fn if_alive(self) -> Option<Self> {
-        (waitpid(self.0, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive)).then_some(self)
+        match waitpid(self.0, Some(WaitPidFlag::WNOHANG)) {
+            Ok(WaitStatus::StillAlive) => Some(self),
+            _ => None,
+        }
     }
 
-    /// Ends the keeper, so that the descriptors are closed with this process.
+    /// Kills the keeper and waits for its end, so that the descriptors are closed with this
+    /// process.
     pub fn dismiss(self) {
         // It is a child that nobody has waited for, so its number is still its own.
         if kill(self.0, Signal::SIGKILL).is_ok() {
@@ -140,71 +169,127 @@ impl Keeper {
     }
 }
 
+/// The life of the keeper's process: it calls `prepare`, sleeps until the daemon has ended, and
+/// then passes the daemon's descriptors to `keep`.
+fn run_keeper(daemon: Pid, tag_count: usize, prepare: fn(), keep: fn(Inherited)) {
+    // A signal to the daemon's process group must not reach the keeper. If this fails, the keeper
+    // still protects against all other deaths.
+    let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
+    prepare();
+    // After an error the daemon may still live, so its descriptors must not be touched.
+    if await_end_of(daemon).is_ok() {
+        let descriptors_max = RawFd::try_from(tag_count).unwrap_or(RawFd::MAX);
+        keep(inherit(descriptors_max));
+    }
+}
+
 impl Table {
-    fn map(count: usize) -> Result<Self, Errno> {
-        let bytes =
-            NonZeroUsize::new(size_of::<AtomicUsize>() + count * size_of::<AtomicU32>()).ok_or(Errno::EINVAL)?;
-        let (access, flags) =
-            (ProtFlags::PROT_READ | ProtFlags::PROT_WRITE, MapFlags::MAP_SHARED | MapFlags::MAP_NORESERVE);
+    /// Maps a table with room for `tag_count` tags, which a child process will share. The counter
+    /// `used` comes first, and the tags follow it.
+    fn map(tag_count: usize) -> Result<Self, Errno> {
+        let bytes = size_of::<AtomicUsize>() + tag_count * size_of::<AtomicU32>();
+        let bytes = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
+        let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+        let flags = MapFlags::MAP_SHARED | MapFlags::MAP_NORESERVE;
         // SAFETY: A new mapping at an address of the kernel's choice replaces nothing.
         let start = unsafe { mmap_anonymous(None, bytes, access, flags) }?.cast::<AtomicUsize>();
         // SAFETY: The mapping is aligned to a page, large enough, filled with zeros, never
         // unmapped, and used only through these atomics.
-        Ok(unsafe {
-            Self { used: start.as_ref(), tags: std::slice::from_raw_parts(start.add(1).cast().as_ptr(), count) }
-        })
+        let used = unsafe { start.as_ref() };
+        // SAFETY: The same holds for the tags. They fill the rest of the mapping, and the end of an
+        // `AtomicUsize` is aligned for an `AtomicU32`.
+        let tags = unsafe { std::slice::from_raw_parts(start.add(1).cast::<AtomicU32>().as_ptr(), tag_count) };
+        Ok(Self { used, tags })
     }
 }
 
-/// Maps a stack whose overflow ends the keeper instead of overwriting other memory.
+/// Maps the keeper's stack. Inaccessible memory lies below it, so that an overflow ends the keeper
+/// instead of overwriting other memory.
 fn map_stack() -> Result<&'static mut [u8], Errno> {
     let bytes = NonZeroUsize::new(GUARD_BYTES + STACK_BYTES).ok_or(Errno::EINVAL)?;
-    // SAFETY: A new mapping at an address of the kernel's choice replaces nothing. The slice is its
-    // accessible part, which is filled with zeros, never unmapped, and has no other reference.
-    unsafe {
-        let guard = mmap_anonymous(None, bytes, ProtFlags::PROT_NONE, MapFlags::MAP_PRIVATE | MapFlags::MAP_STACK)?;
-        let stack = guard.byte_add(GUARD_BYTES);
-        mprotect(stack, STACK_BYTES, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
-        Ok(std::slice::from_raw_parts_mut(stack.cast().as_ptr(), STACK_BYTES))
-    }
+    let flags = MapFlags::MAP_PRIVATE | MapFlags::MAP_STACK;
+    // SAFETY: A new mapping at an address of the kernel's choice replaces nothing.
+    let guard = unsafe { mmap_anonymous(None, bytes, ProtFlags::PROT_NONE, flags) }?;
+    // SAFETY: The mapping is longer than `GUARD_BYTES`.
+    let stack = unsafe { guard.byte_add(GUARD_BYTES) };
+    // SAFETY: This range is the rest of the new mapping, which nothing else uses.
+    unsafe { mprotect(stack, STACK_BYTES, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE) }?;
+    // SAFETY: The range is accessible, filled with zeros, never unmapped, and has no other
+    // reference.
+    Ok(unsafe { std::slice::from_raw_parts_mut(stack.cast().as_ptr(), STACK_BYTES) })
 }
 
-/// Lists the threads or descriptors in a directory of /proc.
+/// Lists the numbers of the threads or descriptors in a directory of /proc.
 fn numbered_entries(directory: &str) -> Result<Vec<i32>, Errno> {
-    let entries: Result<Vec<_>, _> = fs::read_dir(directory).and_then(Iterator::collect);
-    let entries = entries.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?;
-    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(directory).map_err(errno_of)? {
+        let name = entry.map_err(errno_of)?.file_name();
+        if let Some(name) = name.to_str()
+            && let Ok(number) = name.parse()
+        {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
 }
 
-/// Waits without opening a descriptor. The signal comes each time a thread ends that was the
-/// parent; the parent changes only with the last of them (PR_SET_PDEATHSIG(2const)).
+/// The errno of an error, or EIO if it has none.
+fn errno_of(error: io::Error) -> Errno {
+    Errno::try_from(error).unwrap_or(Errno::EIO)
+}
+
+/// Sleeps until the daemon, which is the keeper's parent, has ended. It opens no descriptor for
+/// that, since the table of descriptors is still the daemon's.
 fn await_end_of(daemon: Pid) -> Result<(), Errno> {
     prctl::set_pdeathsig(Signal::SIGUSR1)?;
+    // The signal comes each time a thread ends that was the parent, but the parent changes only
+    // with the last of them (PR_SET_PDEATHSIG(2const)). The first test also finds a daemon that
+    // ended before the signal was asked for.
     while getppid() == daemon {
         SigSet::from(Signal::SIGUSR1).wait()?;
     }
     Ok(())
 }
 
+/// Takes ownership of the daemon's descriptors. Call it only once, in the keeper, after the daemon
+/// has ended.
 fn inherit(descriptors_max: RawFd) -> Inherited {
-    // SAFETY: F_GETFD only asks whether a number is in use.
-    let is_open = |number: RawFd| unsafe { libc::fcntl(number, libc::F_GETFD) } >= 0;
-    let open: Vec<(RawFd, u32)> = tags().filter(|(number, _)| is_open(*number)).collect();
-    let mut spared: Vec<RawFd> = open.iter().map(|(number, _)| *number).chain([libc::STDERR_FILENO]).collect();
+    let mut tagged = Vec::new();
+    let mut spared = vec![libc::STDERR_FILENO];
+    for (number, tag) in tags() {
+        if !is_open(number) {
+            continue;
+        }
+        // SAFETY: The descriptor is open, `tags` yields it only once, and its owner has died with
+        // the daemon.
+        let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
+        tagged.push((descriptor, tag));
+        spared.push(number);
+    }
     spared.sort_unstable();
-    // SAFETY: Each is open and occurs once, and its owner has died with the daemon.
-    let tagged = open.into_iter().map(|(number, tag)| (unsafe { OwnedFd::from_raw_fd(number) }, tag)).collect();
     Inherited { tagged, untagged: Untagged { spared, descriptors_max } }
 }
 
+/// Whether a descriptor with this number is open.
+fn is_open(number: RawFd) -> bool {
+    // SAFETY: F_GETFD only asks whether a number is in use.
+    let flags = unsafe { libc::fcntl(number, libc::F_GETFD) };
+    flags >= 0
+}
+
 impl Drop for Untagged {
+    /// Closes all descriptors but the spared ones, with one call for each range between those.
     fn drop(&mut self) {
         let mut first = 0;
         for end in self.spared.iter().copied().chain([self.descriptors_max]) {
-            // SAFETY: Their owners have died with the daemon, and the copies of those in this
-            // process are never used or dropped.
-            if first < end && unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) } != 0 {
-                return self.close_one_by_one();
+            if first < end {
+                // SAFETY: Their owners have died with the daemon, and the copies of those in this
+                // process are never used or dropped.
+                let result = unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) };
+                if result != 0 {
+                    self.close_one_by_one();
+                    return;
+                }
             }
             first = end.saturating_add(1);
         }
@@ -212,12 +297,19 @@ impl Drop for Untagged {
 }
 
 impl Untagged {
-    /// Stands in for close_range(2), which Linux has since 5.9.
+    /// Closes all descriptors but the spared ones without close_range(2), which Linux has only
+    /// since 5.9.
     fn close_one_by_one(&self) {
-        // The limit may be millions. The listing fails if all descriptors up to it are in use.
-        let highest = numbered_entries("/proc/self/fd").ok().and_then(|open| open.into_iter().max());
-        for number in 0..highest.map_or(self.descriptors_max, |highest| highest + 1) {
-            if self.spared.binary_search(&number).is_err() {
+        // The limit may be millions, so this stops at the highest open descriptor. The listing
+        // needs a descriptor itself, and fails if all up to the limit are in use.
+        let open = numbered_entries("/proc/self/fd").unwrap_or_default();
+        let end = match open.iter().max() {
+            Some(highest) => highest + 1,
+            None => self.descriptors_max,
+        };
+        for number in 0..end {
+            let is_spared = self.spared.binary_search(&number).is_ok();
+            if !is_spared {
                 // SAFETY: Its owner has died with the daemon, and only `drop` calls this.
                 unsafe { libc::close(number) };
             }

@@ -11,9 +11,11 @@ use nix::libc::{SO_PEEK_OFF, SOL_SOCKET, c_int, setsockopt, socklen_t};
 /// # Errors
 /// If the descriptor is no such socket.
 pub fn set_peeks_advance(socket: BorrowedFd<'_>, advances: bool) -> Result<(), Errno> {
+    // An offset of -1 turns the option off: every peek then starts at the front.
     let offset: c_int = if advances { 0 } else { -1 };
     let bytes: socklen_t = c_int::BITS / 8;
     // SAFETY: The kernel only reads `offset`, which has this size and outlives the call.
     let result = unsafe { setsockopt(socket.as_raw_fd(), SOL_SOCKET, SO_PEEK_OFF, (&raw const offset).cast(), bytes) };
-    Errno::result(result).map(drop)
+    Errno::result(result)?;
+    Ok(())
 }
