@@ -1,6 +1,6 @@
-//! Empty files in `.distrilock/` by which `kick --after 0` ends a name's delay after a crash. Each
-//! is called after the file of the dead daemon or its keeper, its *owner*, so it can never end a
-//! later delay.
+//! Kick markers: empty files in `.distrilock/` by which `kick --after 0` ends a name's delay after
+//! a crash. A marker's name contains that of its *owner*: the dead daemon's list of names, or its
+//! keeper's file. Owners have unique names, so a marker can never end the delay of a later crash.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -11,22 +11,39 @@ use super::daemon_dir::{self, KICKED_PREFIX};
 use super::roster::table::Key;
 use distrilock_protocol::name::LockName;
 
+/// The file name of the marker that ends the delay which `owner` imposes on a lock.
 pub(super) fn file_name(owner: &str, name: &LockName) -> String {
-    of_key(owner, Key::of(name))
+    file_name_of_key(owner, Key::of(name))
 }
 
-fn of_key(owner: &str, Key(key): Key) -> String {
+/// Like [`file_name`], for a lock of which only the key is known.
+fn file_name_of_key(owner: &str, Key(key): Key) -> String {
     format!("{KICKED_PREFIX}{owner}-{key:016x}")
 }
 
-/// The keys of an owner's markers in `folder`, which is `.distrilock/`.
+/// The keys of the locks for which an owner has markers in `folder`, which is `.distrilock/`.
+/// Whatever cannot be listed is left out, which only keeps a delay in force.
 pub(super) fn keys(folder: &Path, owner: &str) -> HashSet<Key> {
     let prefix = format!("{KICKED_PREFIX}{owner}-");
-    let key = |name: String| u64::from_str_radix(name.strip_prefix(&prefix)?, 16).ok().map(Key);
-    let names = daemon_dir::refresh(CWD, folder).and_then(|()| daemon_dir::names_in(folder, |_| true));
-    names.into_iter().flatten().flatten().filter_map(key).collect()
+    // Another host may have just created a marker, which a cached listing would lack.
+    if daemon_dir::refresh(CWD, folder).is_err() {
+        return HashSet::new();
+    }
+    let Ok(file_names) = daemon_dir::names_in(folder, |_| true) else {
+        return HashSet::new();
+    };
+    file_names.flatten().filter_map(|file_name| key_in(&file_name, &prefix)).collect()
 }
 
+/// The key in a file's name, if that is `prefix` followed by a hexadecimal number.
+fn key_in(file_name: &str, prefix: &str) -> Option<Key> {
+    let digits = file_name.strip_prefix(prefix)?;
+    u64::from_str_radix(digits, 16).ok().map(Key)
+}
+
+/// Deletes an owner's markers in `folder`, once its delay is over.
 pub(super) fn remove_all(folder: &Path, owner: &str) {
-    keys(folder, owner).into_iter().for_each(|key| daemon_dir::remove(&folder.join(of_key(owner, key))));
+    for key in keys(folder, owner) {
+        daemon_dir::remove(&folder.join(file_name_of_key(owner, key)));
+    }
 }

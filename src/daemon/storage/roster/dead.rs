@@ -1,170 +1,223 @@
-//! Daemons that have died together with their keepers: which names wait for them, and how long.
+//! Decides which names wait for a daemon that has died together with its keeper, and for how long.
 
 use std::collections::HashSet;
 use std::io;
 use std::sync::atomic::Ordering;
 
+use super::access::with_table;
 use super::name_list;
 use super::state::{DeadDaemon, NamesInUse};
 use super::table::{Key, ROWS, Record, Table};
 use crate::base::clock::{millis, now_ms};
 use crate::base::sync::locked;
+use crate::daemon::storage::daemon_dir::{self, DaemonDir};
+use crate::daemon::storage::kick_marker;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::Network;
-use crate::daemon::storage::{daemon_dir, kick_marker};
 use crate::systemd::ids;
 use distrilock_protocol::name::LockName;
 
-impl Files {
-    /// The daemon at this index had no liveness lock a moment ago: starts the delay of its names.
-    pub(super) fn note_death(&self, table: &Table, index: usize) -> io::Result<()> {
-        let first = table.record(index)?;
-        let is_known = |dead: &[DeadDaemon]| dead.iter().any(|dead| (dead.index, dead.id) == (index, first.id));
-        // A new daemon may have taken the index since that moment.
-        if !first.is_active() || is_known(&locked(&self.roster.dead)) || table.is_alive(index)? {
-            return Ok(());
+/// Starts the delay for the names of the daemon at an index, which had no liveness lock a moment
+/// ago. Nothing happens if that daemon has left in good order, or its death is known already.
+pub(super) fn note_death(files: &Files, table: &Table, index: usize) -> io::Result<()> {
+    let roster = &files.roster;
+    let suspect = table.record(index)?;
+    if !suspect.is_active() {
+        return Ok(());
+    }
+    let is_known = locked(&roster.dead).iter().any(|dead| dead.is(index, suspect.id));
+    if is_known {
+        return Ok(());
+    }
+    // A new daemon may have taken the index since the caller's test, so that the record is its own.
+    if table.is_alive(index)? {
+        return Ok(());
+    }
+
+    let listed_keys = read_name_list(&files.dir, suspect.id);
+    // The record is read again: the daemon may have left, or another one may have counted its delay
+    // down and removed the list.
+    let record = table.record(index)?;
+    if record.id != suspect.id || !record.is_active() {
+        return Ok(());
+    }
+    let names = match listed_keys {
+        Some(keys) if !record.lacks_list => NamesInUse::Listed(keys),
+        _ => NamesInUse::Buckets(Box::new(table.buckets(index)?)),
+    };
+    let stopped_ms = if names.is_empty() { 0 } else { holders_stopped_ms(files, index, record) };
+    let delay_max_ms = roster.delay_max_ms.load(Ordering::SeqCst);
+    let until_ms = stopped_ms.min(now_ms().saturating_add(delay_max_ms));
+
+    let mut all_dead = locked(&roster.dead);
+    // Another thread may have recorded the same death during the file calls.
+    if all_dead.iter().any(|dead| dead.is(index, record.id)) {
+        return Ok(());
+    }
+    all_dead.push(DeadDaemon {
+        index,
+        id: record.id,
+        stopped_ms,
+        until_ms,
+        names,
+        kicked: HashSet::new(),
+        shown: None,
+    });
+    drop(all_dead);
+
+    roster.sweeper.wake();
+    if let Some(delay_ms) = until_ms.checked_sub(now_ms()) {
+        tracing::warn!(
+            MESSAGE_ID = ids::LOCKS_WITHHELD,
+            DELAY_MS = delay_ms,
+            "a daemon of this directory was killed together with its keeper, or has lost its lease: the names that \
+             it had in use are not granted for {delay_ms} ms, until its holders have stopped"
+        );
+    }
+    Ok(())
+}
+
+/// Reads the keys that the dead daemon with this ID has listed. Returns `None` if its list cannot
+/// be read or is damaged; its buckets, which cover more names, then stand in for the list.
+fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
+    let list = dir.open_to_read(&name_list::file_name(id)).ok()?;
+    name_list::read(list.0)
+}
+
+/// The moment by which the holders of a dead daemon have stopped. That is usually the delay in its
+/// `record`, counted from now.
+///
+/// It may be earlier if the daemon's heartbeat has stood still for the silence time. The daemon was
+/// then cut off from the file server, and its holders stop within a lease of its last heartbeat, by
+/// (B) and (C) of docs/internals/mechanisms.md.
+fn holders_stopped_ms(files: &Files, index: usize, record: Record) -> u64 {
+    let now_ms = now_ms();
+    let seen = locked(&files.roster.seen).get(&index).copied();
+    let timing = files.network().and_then(Network::timing);
+    let after_full_delay_ms = now_ms + record.delay_ms;
+
+    if let Some(seen) = seen
+        && let Some(timing) = timing
+    {
+        let has_heartbeat_stopped = record.heartbeat != 0 && seen.record == record;
+        if has_heartbeat_stopped && seen.unchanged_since_ms + millis(timing.silence) <= now_ms {
+            let after_lease_ms = seen.unchanged_since_ms + millis(timing.lease);
+            return after_lease_ms.min(after_full_delay_ms);
         }
-        let list = self.dir.open_to_read(&name_list::file_name(first.id));
-        let (keys, record) = (list.ok().and_then(|list| name_list::read(list.0)), table.record(index)?);
-        if record.id != first.id || !record.is_active() {
-            return Ok(());
+    }
+    after_full_delay_ms
+}
+
+/// Whether a known death delays a name. An administrator may have ended that delay at any daemon,
+/// so this looks for the marker of a kick, and remembers those that it finds.
+pub(in crate::daemon::storage) fn is_delayed(files: &Files, name: &LockName) -> bool {
+    for id in files.roster.ids_delaying(name) {
+        let marker = kick_marker::file_name(&name_list::file_name(id), name);
+        // A marker that cannot be opened counts as missing, which keeps the delay.
+        let is_kicked = files.dir.open_to_read(&marker).is_ok();
+        if !is_kicked {
+            return true;
         }
-        let names = match keys.filter(|_| !record.lacks_list) {
-            Some(keys) => NamesInUse::Listed(keys),
-            None => NamesInUse::Buckets(table.buckets(index)?.into()),
-        };
-        let stopped_ms = if names.is_empty() { 0 } else { self.holders_stop_by(index, record) };
-        let delay_max_ms = self.roster.delay_max_ms.load(Ordering::SeqCst);
-        let until_ms = stopped_ms.min(now_ms().saturating_add(delay_max_ms));
-        let mut dead = locked(&self.roster.dead);
-        if is_known(&dead) {
-            return Ok(());
-        }
-        dead.push(DeadDaemon {
-            index,
-            id: record.id,
-            stopped_ms,
-            until_ms,
-            names,
-            kicked: HashSet::new(),
-            shown: None,
+        files.roster.update_dead(id, |dead| {
+            dead.kicked.insert(Key::of(name));
         });
-        drop(dead);
-        self.roster.sweeper.wake();
-        if let Some(delay_ms) = until_ms.checked_sub(now_ms()) {
-            tracing::warn!(
-                MESSAGE_ID = ids::LOCKS_WITHHELD,
-                DELAY_MS = delay_ms,
-                "a daemon of this directory was killed together with its keeper, or has lost its lease: the names that \
-                 it had in use are not granted for {delay_ms} ms, until its holders have stopped"
-            );
-        }
-        Ok(())
     }
+    false
+}
 
-    /// The lists of names that have no record, as when somebody has deleted the table.
-    pub(in crate::daemon::storage) fn orphaned_name_lists(&self) -> io::Result<Vec<String>> {
-        let mut lists = self.dir.names(&[daemon_dir::HELD_PREFIX])?;
-        for (_, record) in self.with_table(|open| open.table.records())? {
-            let own = name_list::file_name(record.id);
-            lists.retain(|list| *list != own);
-        }
-        // A list is removed before its record.
-        lists.retain(|list| self.dir.open_to_read(list).is_ok());
-        Ok(lists)
+/// The file names of the lists of names that have no record, as when somebody has deleted the
+/// table. If there are any, the roster may lack a dead daemon.
+pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Result<Vec<String>> {
+    let mut lists = files.dir.names(&[daemon_dir::HELD_PREFIX])?;
+    let entries = with_table(files, |open| open.table.entries())?;
+    for entry in entries {
+        let list_with_record = name_list::file_name(entry.record.id);
+        lists.retain(|list| *list != list_with_record);
     }
+    // A list is removed before its record. So one that is gone by now was no orphan: its index was
+    // vacated between the two reads above.
+    lists.retain(|list| files.dir.open_to_read(list).is_ok());
+    Ok(lists)
+}
 
-    /// When a dead daemon's holders have stopped. If it had been silent for long, it was cut off,
-    /// and they stop within the lease by (B) and (C) of docs/internals/mechanisms.md.
-    fn holders_stop_by(&self, index: usize, record: Record) -> u64 {
-        let (now_ms, seen) = (now_ms(), locked(&self.roster.seen).get(&index).copied());
-        match seen
-            .filter(|(seen, _)| *seen == record && record.heartbeat != 0)
-            .zip(self.network().and_then(Network::timing))
-        {
-            Some(((_, since_ms), timing)) if since_ms + millis(timing.silence) <= now_ms => {
-                (since_ms + millis(timing.lease)).min(now_ms + record.delay_ms)
-            }
-            _ => now_ms + record.delay_ms,
+/// Finds out the names of newly dead daemons, to show them to clients. The roster has only their
+/// keys, so this compares those with the names of the lock files.
+pub(super) fn find_withheld_names(files: &Files) {
+    let mut new_ids = Vec::new();
+    for dead in locked(&files.roster.dead).iter() {
+        if dead.shown.is_none() && dead.until_ms > now_ms() {
+            new_ids.push(dead.id);
         }
     }
-
-    /// Whether a known death delays a name, and nobody has ended the delay at any daemon.
-    pub(in crate::daemon::storage) fn is_delayed(&self, name: &LockName) -> bool {
-        self.delaying(name).into_iter().any(|id| {
-            let is_kicked = self.dir.open_to_read(&kick_marker::file_name(&name_list::file_name(id), name)).is_ok();
-            if is_kicked {
-                self.update_dead(id, |dead| _ = dead.kicked.insert(Key::of(name)));
-            }
-            !is_kicked
-        })
+    for id in new_ids {
+        let names = lock_names_delayed_by(files, id);
+        files.roster.update_dead(id, |dead| dead.shown = Some(names));
     }
+}
 
-    /// The IDs of the dead daemons that delay a name.
-    fn delaying(&self, name: &LockName) -> Vec<u64> {
-        let dead = locked(&self.roster.dead);
-        dead.iter().filter(|dead| dead.delay_ms(Key::of(name)).is_some()).map(|dead| dead.id).collect()
-    }
+/// The names that have lock files, and that the dead daemon with this ID delays. They are only
+/// shown, so whatever cannot be read is left out.
+fn lock_names_delayed_by(files: &Files, id: u64) -> Vec<LockName> {
+    let Ok(names) = files.lock_names() else {
+        return Vec::new();
+    };
+    names.flatten().filter(|name| files.roster.ids_delaying(name).contains(&id)).collect()
+}
 
-    fn update_dead(&self, id: u64, update: impl FnOnce(&mut DeadDaemon)) {
-        if let Some(dead) = locked(&self.roster.dead).iter_mut().find(|dead| dead.id == id) {
-            update(dead);
-        }
-    }
+/// A daemon that has died or left, and whose index has not been vacated yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GoneDaemon {
+    pub(super) index: usize,
+    pub(super) id: u64,
+    /// The moment by which its holders have stopped; 0 if it has none.
+    pub(super) stopped_ms: u64,
+}
 
-    /// Has the roster's thread end a name's delay after a crash, at all daemons.
-    pub(crate) fn end_crash_delay(&self, name: &LockName) {
-        locked(&self.roster.kicked).insert(name.clone());
-        self.roster.sweeper.wake();
+/// Writes what is left of a dead daemon's delay into its record, so that a daemon which finds the
+/// death later does not start the delay over. When nothing is left, this vacates the index.
+///
+/// While the delay runs, it also picks up the kicks that other daemons have marked.
+pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::Result<()> {
+    if gone.stopped_ms > now_ms() {
+        let kicked = kick_marker::keys(&files.dir.path, &name_list::file_name(gone.id));
+        files.roster.update_dead(gone.id, |dead| dead.kicked.extend(kicked));
     }
+    if !table.lock_record(gone.index)? {
+        // Another process is writing the record, or has taken the index.
+        return Ok(());
+    }
+    let written = write_remaining_delay(&files.dir, table, gone);
+    table.unlock(gone.index)?;
+    written
+}
 
-    /// Carries out [`end_crash_delay`](Self::end_crash_delay).
-    pub(super) fn write_kicks(&self) {
-        let kicked = std::mem::take(&mut *locked(&self.roster.kicked));
-        for name in kicked {
-            self.withheld.exempt(&name);
-            for owner in self.delaying(&name).into_iter().map(name_list::file_name).chain(self.keepers_of(&name)) {
-                if let Err(error) = self.dir.open_for_all(&kick_marker::file_name(&owner, &name)) {
-                    tracing::warn!("cannot end the lock delay of {name}: {error}");
-                }
-            }
-            self.is_delayed(&name);
-        }
+/// Lowers the delay in a gone daemon's record to what is left of it, or vacates the index if
+/// nothing is. The caller has the right to write that index.
+fn write_remaining_delay(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
+    let record = table.record(gone.index)?;
+    let left_ms = gone.stopped_ms.saturating_sub(now_ms());
+    if record.id != gone.id {
+        // The index has been vacated or taken since, and may have another daemon's delay.
+        return Ok(());
     }
+    if left_ms == 0 {
+        return vacate(dir, table, gone);
+    }
+    // Clocks count whole milliseconds, so this rounds up. Another daemon may have found the death
+    // earlier, and written less already.
+    let delay_ms = record.delay_ms.min(left_ms + 1);
+    table.write_record(gone.index, Record { delay_ms, ..record })
+}
 
-    /// Finds the names behind the keys of dead daemons, as far as their lock files exist.
-    pub(super) fn find_withheld_names(&self) {
-        let is_new = |dead: &&DeadDaemon| dead.shown.is_none() && dead.until_ms > now_ms();
-        let new: Vec<u64> = locked(&self.roster.dead).iter().filter(is_new).map(|dead| dead.id).collect();
-        for id in new {
-            let names = self.lock_names().into_iter().flatten().flatten();
-            let names = names.filter(|name| self.delaying(name).contains(&id)).collect();
-            self.update_dead(id, |dead| dead.shown = Some(names));
-        }
-    }
-
-    /// Writes what is left of a dead daemon's delay, so that it does not start over at the next
-    /// daemon. When nothing is left, this vacates the index.
-    pub(super) fn count_down(&self, table: &Table, index: usize, id: u64, stopped_ms: u64) -> io::Result<()> {
-        let (folder, list) = (&self.dir.path, name_list::file_name(id));
-        if stopped_ms > now_ms() {
-            let kicked = kick_marker::keys(folder, &list);
-            self.update_dead(id, |dead| dead.kicked.extend(kicked));
-        }
-        if !table.lock_record(index)? {
-            return Ok(());
-        }
-        let written = table.record(index).and_then(|record| match stopped_ms.saturating_sub(now_ms()) {
-            _ if record.id != id => Ok(()),
-            0 => {
-                table.write_record(index, Record { id, ..Record::default() })?;
-                table.write_buckets(index, &mut table.buckets(index)?, &[0; ROWS])?;
-                self.remove_name_list(id);
-                kick_marker::remove_all(folder, &list);
-                table.write_record(index, Record::default())
-            }
-            left_ms => table.write_record(index, Record { delay_ms: record.delay_ms.min(left_ms + 1), ..record }),
-        });
-        table.unlock(index).and(written)
-    }
+/// Removes all traces of a daemon whose holders have stopped. The caller has the right to write its
+/// index.
+fn vacate(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
+    // The delay ends first, so that nobody finds an active record whose names are half removed.
+    table.write_record(gone.index, Record::left(gone.id))?;
+    let mut buckets = table.buckets(gone.index)?;
+    table.write_buckets(gone.index, &mut buckets, &[0; ROWS])?;
+    name_list::remove_file_of(dir, gone.id);
+    kick_marker::remove_all(&dir.path, &name_list::file_name(gone.id));
+    // The ID goes last, so that a later check can finish the job if this one is interrupted.
+    table.write_record(gone.index, Record::default())
 }

@@ -1,241 +1,247 @@
-//! A daemon joins the roster, and leaves it.
+//! Decides which index of the table a daemon gets when it joins the roster, and gives the index up
+//! when the daemon leaves.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
+use super::access::is_join_current;
+use super::alone::{await_known, defer_grants_until_known};
 use super::name_list;
-use super::promise::Promise;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
-use super::table::{Record, Table};
-use crate::base::clock::{millis, now_ms};
+use super::table::{Entry, Record, Table};
+use crate::base::clock::now_ms;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::daemon::storage::lock_directory::Files;
-use crate::daemon::storage::network::Network;
 use crate::daemon::storage::network::backend::Backend;
-use crate::limits::{ALONE_MS, ALONE_NETWORK_MS, ROSTER_DAEMONS_MAX};
+use crate::limits::ROSTER_DAEMONS_MAX;
 
 /// ceph-fuse drops locks of both kinds when their file is released, and Linux releases a dying
 /// process's files from the highest descriptor down. So the table gets the first of these numbers
 /// that the limit allows. A still higher one would slow down the start of each deleting process.
 const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 
-/// For how long a daemon that has found itself alone relies on that.
-pub(super) fn alone_ms(is_remote: bool) -> u64 {
-    if is_remote { ALONE_NETWORK_MS } else { ALONE_MS }
+/// Joins the roster when the daemon starts. Its holders may work on for `delay_ms` after its death,
+/// and it waits for those of other daemons for up to `delay_max_ms`. Both are durations.
+///
+/// Nothing happens if lock delays are off, or on a file system whose caches are unknown.
+pub(crate) fn join(files: &Files, delay_ms: u64, delay_max_ms: u64) {
+    if delay_max_ms == 0 {
+        return;
+    }
+    if files.network().is_some_and(|network| network.backend() == Backend::Unknown) {
+        return;
+    }
+    let roster = &files.roster;
+    // A record with a delay of 0 would say that the daemon has left.
+    roster.delay_ms.fetch_max(delay_ms.max(1), Ordering::SeqCst);
+    roster.delay_max_ms.store(delay_max_ms, Ordering::SeqCst);
+    // A failure has been reported, and the first grant tries again.
+    let _ = ensure_joined(files);
+    if files.network().is_none() {
+        // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
+        await_known(roster, now_ms());
+    }
+    roster.sweeper.wake();
 }
 
-impl Files {
-    /// Joins the roster, with holders that may work on for `delay_ms`. Those of other daemons are
-    /// waited for up to `delay_max_ms`. Nothing happens if lock delays are off, or on a file system
-    /// whose caches are unknown.
-    pub(crate) fn join_roster(&self, delay_ms: u64, delay_max_ms: u64) {
-        if delay_max_ms == 0 || self.network().is_some_and(|network| network.backend() == Backend::Unknown) {
-            return;
-        }
-        self.roster.delay_ms.fetch_max(delay_ms.max(1), Ordering::SeqCst);
-        self.roster.delay_max_ms.store(delay_max_ms, Ordering::SeqCst);
-        // A failure has been reported, and the first grant tries again.
-        let _ = self.ensure_joined();
-        if self.network().is_none() {
-            self.await_known(now_ms());
-        }
-        self.roster.sweeper.wake();
+/// Joins again if the file server may have dropped the liveness lock, or the table was found lost.
+/// Fails if the roster cannot be read although other daemons may be in it.
+#[inline]
+pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
+    if is_join_current(files) {
+        return Ok(());
     }
-
-    /// A holder may work on for this long. The roster says so before the next grant.
-    pub(crate) fn raise_roster_delay(&self, delay_ms: u64) {
-        if self.roster.delay_ms.fetch_max(delay_ms, Ordering::SeqCst) < delay_ms {
-            self.roster.sweeper.wake();
-        }
-    }
-
-    /// A holder is about to be told that it keeps its locks until this moment. Returns `None` if
-    /// other daemons would wait that long anyway.
-    pub(crate) fn promise_until(&self, until_ms: u64) -> Option<Promise> {
-        let mut covered_ms = self.roster.written_delay_ms.load(Ordering::SeqCst);
-        if let Some(timing) = self.network().and_then(Network::timing) {
-            // After the death of a host, others wait for a lease from its last heartbeat.
-            covered_ms = covered_ms.min(millis(timing.lease) / 2);
-        }
-        if !self.roster.is_used() || until_ms <= now_ms() + covered_ms {
-            return None;
-        }
-        let promise = self.roster.promises.add(until_ms);
-        // The next grant writes the delay, and so does a process that takes sessions over.
-        self.roster.written_delay_ms.store(0, Ordering::SeqCst);
-        // A session must not wait for a file server. There, the roster's thread writes it.
-        if self.network().is_none() {
-            // A failure is reported as a problem, and the roster's thread tries again.
-            let _ = self.write_registration(None);
-        }
-        self.roster.sweeper.wake();
-        Some(promise)
-    }
-
-    /// When the last [`Promise`] ends, or 0 if there is none.
-    pub(in crate::daemon::storage) fn promised_until_ms(&self) -> u64 {
-        self.roster.promises.until_ms()
-    }
-
-    /// Why other daemons might not wait for this one's holders.
-    #[must_use]
-    pub(crate) fn roster_fault(&self) -> Option<String> {
-        locked(&self.roster.fault).clone()
-    }
-
-    /// Whether other daemons can tell which names this one has in use.
-    #[must_use]
-    pub(crate) fn is_in_roster(&self) -> bool {
-        self.roster.is_used() && self.roster_fault().is_none()
-    }
-
-    /// Leaves the roster: no holder is left, or the next process has them all.
-    pub(crate) fn leave_roster(&self) {
-        self.roster.delay_max_ms.store(0, Ordering::SeqCst);
-        let open = self.roster.open.write().unwrap_or_else(PoisonError::into_inner).take();
-        locked(&self.roster.own).file = None;
-        if let Some(OpenTable { table, index: Some(index), .. }) = &open
-            && let Ok(id) = leave(table, *index)
-        {
-            self.remove_name_list(id);
-        }
-    }
-
-    /// Waits until every other daemon knows that it is not alone.
-    #[inline]
-    pub(super) fn await_known(&self, now_ms: u64) {
-        if let Some(left_ms) = self.roster.known_from_ms.load(Ordering::SeqCst).checked_sub(now_ms) {
-            std::thread::sleep(Duration::from_millis(left_ms));
-        }
-    }
-
-    /// Joins again if the file server may have dropped the liveness lock. Fails if the roster
-    /// cannot be read, although other daemons may be in it.
-    #[inline]
-    pub(super) fn ensure_joined(&self) -> io::Result<()> {
-        if self.roster.opened_in.load(Ordering::SeqCst) == self.epoch() + 1 { Ok(()) } else { self.rejoin() }
-    }
-
-    #[cold]
-    fn rejoin(&self) -> io::Result<()> {
-        let roster = &self.roster;
-        let mut open = roster.open.write().unwrap_or_else(PoisonError::into_inner);
-        let opened_in = self.epoch() + 1;
-        if roster.opened_in.load(Ordering::SeqCst) == opened_in || !roster.is_used() {
-            return Ok(());
-        }
-        roster.alone_until_ms.store(0, Ordering::SeqCst);
-        let mut own = locked(&roster.own);
-        // On NFS, a lost lock spoils all I/O until it is unlocked.
-        if let Some(OpenTable { table, index: Some(index), .. }) = &open.take() {
-            let _ = table.unlock(*index);
-        }
-        (own.written, own.file) = (None, None);
-        let joined = self.open_table().and_then(|table| self.register(open.insert(table), &mut own));
-        roster.report(&joined);
-        match joined {
-            Err(error) if open.is_none() && !is_unavailable(&error) => return Err(error),
-            _ => roster.opened_in.store(opened_in, Ordering::SeqCst),
-        }
-        Ok(())
-    }
-
-    fn open_table(&self) -> io::Result<OpenTable> {
-        self.dir.create()?;
-        let (mut file, is_writable) = match self.dir.open_for_all(ROSTER) {
-            Ok(file) => (file, true),
-            // It can still wait for the holders of others.
-            Err(error) => (self.dir.open_to_read(ROSTER).map_err(|_| error)?, false),
-        };
-        if self.network().is_some_and(|network| network.backend() == Backend::Ceph)
-            && let Some(high) = HIGH_DESCRIPTORS.iter().find_map(|number| fcntl_dupfd_cloexec(&file.0, *number).ok())
-        {
-            file = SharedFile(high.into());
-        }
-        Ok(OpenTable { kept: KeptUntilDropped(file.as_raw_fd()), table: Table(file), is_writable, index: None })
-    }
-
-    /// Takes an index under a new ID, and writes all that the daemon has in use.
-    fn register(&self, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
-        let (table, roster) = (&open.table, &self.roster);
-        if !open.is_writable {
-            return Err(Errno::ACCESS.into());
-        }
-        table.allocate()?;
-        let (index, previous) = take_index(table, own.record.id)?;
-        self.remove_name_list(previous.id);
-        own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
-        open.index = Some(index);
-        keep(open.kept.0, u16::try_from(index).ok().map(|index| Kept::Roster { index }));
-        let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
-        let (id, former_id) = (rand::random_range(1..=u64::MAX), own.record.id);
-        own.record = Record { id, is_remote: self.network().is_some(), ..Record::default() };
-        own.set_delay(delay_ms, roster.promises.left_ms());
-        self.create_name_list(own);
-        own.write(table, &own.names.buckets())?;
-        roster.written_delay_ms.store(delay_ms, Ordering::SeqCst);
-        let others = table.records()?.into_iter().filter(|(other, record)| *other != index && record.is_active());
-        if let Some(wait_ms) = others.map(|(_, record)| alone_ms(record.is_remote)).max() {
-            // Clocks count whole milliseconds, and their rates differ.
-            roster.known_from_ms.store(now_ms() + wait_ms + 2, Ordering::SeqCst);
-        }
-        self.remove_name_list(former_id);
-        Ok(())
-    }
-
-    pub(super) fn create_name_list(&self, own: &mut Registration) {
-        let file = self.dir.open_for_all(&name_list::file_name(own.record.id)).ok().map(|file| file.0);
-        own.file = file.filter(|file| own.names.write_all(file).is_ok());
-    }
-
-    pub(super) fn remove_name_list(&self, id: u64) {
-        if id != 0 {
-            self.dir.remove(&name_list::file_name(id));
-        }
-    }
+    rejoin(files)
 }
 
-/// Locks the index that the daemon had under `own_id`, or a free one. Returns it with its record.
-/// The liveness lock comes only after the record is checked, or a dead daemon would look alive.
-fn take_index(table: &Table, own_id: u64) -> io::Result<(usize, Record)> {
-    let records = table.records()?;
-    let own = records.iter().filter(|(_, record)| record.id == own_id).map(|(index, _)| *index);
-    let is_free = |index: &usize| !records.iter().any(|(other, record)| other == index && record.is_active());
-    for index in own.chain((0..ROSTER_DAEMONS_MAX).filter(is_free)) {
-        if table.lock_record(index)? {
-            let record = table.record(index)?;
-            if (record.id == own_id || !record.is_active()) && table.lock_as_alive(index)? {
-                return Ok((index, record));
-            }
-            table.unlock(index)?;
-        }
+/// Closes the table if it is open, opens it again, and registers the daemon with all its names.
+///
+/// Every failure is reported as a fault. It is returned only if the table could not be opened for a
+/// reason that may pass, since no grant can then be checked against dead daemons.
+#[cold]
+fn rejoin(files: &Files) -> io::Result<()> {
+    let roster = &files.roster;
+    let mut open = roster.table_mut();
+    // The epoch is read before the liveness lock is taken, so that a lease which breaks meanwhile
+    // leads to another join.
+    let opened_in = files.epoch() + 1;
+    let has_other_thread_joined = roster.opened_in.load(Ordering::SeqCst) == opened_in;
+    if has_other_thread_joined || !roster.is_used() {
+        return Ok(());
     }
-    Err(io::Error::other(format!("it has room for {ROSTER_DAEMONS_MAX} daemons, and is full")))
+    // Other daemons may have joined while this one was missing from the table.
+    roster.alone_until_ms.store(0, Ordering::SeqCst);
+
+    let mut own = locked(&roster.own);
+    // The old descriptor is closed first: closing it later would drop the new liveness lock.
+    if let Some(old) = open.take()
+        && let Some(index) = old.index
+    {
+        // On NFS, a lost lock spoils all I/O until it is unlocked. If this fails, closing the file
+        // is all that is left to do.
+        let _ = old.table.unlock(index);
+    }
+    own.written = None;
+    own.file = None;
+
+    let joined = match open_table(files) {
+        Ok(table) => register(files, open.insert(table), &mut own),
+        Err(error) => Err(error),
+    };
+    roster.report(&joined);
+    if let Err(error) = joined
+        && open.is_none()
+        && !is_unavailable(&error)
+    {
+        return Err(error);
+    }
+    roster.opened_in.store(opened_in, Ordering::SeqCst);
+    Ok(())
 }
 
-/// Whether there is no roster that this daemon could ever read. It then grants without one.
+/// Whether an error from opening the table means that there is none which this daemon could ever
+/// read. The daemon then grants without a roster.
 fn is_unavailable(error: &io::Error) -> bool {
     is_no_file(error) || is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT])
 }
 
-/// Writes that no holder is left, and returns the daemon's ID. Another daemon clears its buckets.
-fn leave(table: &Table, index: usize) -> io::Result<u64> {
-    let id = table.record(index)?.id;
-    table.write_record(index, Record { id, ..Record::default() }).map(|()| id)
+/// Opens the table, and creates it if it is missing. A daemon that cannot open it for writing opens
+/// it for reading, so that it can still wait for the holders of others.
+fn open_table(files: &Files) -> io::Result<OpenTable> {
+    files.dir.create()?;
+    let mut is_writable = true;
+    let mut file = match files.dir.open_for_all(ROSTER) {
+        Ok(file) => file,
+        Err(write_error) => {
+            let Ok(file) = files.dir.open_to_read(ROSTER) else {
+                return Err(write_error);
+            };
+            is_writable = false;
+            file
+        }
+    };
+    if files.network().is_some_and(|network| network.backend() == Backend::Ceph) {
+        file = with_high_descriptor(file);
+    }
+    let kept = KeptUntilDropped(file.as_raw_fd());
+    Ok(OpenTable { kept, table: Table(file), is_writable, index: None })
 }
 
-/// Leaves the roster in place of a dead daemon, whose holders have stopped.
+/// Moves the table to the first of [`HIGH_DESCRIPTORS`] that the system allows, if any. The table
+/// must have no locks yet: closing its old descriptor would drop them.
+fn with_high_descriptor(file: SharedFile) -> SharedFile {
+    for number in HIGH_DESCRIPTORS {
+        if let Ok(high) = fcntl_dupfd_cloexec(&file.0, number) {
+            return SharedFile(high.into());
+        }
+    }
+    file
+}
+
+/// Takes an index in the table under a new ID, and writes all that the daemon has in use.
+fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
+    if !open.is_writable {
+        return Err(Errno::ACCESS.into());
+    }
+    let roster = &files.roster;
+    let table = &open.table;
+    let former_id = own.record.id;
+
+    table.allocate()?;
+    let Entry { index, record: previous } = take_index(table, former_id)?;
+    name_list::remove_file_of(&files.dir, previous.id);
+    // Writes change only what differs, so they must start from what the index's last user left.
+    own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
+    open.index = Some(index);
+    // If the daemon dies, its keeper holds the liveness lock, and leaves the roster in its place.
+    let kept = u16::try_from(index).ok().map(|index| Kept::Roster { index });
+    keep(open.kept.0, kept);
+
+    let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
+    // The ID is new, since other daemons may have recorded the former one as dead.
+    let id = rand::random_range(1..=u64::MAX);
+    own.record = Record { id, is_remote: files.network().is_some(), ..Record::default() };
+    own.set_delay(delay_ms, roster.promises.left_ms());
+    own.create_name_list(&files.dir);
+    let buckets = own.names.buckets();
+    own.write(table, &buckets)?;
+    roster.written_delay_ms.store(delay_ms, Ordering::SeqCst);
+
+    // The records are read after the write: of two daemons that join at once, at least one then
+    // sees the other.
+    defer_grants_until_known(roster, &table.entries()?, index);
+    name_list::remove_file_of(&files.dir, former_id);
+    Ok(())
+}
+
+/// Takes the liveness lock of the index that the daemon had under `own_id`, or else of the first
+/// free one. Returns that index with the record that it has so far.
+fn take_index(table: &Table, own_id: u64) -> io::Result<Entry> {
+    let entries = table.entries()?;
+    let former = entries.iter().filter(|entry| entry.record.id == own_id).map(|entry| entry.index);
+    let free = (0..ROSTER_DAEMONS_MAX).filter(|index| !has_active_record(&entries, *index));
+    for index in former.chain(free) {
+        if !table.lock_record(index)? {
+            continue;
+        }
+        // Another daemon may have taken the index since the first read, and died. The liveness lock
+        // comes only after this check, or that daemon would look alive.
+        let record = table.record(index)?;
+        let is_available = record.id == own_id || !record.is_active();
+        if is_available && table.lock_as_alive(index)? {
+            return Ok(Entry { index, record });
+        }
+        table.unlock(index)?;
+    }
+    Err(io::Error::other(format!("it has room for {ROSTER_DAEMONS_MAX} daemons, and is full")))
+}
+
+/// Whether an index belongs to a daemon that runs, or whose holders may still work.
+fn has_active_record(entries: &[Entry], index: usize) -> bool {
+    entries.iter().any(|entry| entry.index == index && entry.record.is_active())
+}
+
+/// Leaves the roster for good. Call it only when no holder is left, or the next process has them
+/// all: other daemons no longer wait for this one.
+pub(crate) fn leave(files: &Files) {
+    let roster = &files.roster;
+    // This comes first, so that no other thread joins again.
+    roster.delay_max_ms.store(0, Ordering::SeqCst);
+    let open = roster.table_mut().take();
+    locked(&roster.own).file = None;
+    // If the write fails, the list has to stay: others will take this daemon for a dead one.
+    if let Some(open) = &open
+        && let Some(index) = open.index
+        && let Ok(id) = write_departure(&open.table, index)
+    {
+        name_list::remove_file_of(&files.dir, id);
+    }
+}
+
+/// Leaves the roster in place of a dead daemon. Its keeper calls this with the daemon's descriptor
+/// of the table and its index, once the holders have stopped.
 pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     let table = Table(SharedFile(table.into()));
-    if let (Ok(id), Some(path)) = (leave(&table, index.into()), daemon_dir::path_of(&*table.0)) {
-        daemon_dir::remove(&path.with_file_name(name_list::file_name(id)));
+    let departure = write_departure(&table, usize::from(index));
+    let table_path = daemon_dir::path_of(&*table.0);
+    // If the write has failed, the list has to stay: others will take the daemon for a dead one.
+    if let Ok(id) = departure
+        && let Some(table_path) = table_path
+    {
+        daemon_dir::remove(&table_path.with_file_name(name_list::file_name(id)));
     }
+}
+
+/// Writes into the record at an index that its daemon has no holder left, and returns the daemon's
+/// ID. Another daemon clears its buckets later.
+fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
+    let id = table.record(index)?.id;
+    table.write_record(index, Record::left(id))?;
+    Ok(id)
 }

@@ -1,5 +1,9 @@
 //! [`Listing`]: a lock file's entry in the daemon's list of names. It outlasts a release until the
 //! next sweep, so a name that is locked again and again costs neither a write nor a mutex.
+//!
+//! The state of an entry is a set of flags in one atomic byte. A new lock and a sweep therefore
+//! cannot both win: either the sweep finds the file locked and keeps the entry, or the lock finds
+//! the entry removed and lists the name anew.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -9,15 +13,17 @@ use crate::base::sync::locked;
 
 /// The file is locked.
 const HELD: u8 = 1;
-/// The next sweep looks at the entry.
+/// The entry is in the queue of the next sweep.
 const QUEUED: u8 = 2;
-/// The file was locked again since the last sweep, which earns the entry a second chance.
+/// The file was locked again since the last sweep, so the entry stays for one more.
 const REUSED: u8 = 4;
 /// A sweep has removed the entry, for good.
 const REMOVED: u8 = 8;
 
+/// What a lock file shares with the sweeper.
 #[derive(Debug)]
 struct ListEntry {
+    /// The name's position in the list of names.
     position: usize,
     flags: AtomicU8,
     sweeper: Arc<Sweeper>,
@@ -30,22 +36,29 @@ pub(in crate::daemon::storage) struct Listing(Arc<ListEntry>);
 impl Listing {
     /// The listing of a locked file, whose name is at this position of the list.
     pub(super) fn new(position: usize, sweeper: &Arc<Sweeper>) -> Self {
-        Self(Arc::new(ListEntry { position, flags: HELD.into(), sweeper: Arc::clone(sweeper) }))
+        Self(Arc::new(ListEntry { position, flags: AtomicU8::new(HELD), sweeper: Arc::clone(sweeper) }))
     }
 
-    /// The file is locked again. Returns false if its name is no longer listed.
+    /// Records that the file is locked again. Returns false if a sweep has removed its name from
+    /// the list meanwhile; the caller must then list the name anew before it grants it.
     #[inline]
     pub(super) fn renew(&self) -> bool {
-        self.0.flags.fetch_or(HELD | REUSED, Ordering::SeqCst) & REMOVED == 0
+        let flags_before = self.0.flags.fetch_or(HELD | REUSED, Ordering::SeqCst);
+        flags_before & REMOVED == 0
     }
 
-    /// The file is not locked.
+    /// Records that the file is no longer locked, so that a later sweep may remove its name from
+    /// the list. Calling it again does nothing.
     #[inline]
     pub(in crate::daemon::storage) fn release(&self) {
-        let released = |flags| (flags & (HELD | REMOVED) == HELD).then_some((flags & !HELD) | QUEUED);
-        if self.0.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, released).is_ok_and(|it| it & QUEUED == 0) {
-            locked(&self.0.sweeper.queue).push(Arc::clone(&self.0));
-            self.0.sweeper.wake();
+        let entry = &self.0;
+        let Ok(flags_before) = entry.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, flags_after_release) else {
+            return;
+        };
+        let was_queued = flags_before & QUEUED != 0;
+        if !was_queued {
+            locked(&entry.sweeper.queue).push(Arc::clone(entry));
+            entry.sweeper.wake();
         }
     }
 }
@@ -56,35 +69,76 @@ impl Drop for Listing {
     }
 }
 
+/// The flags of an entry once its file is unlocked: queued for a sweep instead of held. Returns
+/// `None` if there is nothing to change, because the entry is released or removed already.
+#[inline]
+fn flags_after_release(flags: u8) -> Option<u8> {
+    let is_held = flags & HELD != 0;
+    let is_removed = flags & REMOVED != 0;
+    if !is_held || is_removed {
+        return None;
+    }
+    Some((flags & !HELD) | QUEUED)
+}
+
+/// The flags that a sweep gives to a queued entry. Exactly one is set.
+fn flags_after_sweep(flags: u8) -> u8 {
+    if flags & HELD != 0 {
+        // A locked name must stay listed. Its next release queues it again.
+        HELD
+    } else if flags & REUSED != 0 {
+        // A busy name stays for another sweep, which saves the writes for listing it again.
+        QUEUED
+    } else {
+        REMOVED
+    }
+}
+
 /// The entries that have been released, and the thread that removes them.
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
     queue: Mutex<Vec<Arc<ListEntry>>>,
+    /// The roster's thread, once it runs.
     pub(super) thread: OnceLock<Thread>,
 }
 
 impl Sweeper {
+    /// Wakes the roster's thread, if it has started.
     pub(super) fn wake(&self) {
-        self.thread.get().inspect(|thread| thread.unpark());
+        if let Some(thread) = self.thread.get() {
+            thread.unpark();
+        }
     }
 
-    /// Returns the positions to remove from the list, or `None` if nothing has been released.
+    /// Goes through the released entries, and returns the positions that the caller has to remove
+    /// from the list of names. Returns `None` if no entry was queued, so that no further sweep is
+    /// needed before the next release.
     pub(super) fn sweep(&self) -> Option<Vec<usize>> {
-        let mut entries = Some(std::mem::take(&mut *locked(&self.queue))).filter(|it| !it.is_empty())?;
-        let swept = |flags| match flags & (HELD | REUSED) {
-            0 => REMOVED,
-            REUSED => QUEUED,
-            _ => HELD,
-        };
+        let mut entries = std::mem::take(&mut *locked(&self.queue));
+        if entries.is_empty() {
+            return None;
+        }
         let mut removed = Vec::new();
         entries.retain(|entry| {
-            let (Ok(before) | Err(before)) =
-                entry.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |flags| Some(swept(flags)));
-            removed.extend((swept(before) == REMOVED).then_some(entry.position));
-            swept(before) == QUEUED
+            let flags = entry.sweep();
+            if flags == REMOVED {
+                removed.push(entry.position);
+            }
+            flags == QUEUED
         });
         locked(&self.queue).append(&mut entries);
         Some(removed)
+    }
+}
+
+impl ListEntry {
+    /// Applies [`flags_after_sweep`] atomically, and returns the new flags.
+    fn sweep(&self) -> u8 {
+        let update =
+            self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |flags| Some(flags_after_sweep(flags)));
+        // The update cannot fail, and both variants carry the previous flags.
+        let (Ok(flags_before) | Err(flags_before)) = update;
+        flags_after_sweep(flags_before)
     }
 }
 

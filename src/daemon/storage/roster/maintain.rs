@@ -4,141 +4,215 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use super::state::OpenTable;
-use super::table::{self, Record};
+use super::access::{note_if_table_lost, with_table};
+use super::alone::read_entries;
+use super::dead::{GoneDaemon, count_down, find_withheld_names, note_death};
+use super::join::ensure_joined;
+use super::kick::write_kicks;
+use super::publish::write_registration;
+use super::registration::Registration;
+use super::state::{OpenTable, SeenRecord};
+use super::table::{self, Entry, Record, Table};
 use crate::base::clock::{millis, now_ms};
 use crate::base::sync::locked;
-use crate::daemon::storage::daemon_dir::{self, ROSTER};
+use crate::daemon::storage::daemon_dir::{self, DaemonDir, ROSTER};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
 
-impl Files {
-    /// Maintains the roster for as long as the process lives. Calls `checked` after each round.
-    pub(crate) fn maintain_roster(&self, checked: impl Fn()) -> ! {
-        let roster = &self.roster;
-        roster.sweeper.thread.get_or_init(thread::current);
-        let sweep_ms = if self.network().is_some() { SWEEP_NETWORK_MS } else { SWEEP_MS };
-        let (mut check_at_ms, mut heartbeat) = (0, 0);
-        loop {
-            self.write_kicks();
-            if !roster.is_used() {
-                thread::park();
-                continue;
+/// Makes the calling thread the roster's thread, for as long as the process lives.
+///
+/// Each round unlists the names that were released, and writes this daemon's changes. At intervals,
+/// a round also advances the heartbeat and checks the whole table. `after_round` follows each.
+pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
+    let roster = &files.roster;
+    roster.sweeper.thread.get_or_init(thread::current);
+    let sweep_interval_ms = if files.network().is_some() { SWEEP_NETWORK_MS } else { SWEEP_MS };
+    // The moment of the next check.
+    let mut check_at_ms = 0;
+    let mut heartbeat = 0;
+    loop {
+        // Keepers delay names even where the roster is not used, so kicks come first.
+        write_kicks(files);
+        if !roster.is_used() {
+            thread::park();
+            continue;
+        }
+        roster.promises.forget_ended();
+
+        let swept = roster.sweeper.sweep();
+        let mut own = locked(&roster.own);
+        for position in swept.as_deref().unwrap_or_default() {
+            own.names.remove(*position);
+        }
+        let is_check_due = now_ms() >= check_at_ms;
+        if is_check_due || own.record.heartbeat == 0 {
+            advance_heartbeat(&mut own, &mut heartbeat);
+        }
+        drop(own);
+        // If this fails, the next check finds the same failure.
+        let _ = write_registration(files, None);
+
+        if is_check_due {
+            if let Err(error) = check_roster(files)
+                && !note_if_table_lost(files, &error)
+            {
+                roster.report(&Err(error));
             }
-            roster.promises.forget_ended();
-            let swept = roster.sweeper.sweep();
-            let mut own = locked(&roster.own);
-            swept.iter().flatten().for_each(|position| own.names.remove(*position));
-            let is_due = now_ms() >= check_at_ms;
-            if is_due || own.record.heartbeat == 0 {
-                heartbeat = heartbeat % u16::MAX + 1;
-                own.record.heartbeat = if own.record.is_remote && !own.names.is_empty() { heartbeat } else { 0 };
-            }
-            drop(own);
-            // The next check finds the same failure.
-            let _ = self.write_registration(None);
-            if is_due {
-                if let Err(error) = self.check_roster()
-                    && !self.note_lost_table(&error)
-                {
-                    roster.report(&Err(error));
-                }
-                let timing = self.network().and_then(Network::timing);
-                check_at_ms =
-                    now_ms() + timing.map_or(ROSTER_CHECK_MS, |it| millis(it.lease) / ROSTER_CHECKS_PER_LEASE);
-            }
-            self.find_withheld_names();
-            checked();
-            let left_ms = check_at_ms.saturating_sub(now_ms());
-            match swept {
-                Some(_) => thread::sleep(Duration::from_millis(sweep_ms.min(left_ms))),
-                None => thread::park_timeout(Duration::from_millis(left_ms)),
-            }
+            let interval_ms = check_interval_ms(files);
+            check_at_ms = now_ms() + interval_ms;
+        }
+        find_withheld_names(files);
+        after_round();
+
+        let until_check_ms = check_at_ms.saturating_sub(now_ms());
+        if swept.is_some() {
+            // Names are being released. A sleep ignores their wake-ups, which leaves a busy name
+            // the time to be locked again before the next sweep.
+            thread::sleep(Duration::from_millis(sweep_interval_ms.min(until_check_ms)));
+        } else {
+            thread::park_timeout(Duration::from_millis(until_check_ms));
+        }
+    }
+}
+
+/// Advances the thread's `counter`, and makes it the heartbeat in this daemon's record. Only a
+/// daemon that has names in use on a file server has a heartbeat; any other shows 0.
+fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
+    // It wraps around to 1, since 0 means no heartbeat.
+    *counter = *counter % u16::MAX + 1;
+    let needs_heartbeat = own.record.is_remote && !own.names.is_empty();
+    own.record.heartbeat = if needs_heartbeat { *counter } else { 0 };
+}
+
+/// The duration between two checks of the table. On a file server, it is a fraction of the lease.
+fn check_interval_ms(files: &Files) -> u64 {
+    match files.network().and_then(Network::timing) {
+        Some(timing) => millis(timing.lease) / ROSTER_CHECKS_PER_LEASE,
+        None => ROSTER_CHECK_MS,
+    }
+}
+
+/// Reads the table once, repairs this daemon's part of it, and deals with daemons that have died or
+/// left. If this daemon is missing from the table, or has no table, it joins again.
+fn check_roster(files: &Files) -> io::Result<()> {
+    ensure_joined(files)?;
+    let is_registered = with_table(files, |open| {
+        let entries = read_entries(files, open)?;
+        let is_registered = refresh_registration(files, open, &entries)?;
+        watch_others(files, open, &entries)?;
+        Ok(is_registered)
+    })?;
+    if !is_registered {
+        files.roster.request_rejoin();
+    }
+    ensure_joined(files)
+}
+
+/// Clears this daemon's buckets that have no names left, and repeats writes that have failed.
+/// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
+/// table. It then has to join again.
+fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
+    // A file server reports a deleted file by itself.
+    if files.network().is_none() && is_table_replaced(&files.dir, &open.table)? {
+        return Ok(false);
+    }
+    let mut own = locked(&files.roster.own);
+    let Some(written) = &own.written else {
+        return Ok(false);
+    };
+    let record_in_table = match entries.iter().find(|entry| entry.index == written.index) {
+        Some(entry) => entry.record,
+        None => Record::default(),
+    };
+    if record_in_table.id != written.record.id {
+        return Ok(false);
+    }
+
+    if own.file.is_none() {
+        own.create_name_list(&files.dir);
+    }
+    let buckets = own.names.buckets();
+    own.write(&open.table, &buckets)?;
+    files.roster.report(&Ok(()));
+    Ok(true)
+}
+
+/// Whether the open table has been deleted, replaced by another file, or truncated. This uses
+/// stat(2), since closing a second descriptor of the table would drop the liveness lock.
+fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
+    let opened = table.0.metadata()?;
+    match fs::symlink_metadata(dir.path.join(ROSTER)) {
+        Ok(named) => {
+            let is_same_file = named.dev() == opened.dev() && named.ino() == opened.ino();
+            Ok(!is_same_file || opened.len() < table::BYTES)
+        }
+        // Any other error says nothing about the file, and the next check looks again.
+        Err(error) => Ok(daemon_dir::is_no_file(&error)),
+    }
+}
+
+/// Records the deaths of other daemons, counts their delays down, and vacates the indexes of those
+/// that have left or whose delays are over.
+fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
+    let table = &open.table;
+    let mut to_count_down = Vec::new();
+    for &Entry { index, record } in entries {
+        if Some(index) == open.index {
+            continue;
+        }
+        if !record.is_active() {
+            to_count_down.push(GoneDaemon { index, id: record.id, stopped_ms: 0 });
+        } else if needs_liveness_test(files, index, record) && !table.is_alive(index)? {
+            note_death(files, table, index)?;
         }
     }
 
-    fn check_roster(&self) -> io::Result<()> {
-        self.ensure_joined()?;
-        let is_registered = self.with_table(|open| {
-            let records = self.read_records(open)?;
-            let is_registered = self.check_registration(open, &records)?;
-            self.watch_others(open, &records).map(|()| is_registered)
-        })?;
-        if !is_registered {
-            self.roster.opened_in.store(0, Ordering::SeqCst);
+    // This is a copy, since the mutex must not be held during file calls.
+    let known_dead: Vec<GoneDaemon> = locked(&files.roster.dead)
+        .iter()
+        .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_ms: dead.stopped_ms })
+        .collect();
+    for gone in known_dead {
+        // A grant may have found a death since `entries` were read, so each record is read again.
+        let record = table.record(gone.index)?;
+        let is_still_in_table = record.id == gone.id && record.is_active();
+        if is_still_in_table && Some(gone.index) != open.index {
+            to_count_down.push(gone);
+        } else if gone.stopped_ms <= now_ms() {
+            // A death is remembered until its holders have stopped, even if its record is gone.
+            locked(&files.roster.dead).retain(|dead| !dead.is(gone.index, gone.id));
         }
-        self.ensure_joined()
     }
 
-    /// Clears the buckets that have no names left, and repeats writes that have failed. Returns
-    /// false if the daemon has to join again, as when somebody has deleted the table.
-    fn check_registration(&self, open: &OpenTable, records: &[(usize, Record)]) -> io::Result<bool> {
-        // A file server reports a deleted file by itself.
-        if self.network().is_none() {
-            let (file, named) = (open.table.0.metadata()?, fs::symlink_metadata(self.dir.path.join(ROSTER)));
-            match named {
-                Ok(named) if (named.dev(), named.ino()) != (file.dev(), file.ino()) || file.len() < table::BYTES => {
-                    return Ok(false);
-                }
-                Err(error) if daemon_dir::is_no_file(&error) => return Ok(false),
-                _ => {}
-            }
+    if open.is_writable {
+        for gone in to_count_down {
+            count_down(files, table, gone)?;
         }
-        let mut own = locked(&self.roster.own);
-        let Some(written) = &own.written else { return Ok(false) };
-        let found = records.iter().find(|(index, _)| *index == written.index).map_or(0, |(_, record)| record.id);
-        if found != written.record.id {
-            return Ok(false);
-        }
-        if own.file.is_none() {
-            self.create_name_list(&mut own);
-        }
-        let buckets = own.names.buckets();
-        own.write(&open.table, &buckets)?;
-        self.roster.report(&Ok(()));
-        Ok(true)
     }
+    Ok(())
+}
 
-    fn watch_others(&self, open: &OpenTable, records: &[(usize, Record)]) -> io::Result<()> {
-        let (roster, table) = (&self.roster, &open.table);
-        let mut gone = Vec::new();
-        for &(index, record) in records.iter().filter(|(index, _)| Some(*index) != open.index) {
-            if !record.is_active() {
-                gone.push((index, record.id, 0));
-            } else if self.is_suspect(index, record) && !table.is_alive(index)? {
-                self.note_death(table, index)?;
-            }
-        }
-        // A grant may have found a death since `records` were read, so each record is read again.
-        let dead: Vec<_> = locked(&roster.dead).iter().map(|dead| (dead.index, dead.id, dead.stopped_ms)).collect();
-        for (index, id, stopped_ms) in dead {
-            let record = table.record(index)?;
-            if record.id == id && record.is_active() && Some(index) != open.index {
-                gone.push((index, id, stopped_ms));
-            } else if stopped_ms <= now_ms() {
-                locked(&roster.dead).retain(|dead| (dead.index, dead.id) != (index, id));
-            }
-        }
-        gone.into_iter()
-            .filter(|_| open.is_writable)
-            .try_for_each(|(index, id, stopped_ms)| self.count_down(table, index, id, stopped_ms))
+/// Remembers another daemon's record, and returns whether to test its liveness lock now.
+///
+/// Locally, every daemon is tested. On a file server each test is a call, so only new daemons are,
+/// and those whose heartbeats have stopped less than the silence time ago. A grant tests the
+/// daemons that matter to it in any case.
+fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
+    let Some(timing) = files.network().and_then(Network::timing) else {
+        return true;
+    };
+    let mut all_seen = locked(&files.roster.seen);
+    if let Some(seen) = all_seen.get(&index)
+        && seen.record == record
+    {
+        let has_heartbeat = record.heartbeat != 0;
+        return has_heartbeat && now_ms() < seen.unchanged_since_ms + millis(timing.silence);
     }
-
-    /// Notes a daemon's record, and returns whether to test its liveness lock. A file server is
-    /// asked only about new daemons, and about those whose heartbeats have stopped recently.
-    fn is_suspect(&self, index: usize, record: Record) -> bool {
-        let Some(timing) = self.network().and_then(Network::timing) else { return true };
-        let mut seen = locked(&self.roster.seen);
-        match seen.get(&index) {
-            Some((before, since_ms)) if *before == record => {
-                record.heartbeat != 0 && now_ms() < since_ms + millis(timing.silence)
-            }
-            _ => seen.insert(index, (record, now_ms())).is_none_or(|(before, _)| before.id != record.id),
-        }
-    }
+    let previous = all_seen.insert(index, SeenRecord { record, unchanged_since_ms: now_ms() });
+    // A record that has changed under the same ID is not that of a new daemon.
+    previous.is_none_or(|previous| previous.record.id != record.id)
 }

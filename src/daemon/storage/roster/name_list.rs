@@ -9,12 +9,16 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::table::{Buckets, Key, ROWS};
-use crate::daemon::storage::daemon_dir::HELD_PREFIX;
+use crate::daemon::storage::daemon_dir::{DaemonDir, HELD_PREFIX};
 
+const KEY_BYTES: usize = 8;
 const PAGE_KEYS: usize = 512;
 
-/// What stands where no key is. Zeros are a page that was lost.
-const GAP: [u8; 8] = [0xff; 8];
+/// What stands at a position that has no key.
+const GAP: [u8; KEY_BYTES] = [0xff; KEY_BYTES];
+
+/// What a page that was lost reads as. Neither a key nor a gap looks like this.
+const LOST: [u8; KEY_BYTES] = [0; KEY_BYTES];
 
 /// A longer file counts as damaged: this is room for four million names.
 const BYTES_MAX: u64 = 32 << 20;
@@ -24,24 +28,38 @@ pub(super) fn file_name(id: u64) -> String {
     format!("{HELD_PREFIX}{id:016x}")
 }
 
-/// The keys in a dead daemon's file; `None` if it is not whole.
+/// Deletes the file of the daemon with this ID. The ID 0 is that of no daemon, and has no file.
+pub(super) fn remove_file_of(dir: &DaemonDir, id: u64) {
+    if id != 0 {
+        dir.remove(&file_name(id));
+    }
+}
+
+/// Reads the keys in a dead daemon's file. Returns `None` if the file cannot be read or is damaged:
+/// it may then lack a name that was in use, so nothing in it can be relied on.
 pub(super) fn read(file: File) -> Option<HashSet<Key>> {
     let mut bytes = Vec::new();
+    // The extra byte makes a file that is too long end in a partial key.
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
-    let (keys, rest) = bytes.as_chunks();
-    let is_whole =
-        rest.is_empty() && !keys.is_empty() && keys.len().is_multiple_of(PAGE_KEYS) && !keys.contains(&[0; 8]);
-    is_whole.then(|| keys.iter().filter(|key| **key != GAP).map(|key| Key(u64::from_le_bytes(*key))).collect())
+    let (keys, partial_key) = bytes.as_chunks::<KEY_BYTES>();
+    let has_whole_pages = partial_key.is_empty() && !keys.is_empty() && keys.len().is_multiple_of(PAGE_KEYS);
+    if !has_whole_pages || keys.contains(&LOST) {
+        return None;
+    }
+    let in_use = keys.iter().filter(|key| **key != GAP);
+    Some(in_use.map(|key| Key(u64::from_le_bytes(*key))).collect())
 }
 
 /// The content that this daemon's file should have.
 #[derive(Debug, Default)]
 pub(super) struct NameList {
-    keys: Vec<[u8; 8]>,
+    /// A key or a [`GAP`] for each position, as in the file.
+    keys: Vec<[u8; KEY_BYTES]>,
+    /// The positions that have no key. The last one is used next.
     gaps: Vec<usize>,
-    /// The positions that have changed since the last write.
+    /// Covers all positions that have changed since the last write.
     dirty: Range<usize>,
-    /// How many names each bucket has.
+    /// How many names each bucket has, by its row and bit. It is empty until the first page exists.
     counts: Vec<[u32; 8]>,
 }
 
@@ -51,59 +69,81 @@ impl NameList {
         self.make_room();
         let position = self.gaps.pop().expect("room has been made");
         self.keys[position] = key.0.to_le_bytes();
-        self.touch(position..position + 1);
-        *self.count_of(key) += 1;
+        self.mark_dirty(position..position + 1);
+        *self.bucket_count(key) += 1;
         position
     }
 
+    /// Removes the key at a position that [`add`](Self::add) has returned.
     pub(super) fn remove(&mut self, position: usize) {
-        let key = Key(u64::from_le_bytes(std::mem::replace(&mut self.keys[position], GAP)));
+        debug_assert!(self.keys[position] != GAP, "a listing is removed only once");
+        let key = Key(u64::from_le_bytes(self.keys[position]));
+        self.keys[position] = GAP;
         self.gaps.push(position);
-        self.touch(position..position + 1);
-        *self.count_of(key) -= 1;
+        self.mark_dirty(position..position + 1);
+        *self.bucket_count(key) -= 1;
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.gaps.len() == self.keys.len()
     }
 
-    /// The buckets that have names.
+    /// The buckets that have at least one name of the list.
     pub(super) fn buckets(&self) -> Buckets {
-        let byte = |counts: &[u32; 8]| (0..8).map(|bit| u8::from(counts[bit] > 0) << bit).sum();
-        std::array::from_fn(|row| self.counts.get(row).map_or(0, byte))
+        let mut buckets = [0; ROWS];
+        for (row, counts) in self.counts.iter().enumerate() {
+            for (bit, count) in counts.iter().enumerate() {
+                if *count > 0 {
+                    buckets[row] |= 1 << bit;
+                }
+            }
+        }
+        buckets
     }
 
-    /// Writes what has changed.
+    /// Writes the positions that have changed. They count as written even if this fails, so the
+    /// file can then be repaired only by [`write_all`](Self::write_all).
     pub(super) fn write(&mut self, file: &File) -> io::Result<()> {
         let dirty = std::mem::take(&mut self.dirty);
-        file.write_all_at(self.keys[dirty.clone()].as_flattened(), dirty.start as u64 * 8)
+        let offset = (dirty.start * KEY_BYTES) as u64;
+        file.write_all_at(self.keys[dirty].as_flattened(), offset)
     }
 
-    /// Writes everything, and at least a page.
+    /// Writes the whole list. That is at least a page, since an empty file counts as damaged.
     pub(super) fn write_all(&mut self, file: &File) -> io::Result<()> {
         self.make_room();
         self.dirty = 0..self.keys.len();
         self.write(file)
     }
 
+    /// Appends a page of gaps if no gap is left.
     fn make_room(&mut self) {
-        if self.gaps.is_empty() {
-            let page = self.keys.len()..self.keys.len() + PAGE_KEYS;
-            self.keys.resize(page.end, GAP);
-            self.counts.resize(ROWS, [0; 8]);
-            self.gaps.extend(page.clone().rev());
-            self.touch(page);
+        if !self.gaps.is_empty() {
+            return;
+        }
+        let page = self.keys.len()..self.keys.len() + PAGE_KEYS;
+        self.keys.resize(page.end, GAP);
+        self.counts.resize(ROWS, [0; 8]);
+        // In reverse, so that the page fills from its start.
+        self.gaps.extend(page.clone().rev());
+        self.mark_dirty(page);
+    }
+
+    /// Widens the range that the next write covers, so that it includes these positions.
+    fn mark_dirty(&mut self, changed: Range<usize>) {
+        if self.dirty.is_empty() {
+            self.dirty = changed;
+        } else {
+            self.dirty.start = self.dirty.start.min(changed.start);
+            self.dirty.end = self.dirty.end.max(changed.end);
         }
     }
 
-    fn touch(&mut self, changed: Range<usize>) {
-        let Range { start, end } = if self.dirty.is_empty() { changed.clone() } else { self.dirty.clone() };
-        self.dirty = start.min(changed.start)..end.max(changed.end);
-    }
-
-    fn count_of(&mut self, key: Key) -> &mut u32 {
-        let (row, bit) = key.bucket();
-        &mut self.counts[row][bit.trailing_zeros() as usize]
+    /// The number of listed names in a key's bucket.
+    fn bucket_count(&mut self, key: Key) -> &mut u32 {
+        let bucket = key.bucket();
+        let bit = bucket.mask.trailing_zeros() as usize;
+        &mut self.counts[bucket.row][bit]
     }
 }
 
@@ -129,7 +169,7 @@ mod tests {
             list.write(file.as_file()).unwrap();
             assert_eq!(read(file.reopen().unwrap()), Some(listed.iter().map(|(key, _)| *key).collect()));
             let mut buckets = [0; ROWS];
-            listed.iter().map(|(key, _)| key.bucket()).for_each(|(row, bit)| buckets[row] |= bit);
+            listed.iter().map(|(key, _)| key.bucket()).for_each(|bucket| buckets[bucket.row] |= bucket.mask);
             assert_eq!((list.buckets(), list.is_empty()), (buckets, listed.is_empty()));
         }
     }

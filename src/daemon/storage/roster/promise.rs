@@ -8,22 +8,25 @@ use std::sync::{Arc, Mutex, Weak};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 
-/// Lasts until its time is over, or until it is dropped.
+/// Lasts until its time is over, or until its last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Promise {
+    /// The moment at which it ends. [`Promises`] has only a weak reference to it.
     _until_ms: Arc<u64>,
 }
 
 /// The promises of this daemon. Moments are on the clock of [`crate::base::clock`].
 #[derive(Debug, Default)]
 pub(super) struct Promises {
+    /// The moment at which each ends.
     all: Mutex<Vec<Weak<u64>>>,
-    /// When the last of them ends, or 0. It changes only under the mutex, and grants read it
-    /// without.
+    /// The moment at which the last of them ends, or 0. It changes only under the mutex, and
+    /// grants read it without the mutex.
     last_until_ms: AtomicU64,
 }
 
 impl Promises {
+    /// Makes a promise that lasts until the moment `until_ms`, unless it is dropped before.
     pub(super) fn add(&self, until_ms: u64) -> Promise {
         let promised = Arc::new(until_ms);
         let mut all = locked(&self.all);
@@ -32,7 +35,8 @@ impl Promises {
         Promise { _until_ms: promised }
     }
 
-    /// Forgets those that were dropped, or whose time is over.
+    /// Forgets the promises that were dropped or whose time is over, and works out anew when the
+    /// last of the others ends.
     pub(super) fn forget_ended(&self) {
         let now_ms = now_ms();
         let mut last_until_ms = 0;
@@ -44,20 +48,22 @@ impl Promises {
             }
             _ => false,
         });
+        // Still under the mutex, so that this cannot overwrite the end of a newer promise.
         self.last_until_ms.store(last_until_ms, Ordering::SeqCst);
     }
 
-    /// When the last one ends, or 0 if there is none.
+    /// The moment at which the last promise ends, or 0 if there is none.
     pub(super) fn until_ms(&self) -> u64 {
         self.last_until_ms.load(Ordering::SeqCst)
     }
 
-    /// How many milliseconds are left of the longest one.
+    /// How many milliseconds are left of the longest promise. Without one, this reads no clock.
     pub(super) fn left_ms(&self) -> u64 {
-        match self.until_ms() {
-            0 => 0,
-            until_ms => until_ms.saturating_sub(now_ms()),
+        let until_ms = self.until_ms();
+        if until_ms == 0 {
+            return 0;
         }
+        until_ms.saturating_sub(now_ms())
     }
 }
 

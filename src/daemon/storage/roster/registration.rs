@@ -3,16 +3,19 @@
 use std::fs::File;
 use std::io;
 
-use super::name_list::NameList;
+use super::name_list::{self, NameList};
 use super::table::{Buckets, ROWS, Record, Table};
+use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::limits::CRASH_DELAY_MS_MAX;
 
 /// This daemon's part of the roster.
 #[derive(Debug, Default)]
 pub(super) struct Registration {
+    /// The names that it has in use.
     pub(super) names: NameList,
     /// The file of `names`; `None` if it cannot be written.
     pub(super) file: Option<File>,
+    /// The record that the table should have.
     pub(super) record: Record,
     /// `None` while the daemon has no index.
     pub(super) written: Option<Written>,
@@ -27,29 +30,53 @@ pub(super) struct Written {
 }
 
 impl Registration {
-    /// The buckets that the table shows.
-    pub(super) fn buckets(&self) -> Buckets {
-        self.written.as_ref().map_or([0; ROWS], |written| written.buckets)
+    /// The buckets that the table shows for this daemon. They may include some whose names have
+    /// been removed from the list since.
+    pub(super) fn written_buckets(&self) -> Buckets {
+        match &self.written {
+            Some(written) => written.buckets,
+            None => [0; ROWS],
+        }
     }
 
-    /// Sets how long holders may work on after the daemon's death: as long as they usually need, or
-    /// for what is left of a promise.
+    /// Sets the duration for which holders may work on after the daemon's death: as long as they
+    /// usually need, or what is left of a promise if that is longer.
     pub(super) fn set_delay(&mut self, usual_ms: u64, promised_ms: u64) {
         // The table has no room for more, and a record has to equal what was written of it.
         self.record.delay_ms = usual_ms.max(promised_ms.min(CRASH_DELAY_MS_MAX));
         if promised_ms > 0 {
             // When a heartbeat stops, others wait only for the lease. Without one, they wait for
-            // the whole delay.
+            // the whole delay, which a promise needs.
             self.record.heartbeat = 0;
         }
     }
 
-    /// Writes what has changed. The record comes last, since it vouches for the rest.
+    /// Creates the file for the list of names, and writes the whole list. If either fails, the
+    /// daemon goes on without a list: the next [`write`](Self::write) says so in the record.
+    pub(super) fn create_name_list(&mut self, dir: &DaemonDir) {
+        self.file = None;
+        if let Ok(file) = dir.open_for_all(&name_list::file_name(self.record.id))
+            && self.names.write_all(&file.0).is_ok()
+        {
+            self.file = Some(file.0);
+        }
+    }
+
+    /// Writes what has changed in the list of names, in `buckets` and in the record. A daemon
+    /// without an index writes nothing.
     pub(super) fn write(&mut self, table: &Table, buckets: &Buckets) -> io::Result<()> {
-        let Some(written) = &mut self.written else { return Ok(()) };
-        self.file.take_if(|file| self.names.write(file).is_err());
+        let Some(written) = &mut self.written else {
+            return Ok(());
+        };
+        if let Some(file) = &self.file
+            && self.names.write(file).is_err()
+        {
+            // The file may now lack a name. The record tells others to go by the buckets instead.
+            self.file = None;
+        }
         self.record.lacks_list = self.file.is_none();
         table.write_buckets(written.index, &mut written.buckets, buckets)?;
+        // The record comes last, since it vouches for the list and the buckets.
         if written.record != self.record {
             table.write_record(written.index, self.record)?;
             written.record = self.record;

@@ -1,8 +1,9 @@
-//! [`Roster`]: what a daemon knows of the roster.
+//! [`Roster`]: what a daemon knows of the roster. Nothing here makes a file call.
 
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::listing::Sweeper;
 use super::promise::Promises;
@@ -11,43 +12,50 @@ use super::table::{Buckets, Key, Record, Table};
 use crate::base::clock::now_ms;
 use crate::base::kept::KeptUntilDropped;
 use crate::base::sync::locked;
+use crate::daemon::storage::withheld::KeptLocks;
 use distrilock_protocol::name::LockName;
 
 /// The state that grants share with the roster's thread. `open` is locked before `own`, and only
 /// those two are held during file calls.
 #[derive(Debug, Default)]
 pub(in crate::daemon::storage) struct Roster {
+    /// The table, or `None` if it is not open.
     pub(super) open: RwLock<Option<OpenTable>>,
+    /// This daemon's own part of the roster.
     pub(super) own: Mutex<Registration>,
     pub(super) sweeper: Arc<Sweeper>,
     /// This process has listed a name.
     pub(in crate::daemon::storage) has_granted: AtomicBool,
-    /// The longest wait for the holders of a dead daemon, or 0 while the roster is not used.
+    /// The longest duration for which this daemon waits for the holders of a dead one. It is 0
+    /// while the roster is not used.
     pub(super) delay_max_ms: AtomicU64,
-    /// How long this daemon's holders may work on after its death.
+    /// The duration for which this daemon's holders may work on after its death.
     pub(super) delay_ms: AtomicU64,
-    /// The times beyond that which holders have been told.
+    /// The longer times that some holders have been promised.
     pub(super) promises: Promises,
-    /// The value of `delay_ms` at the last write into the roster.
+    /// The value of `delay_ms` at the last write into the roster. Storing 0 forces another write.
     pub(super) written_delay_ms: AtomicU64,
     /// One more than the lease's epoch in which the table was opened; 0 if it has to be opened.
     pub(super) opened_in: AtomicU64,
-    /// Until then, no other daemon can have granted anything. It is 0 if there are others.
+    /// The moment until which no other daemon can have granted anything; 0 if there are others.
     pub(super) alone_until_ms: AtomicU64,
-    /// From then on, no other daemon believes that it is alone.
+    /// The moment from which no other daemon believes that it is alone.
     pub(super) known_from_ms: AtomicU64,
-    /// The records of the others by their indexes, and since when each has been the same.
-    pub(super) seen: Mutex<HashMap<usize, (Record, u64)>>,
+    /// The records of the other daemons by their indexes. Only a file server needs them.
+    pub(super) seen: Mutex<HashMap<usize, SeenRecord>>,
+    /// The deaths that this daemon has found.
     pub(super) dead: Mutex<Vec<DeadDaemon>>,
-    /// Names whose delays an administrator wants to end.
+    /// The names whose delays an administrator wants to end, until the roster's thread does so.
     pub(super) kicked: Mutex<HashSet<LockName>>,
-    /// Why others might not wait for this daemon's holders.
+    /// Why other daemons might not wait for this daemon's holders.
     pub(super) fault: Mutex<Option<String>>,
 }
 
+/// The table, as this daemon has opened it.
 #[derive(Debug)]
 pub(super) struct OpenTable {
-    /// Before the table, so that it is dropped first.
+    /// Removes the keeper's tag from the descriptor. It stands before `table` so that it is
+    /// dropped before the descriptor is closed.
     pub(super) kept: KeptUntilDropped,
     pub(super) table: Table,
     pub(super) is_writable: bool,
@@ -55,79 +63,169 @@ pub(super) struct OpenTable {
     pub(super) index: Option<usize>,
 }
 
+/// Another daemon's record, as the roster's thread last read it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SeenRecord {
+    pub(super) record: Record,
+    /// The moment at which the thread first read exactly this record.
+    pub(super) unchanged_since_ms: u64,
+}
+
 /// A daemon that has died together with its keeper.
 #[derive(Debug)]
 pub(super) struct DeadDaemon {
     pub(super) index: usize,
     pub(super) id: u64,
-    /// When its holders have stopped.
+    /// The moment by which its holders have stopped.
     pub(super) stopped_ms: u64,
-    /// Until when its names are withheld here: `--lock-delay` can make that earlier.
+    /// The moment until which this daemon withholds its names. `--lock-delay` can make that earlier
+    /// than `stopped_ms`.
     pub(super) until_ms: u64,
     pub(super) names: NamesInUse,
     /// The names whose delays an administrator has ended.
     pub(super) kicked: HashSet<Key>,
-    /// Its names that had lock files, for listings; `None` until the directory has been read.
+    /// Those of its names that had lock files, to show to clients; `None` until the directory has
+    /// been read.
     pub(super) shown: Option<Vec<LockName>>,
 }
 
+/// The names that a daemon had in use when it died.
 #[derive(Debug)]
 pub(super) enum NamesInUse {
+    /// The keys in its list of names.
     Listed(HashSet<Key>),
     /// Its list is missing or damaged, so every name of these buckets counts.
     Buckets(Box<Buckets>),
 }
 
 impl NamesInUse {
+    /// Whether the daemon had no name in use.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Listed(keys) => keys.is_empty(),
             Self::Buckets(buckets) => buckets.iter().all(|byte| *byte == 0),
         }
     }
+
+    /// Whether the daemon may have had the name with this key in use.
+    fn contains(&self, key: Key) -> bool {
+        match self {
+            Self::Listed(keys) => keys.contains(&key),
+            Self::Buckets(buckets) => {
+                let bucket = key.bucket();
+                buckets[bucket.row] & bucket.mask != 0
+            }
+        }
+    }
 }
 
 impl DeadDaemon {
-    /// For how many more milliseconds its death delays a name, if it does.
-    pub(super) fn delay_ms(&self, key: Key) -> Option<u64> {
-        let (row, bit) = key.bucket();
-        let was_in_use = match &self.names {
-            NamesInUse::Listed(keys) => keys.contains(&key),
-            NamesInUse::Buckets(buckets) => buckets[row] & bit != 0,
-        };
-        self.until_ms.checked_sub(now_ms()).filter(|_| was_in_use && !self.kicked.contains(&key))
+    /// Whether this is the daemon that had this index under this ID. An index alone does not
+    /// identify a daemon, since indexes are reused.
+    pub(super) fn is(&self, index: usize, id: u64) -> bool {
+        self.index == index && self.id == id
+    }
+
+    /// For how many more milliseconds this death delays a name. Returns `None` if the delay is
+    /// over, the daemon did not have the name in use, or an administrator has ended the delay.
+    pub(super) fn delay_left_ms(&self, key: Key) -> Option<u64> {
+        let left_ms = self.until_ms.checked_sub(now_ms())?;
+        if !self.names.contains(key) || self.kicked.contains(&key) {
+            return None;
+        }
+        Some(left_ms)
+    }
+
+    /// The names that this death still delays, as far as they are known, to show to clients.
+    /// Returns `None` once the delay is over.
+    fn kept_locks(&self) -> Option<KeptLocks> {
+        let mut locks = Vec::new();
+        for name in self.shown.as_deref().unwrap_or_default() {
+            if self.delay_left_ms(Key::of(name)).is_some() {
+                locks.push(name.clone());
+            }
+        }
+        let left_ms = self.until_ms.checked_sub(now_ms())?;
+        Some(KeptLocks { locks, left_ms })
     }
 }
 
 impl Roster {
+    /// Whether this daemon takes part in the roster: it has asked to join, and has not left.
     #[inline]
     pub(super) fn is_used(&self) -> bool {
         self.delay_max_ms.load(Ordering::SeqCst) > 0
     }
 
+    /// Whether other daemons can tell from the roster which names this one has in use.
+    pub(in crate::daemon::storage) fn shows_own_names(&self) -> bool {
+        self.is_used() && self.current_fault().is_none()
+    }
+
+    /// Why other daemons might not wait for this one's holders, if there is a reason.
+    pub(super) fn current_fault(&self) -> Option<String> {
+        locked(&self.fault).clone()
+    }
+
+    /// The moment at which the last promise to a holder ends, or 0 if there is none.
+    pub(in crate::daemon::storage) fn promised_until_ms(&self) -> u64 {
+        self.promises.until_ms()
+    }
+
+    /// Locks the open table for making calls on it.
     pub(super) fn table(&self) -> RwLockReadGuard<'_, Option<OpenTable>> {
         self.open.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For how many more milliseconds a name is withheld for the deaths that are known.
+    /// Locks the open table for closing or replacing it.
+    pub(super) fn table_mut(&self) -> RwLockWriteGuard<'_, Option<OpenTable>> {
+        self.open.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the next grant, or the roster's thread, open the table again and join anew.
+    pub(super) fn request_rejoin(&self) {
+        self.opened_in.store(0, Ordering::SeqCst);
+    }
+
+    /// For how many more milliseconds the known deaths delay a name, if any does. The name has to
+    /// wait for the holders of all dead daemons, so the longest delay counts.
     pub(in crate::daemon::storage) fn withheld_ms(&self, name: &LockName) -> Option<u64> {
-        locked(&self.dead).iter().filter_map(|dead| dead.delay_ms(Key::of(name))).max()
+        let all_dead = locked(&self.dead);
+        all_dead.iter().filter_map(|dead| dead.delay_left_ms(Key::of(name))).max()
     }
 
-    /// The withheld names of each dead daemon, and for how many more milliseconds.
-    pub(in crate::daemon::storage) fn withheld(&self) -> Vec<(Vec<LockName>, u64)> {
-        let shown = |dead: &DeadDaemon| {
-            let names = dead.shown.iter().flatten().filter(|name| dead.delay_ms(Key::of(name)).is_some());
-            Some((names.cloned().collect(), dead.until_ms.checked_sub(now_ms())?))
-        };
-        locked(&self.dead).iter().filter_map(shown).collect()
+    /// The withheld names of each dead daemon whose delay still runs, to show to clients.
+    pub(in crate::daemon::storage) fn kept_locks(&self) -> Vec<KeptLocks> {
+        locked(&self.dead).iter().filter_map(DeadDaemon::kept_locks).collect()
     }
 
-    /// Records why the daemon's names are not in the roster, or that they are.
-    pub(super) fn report(&self, result: &std::io::Result<()>) {
+    /// The IDs of the dead daemons that delay a name.
+    pub(super) fn ids_delaying(&self, name: &LockName) -> Vec<u64> {
+        let mut ids = Vec::new();
+        for dead in locked(&self.dead).iter() {
+            if dead.delay_left_ms(Key::of(name)).is_some() {
+                ids.push(dead.id);
+            }
+        }
+        ids
+    }
+
+    /// Changes what is known of the dead daemon with this ID, unless it has been forgotten.
+    pub(super) fn update_dead(&self, id: u64, update: impl FnOnce(&mut DeadDaemon)) {
+        let mut all_dead = locked(&self.dead);
+        if let Some(dead) = all_dead.iter_mut().find(|dead| dead.id == id) {
+            update(dead);
+        }
+    }
+
+    /// Records the result of an attempt to keep this daemon in the roster. An error becomes the
+    /// current fault, and a success clears it. Only the first error in a row is logged.
+    pub(super) fn report(&self, result: &io::Result<()>) {
         let fault = result.as_ref().err().map(ToString::to_string);
-        let before = std::mem::replace(&mut *locked(&self.fault), fault);
-        if let (None, Err(error)) = (before, result) {
+        let previous_fault = std::mem::replace(&mut *locked(&self.fault), fault);
+        if previous_fault.is_none()
+            && let Err(error) = result
+        {
             tracing::warn!(
                 "cannot write .distrilock/roster: {error}; work can overlap if a daemon is killed together with \
                  its keeper"

@@ -4,7 +4,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 16 for each index | its [`Record`], or zeros |
-//! | then 128 rows, with a byte for each index | a bit for each [`Key::bucket`] of which that daemon has a name in use |
+//! | then 128 rows, with a byte for each index | a bit for each [`Bucket`] of which that daemon has a name in use |
 //!
 //! Two bytes of each record are locked: the first by whoever may write it, and the second by its
 //! daemon alone, as a **liveness lock**. These are process-associated locks (fcntl_locking(2)),
@@ -29,25 +29,42 @@ use distrilock_protocol::name::LockName;
 const RECORD_BYTES: usize = 16;
 const RECORDS_BYTES: usize = DAEMONS * RECORD_BYTES;
 pub(super) const ROWS: usize = 128;
-pub(super) const BYTES: u64 = offset(ROWS, 0);
+
+/// The size of the file.
+pub(super) const BYTES: u64 = row_offset(ROWS, 0);
+
+/// The length of a lock on a record's first byte: the right to write the index.
+const WRITE_LOCK_BYTES: i64 = 1;
+
+/// The length of a lock that also covers the second byte, the liveness lock.
+const BOTH_LOCKS_BYTES: i64 = 2;
 
 /// A daemon's byte of each row.
 pub(super) type Buckets = [u8; ROWS];
 
-/// What stands for a name: a hash that is neither all zeros nor all ones.
-/// Names with the same one share their delays.
+/// The hash that stands for a name in the roster. Names with the same key share their delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::daemon::storage) struct Key(pub(in crate::daemon::storage) u64);
 
+/// A class of keys, for which each daemon has one bit in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bucket {
+    pub(super) row: usize,
+    /// Its bit in a daemon's byte of that row.
+    pub(super) mask: u8,
+}
+
 impl Key {
+    /// The key of a name. It is never all zeros or all ones, which mean a lost page and a gap in a
+    /// list of names.
     pub(in crate::daemon::storage) fn of(name: &LockName) -> Self {
         Self(fnv1a_64(name.as_str().as_bytes()).clamp(1, u64::MAX - 1))
     }
 
-    /// The row of its bucket, and the bit in a daemon's byte.
-    pub(super) fn bucket(self) -> (usize, u8) {
+    /// The bucket to which the key belongs. This choice of bytes is part of the file's format.
+    pub(super) fn bucket(self) -> Bucket {
         let bytes = self.0.to_le_bytes();
-        (usize::from(bytes[0] ^ bytes[4]) % ROWS, 1 << (bytes[5] % 8))
+        Bucket { row: usize::from(bytes[0] ^ bytes[4]) % ROWS, mask: 1 << (bytes[5] % 8) }
     }
 }
 
@@ -56,8 +73,8 @@ impl Key {
 pub(super) struct Record {
     /// A random number, after which its list of names is called; 0 if the index is vacant.
     pub(super) id: u64,
-    /// How long its holders may work on once it is dead. Others then count this down. It is 0 if
-    /// the daemon has left.
+    /// The duration for which its holders may work on once it is dead. Other daemons then count
+    /// this down. It is 0 if the daemon has left.
     pub(super) delay_ms: u64,
     /// On a file server, this keeps changing while the daemon has names in use. Otherwise it is 0.
     pub(super) heartbeat: u16,
@@ -68,27 +85,50 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Decodes the fields in their order, little-endian. A damaged record counts as a long delay.
+    /// The record of a daemon that has left. It keeps the ID until its buckets are cleared.
+    pub(super) fn left(id: u64) -> Self {
+        Self { id, ..Self::default() }
+    }
+
+    /// Decodes the fields in their order, little-endian. A damaged record may be that of a daemon
+    /// with holders, so it counts as one with a long delay and without a list of names.
     fn decode(bytes: &[u8; RECORD_BYTES]) -> Self {
         let [id @ .., d0, d1, d2, d3, h0, h1, lacks_list, is_remote] = *bytes;
-        let (id, delay_ms) = (u64::from_le_bytes(id), u32::from_le_bytes([d0, d1, d2, d3]).into());
-        if lacks_list > 1 || is_remote > 1 || delay_ms > CRASH_DELAY_MS_MAX || (id == 0 && delay_ms > 0) {
+        let id = u64::from_le_bytes(id);
+        let delay_ms = u64::from(u32::from_le_bytes([d0, d1, d2, d3]));
+        let heartbeat = u16::from_le_bytes([h0, h1]);
+
+        let has_invalid_flag = lacks_list > 1 || is_remote > 1;
+        let is_vacant_with_delay = id == 0 && delay_ms > 0;
+        if has_invalid_flag || is_vacant_with_delay || delay_ms > CRASH_DELAY_MS_MAX {
             return Self { id: id.max(1), delay_ms: CRASH_DELAY_UNKNOWN_MS, lacks_list: true, ..Self::default() };
         }
-        let heartbeat = u16::from_le_bytes([h0, h1]);
         Self { id, delay_ms, heartbeat, lacks_list: lacks_list == 1, is_remote: is_remote == 1 }
     }
 
+    /// Encodes the fields in their order, little-endian. The delay is capped, and takes four bytes.
     fn encode(self) -> Vec<u8> {
         let delay = self.delay_ms.min(CRASH_DELAY_MS_MAX).to_le_bytes();
-        let flags = [self.lacks_list.into(), self.is_remote.into()];
-        [&self.id.to_le_bytes()[..], &delay[..4], &self.heartbeat.to_le_bytes(), &flags].concat()
+        let mut bytes = Vec::with_capacity(RECORD_BYTES);
+        bytes.extend_from_slice(&self.id.to_le_bytes());
+        bytes.extend_from_slice(&delay[..4]);
+        bytes.extend_from_slice(&self.heartbeat.to_le_bytes());
+        bytes.push(u8::from(self.lacks_list));
+        bytes.push(u8::from(self.is_remote));
+        bytes
     }
 
-    /// Whether the daemon runs, or its holders may.
+    /// Whether the daemon runs, or has died and its holders may still work.
     pub(super) fn is_active(self) -> bool {
         self.delay_ms > 0
     }
+}
+
+/// A record and its place in the table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) index: usize,
+    pub(super) record: Record,
 }
 
 /// The open file.
@@ -102,54 +142,72 @@ impl Table {
             return Ok(());
         }
         match fallocate(&*self.0, FallocateFlags::empty(), 0, BYTES) {
-            Err(errno @ (Errno::NOSPC | Errno::DQUOT)) => Err(errno.into()),
-            Err(_) => self.0.set_len(BYTES),
             Ok(()) => Ok(()),
+            Err(errno @ (Errno::NOSPC | Errno::DQUOT)) => Err(errno.into()),
+            // Not every file system supports fallocate(2).
+            Err(_) => self.0.set_len(BYTES),
         }
     }
 
-    /// The records that are not vacant, with their indexes.
-    pub(super) fn records(&self) -> io::Result<Vec<(usize, Record)>> {
+    /// Reads the records of all indexes that are not vacant, in the order of the indexes.
+    pub(super) fn entries(&self) -> io::Result<Vec<Entry>> {
         let mut records = [[0; RECORD_BYTES]; DAEMONS];
         self.0.fill(records.as_flattened_mut(), 0)?;
-        let used = records.iter().enumerate().filter(|(_, bytes)| **bytes != [0; RECORD_BYTES]);
-        Ok(used.map(|(index, bytes)| (index, Record::decode(bytes))).collect())
+        let mut entries = Vec::new();
+        for (index, bytes) in records.iter().enumerate() {
+            if *bytes != [0; RECORD_BYTES] {
+                entries.push(Entry { index, record: Record::decode(bytes) });
+            }
+        }
+        Ok(entries)
     }
 
+    /// Reads the record at an index. That of a vacant index is the default.
     pub(super) fn record(&self, index: usize) -> io::Result<Record> {
         let mut bytes = [0; RECORD_BYTES];
         self.0.fill(&mut bytes, record_offset(index))?;
         Ok(Record::decode(&bytes))
     }
 
+    /// Writes the record at an index. The caller must have the right to write that index.
     pub(super) fn write_record(&self, index: usize, record: Record) -> io::Result<()> {
         self.0.write_all_at(&record.encode(), record_offset(index))
     }
 
-    /// The daemons but `own` that have a name of this key's bucket in use.
-    pub(super) fn users(&self, key: Key, own: usize) -> io::Result<Vec<usize>> {
-        let ((row, bit), mut bytes) = (key.bucket(), [0; DAEMONS]);
-        self.0.fill(&mut bytes, offset(row, 0))?;
-        bytes.get_mut(own).into_iter().for_each(|byte| *byte = 0);
-        // The usual case, which the compiler vectorizes.
-        if bytes.iter().fold(0, |all, byte| all | byte) & bit == 0 {
+    /// The indexes of the other daemons that may have a name in use, because they have set the bit
+    /// of its key's bucket. This takes one read.
+    pub(super) fn other_users(&self, key: Key, own_index: Option<usize>) -> io::Result<Vec<usize>> {
+        let bucket = key.bucket();
+        let mut row = [0; DAEMONS];
+        self.0.fill(&mut row, row_offset(bucket.row, 0))?;
+        if let Some(own_index) = own_index
+            && let Some(own_byte) = row.get_mut(own_index)
+        {
+            *own_byte = 0;
+        }
+        // Usually there are none. The compiler vectorizes this test.
+        let bits_of_all = row.iter().fold(0, |bits, byte| bits | byte);
+        if bits_of_all & bucket.mask == 0 {
             return Ok(Vec::new());
         }
-        Ok((0..DAEMONS).filter(|index| bytes[*index] & bit != 0).collect())
+        Ok((0..DAEMONS).filter(|index| row[*index] & bucket.mask != 0).collect())
     }
 
+    /// Reads the buckets of the daemon at an index: its byte of each row.
     pub(super) fn buckets(&self, index: usize) -> io::Result<Buckets> {
         let mut rows = vec![0; ROWS * DAEMONS];
-        self.0.fill(&mut rows, offset(0, 0))?;
+        self.0.fill(&mut rows, row_offset(0, 0))?;
         Ok(std::array::from_fn(|row| rows[row * DAEMONS + index]))
     }
 
-    /// Writes the bytes that differ from those `written`, and keeps that up to date.
+    /// Changes the buckets at an index from `written` to `wanted`, with one write for each byte
+    /// that differs. `written` follows each write, so it matches the file even after an error.
     pub(super) fn write_buckets(&self, index: usize, written: &mut Buckets, wanted: &Buckets) -> io::Result<()> {
+        // Comparing the whole arrays first is the fast way to find that nothing is left.
         while written != wanted
             && let Some(row) = (0..ROWS).find(|row| written[*row] != wanted[*row])
         {
-            self.0.write_all_at(&[wanted[row]], offset(row, index))?;
+            self.0.write_all_at(&[wanted[row]], row_offset(row, index))?;
             written[row] = wanted[row];
         }
         Ok(())
@@ -157,32 +215,43 @@ impl Table {
 
     /// Takes the right to write an index. Returns false if another process has it.
     pub(super) fn lock_record(&self, index: usize) -> io::Result<bool> {
-        self.set(Some(Mode::Exclusive), index, 1)
+        self.set_lock(Some(Mode::Exclusive), index, WRITE_LOCK_BYTES)
     }
 
-    /// Takes the liveness lock of an index, besides the right to write it.
+    /// Takes the liveness lock of an index, besides the right to write it. Returns false if another
+    /// process has either.
     pub(super) fn lock_as_alive(&self, index: usize) -> io::Result<bool> {
-        self.set(Some(Mode::Exclusive), index, 2)
+        self.set_lock(Some(Mode::Exclusive), index, BOTH_LOCKS_BYTES)
     }
 
+    /// Gives up the right to write an index, and its liveness lock if this process has that.
     pub(super) fn unlock(&self, index: usize) -> io::Result<()> {
-        self.set(None, index, 2).map(drop)
+        self.set_lock(None, index, BOTH_LOCKS_BYTES)?;
+        Ok(())
     }
 
-    fn set(&self, mode: Option<Mode>, index: usize, length: i64) -> io::Result<bool> {
-        Ok(ofd_lock::set_for_process(&*self.0, mode, (record_offset(index).cast_signed(), length))?)
+    /// Locks the first `length` bytes of a record for this process, or unlocks them if `mode` is
+    /// `None`. Returns false if another process's lock is in the way.
+    fn set_lock(&self, mode: Option<Mode>, index: usize, length: i64) -> io::Result<bool> {
+        let start = record_offset(index).cast_signed();
+        Ok(ofd_lock::set_for_process(&*self.0, mode, (start, length))?)
     }
 
+    /// Whether the daemon at an index, or its keeper, holds its liveness lock.
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
-        Ok(ofd_lock::in_the_way(&*self.0, Mode::Shared, (record_offset(index).cast_signed() + 1, 1))?.is_some())
+        let liveness_byte = record_offset(index).cast_signed() + WRITE_LOCK_BYTES;
+        let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, (liveness_byte, 1))?;
+        Ok(lock.is_some())
     }
 }
 
+/// The place in the file of the record at an index.
 fn record_offset(index: usize) -> u64 {
     (index * RECORD_BYTES) as u64
 }
 
-const fn offset(row: usize, index: usize) -> u64 {
+/// The place in the file of the byte that an index has in a row.
+const fn row_offset(row: usize, index: usize) -> u64 {
     (RECORDS_BYTES + row * DAEMONS + index) as u64
 }
 
@@ -197,7 +266,10 @@ mod tests {
         let bytes = [1, 2, 0, 0, 0, 0, 0, 0, 0x78, 0x69, 0, 0, 3, 0, 0, 1];
         assert_eq!((record.encode(), Record::decode(&bytes)), (bytes.to_vec(), record));
         let key = Key::of(&LockName::parse(b"foobar").unwrap());
-        assert_eq!((key.0, key.bucket(), offset(25, 3)), (0x8594_4171_f739_67e8, (25, 2), 20_995));
+        assert_eq!(
+            (key.0, key.bucket(), row_offset(25, 3)),
+            (0x8594_4171_f739_67e8, Bucket { row: 25, mask: 2 }, 20_995)
+        );
     }
 
     /// Whatever byte of a record is damaged, its delay is bounded and can be counted down.

@@ -1,0 +1,36 @@
+//! Ends the delay of a name after a crash, at all daemons and keepers, when an administrator kicks
+//! it with `--after 0`.
+
+use super::dead::is_delayed;
+use super::name_list;
+use crate::base::sync::locked;
+use crate::daemon::storage::keeper_file::keepers_of;
+use crate::daemon::storage::kick_marker;
+use crate::daemon::storage::lock_directory::Files;
+use distrilock_protocol::name::LockName;
+
+/// Asks the roster's thread to end a name's delay after a crash, at all daemons. This makes no file
+/// call, so a session may call it.
+pub(crate) fn end_crash_delay(files: &Files, name: &LockName) {
+    locked(&files.roster.kicked).insert(name.clone());
+    files.roster.sweeper.wake();
+}
+
+/// Ends the delays that [`end_crash_delay`] has been asked to end. For each name, it creates a
+/// marker for every dead daemon that delays it and for every keeper that keeps it. Other daemons,
+/// and those keepers, look for the markers.
+pub(super) fn write_kicks(files: &Files) {
+    let kicked = std::mem::take(&mut *locked(&files.roster.kicked));
+    for name in kicked {
+        files.withheld.exempt(&name);
+        let name_lists = files.roster.ids_delaying(&name).into_iter().map(name_list::file_name);
+        let kept_files = keepers_of(&files.dir, &name);
+        for owner in name_lists.chain(kept_files) {
+            if let Err(error) = files.dir.open_for_all(&kick_marker::file_name(&owner, &name)) {
+                tracing::warn!("cannot end the lock delay of {name}: {error}");
+            }
+        }
+        // This finds the new markers and remembers them, so that the delay ends here at once.
+        is_delayed(files, &name);
+    }
+}
