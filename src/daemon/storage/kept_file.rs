@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, path_of};
 use super::keeper_file::{KeeperRecord, RECORD_NAMES_MAX};
@@ -27,47 +27,64 @@ impl KeptLock {
     /// Keeps a lock file of the dead daemon.
     #[must_use]
     pub(crate) fn new(file: OwnedFd) -> Self {
-        let name = path_of(&file).and_then(|path| Files::name_of(path.file_name()?.as_encoded_bytes()));
+        let name = lock_name_of(&file);
         Self { _file: file, name }
     }
+}
+
+/// The name of the lock whose file is open at a descriptor, if /proc shows it.
+fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
+    let path = path_of(file)?;
+    Files::name_of(path.file_name()?.as_encoded_bytes())
 }
 
 /// The keeper file of a daemon that has died, in its keeper.
 #[derive(Debug)]
 pub(crate) struct KeptFile {
     file: File,
+    /// The moment until which the locks are kept at most.
     until_ms: u64,
+    /// Whether the daemon had an index in the roster.
     in_roster: bool,
-    /// Whether it has the names of the locks, and its own new name.
+    /// Whether the file has the names of the locks, and has been renamed.
     is_announced: bool,
 }
 
 impl KeptFile {
-    /// Takes over the daemon's keeper file. Its locks are kept until `until_ms` at most.
+    /// Takes over the daemon's keeper file. Its locks are kept until the moment `until_ms` at most.
     #[must_use]
     pub(crate) fn new(file: OwnedFd, until_ms: u64, in_roster: bool) -> Self {
         Self { file: file.into(), until_ms, in_roster, is_announced: false }
     }
 
-    /// Shows other daemons which lock files are kept, unless that is done. This needs /proc and
-    /// room on the disk, so call it again from time to time. Until it succeeds, the others take the
-    /// daemon for one that lives and does not answer. The locks are safe either way.
+    /// Shows other daemons which locks are kept, unless that is done: it writes their names, and
+    /// renames the file from `keeper-UUID` to `kept-UUID`.
+    ///
+    /// This needs /proc and room on the disk, so call it again from time to time. Until it
+    /// succeeds, the others take the daemon for one that lives and does not answer. The locks are
+    /// safe either way.
     pub(crate) fn announce(&mut self, locks: &[KeptLock]) {
-        if self.is_announced || self.write(locks).is_err() {
+        if self.is_announced {
+            return;
+        }
+        // The names come first, since others read them as soon as the file has its new name.
+        if self.write(locks).is_err() {
             return;
         }
         if let Some(path) = path_of(&self.file)
-            && let Some(unique) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(KEEPER_PREFIX))
+            && let Some(new_path) = kept_path(&path)
         {
-            self.is_announced = fs::rename(&path, path.with_file_name(format!("{KEPT_PREFIX}{unique}"))).is_ok();
+            self.is_announced = fs::rename(&path, new_path).is_ok();
         }
     }
 
-    /// Writes the record with the first names, and then a line for each further name.
+    /// Writes the record, with the time that is left and the first names of the locks. Each name
+    /// that does not fit into the record follows on a line of its own.
     fn write(&self, locks: &[KeptLock]) -> io::Result<()> {
         let names: Vec<&LockName> = locks.iter().filter_map(|lock| lock.name.as_ref()).collect();
         let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
-        let mut record = KeeperRecord::of_this_host(self.until_ms.saturating_sub(now_ms()));
+        let left_ms = self.until_ms.saturating_sub(now_ms());
+        let mut record = KeeperRecord::of_this_process(left_ms);
         record.in_roster = self.in_roster;
         record.locks = first.iter().map(ToString::to_string).collect();
         if !further.is_empty() {
@@ -81,35 +98,51 @@ impl KeptFile {
         self.file.write_all_at(&content, 0)
     }
 
-    /// Closes the lock files whose delay an administrator has ended.
+    /// Closes, and so unlocks, the lock files whose delay an administrator has ended with a kick.
     pub(crate) fn release_kicked(&self, locks: &mut Vec<KeptLock>) {
-        let kicked = self.with_name(kick_marker::keys).unwrap_or_default();
+        let kicked = self.with_folder_and_name(kick_marker::keys).unwrap_or_default();
         if kicked.is_empty() {
             return;
         }
         let count_before = locks.len();
-        locks.retain(|lock| !lock.name.as_ref().is_some_and(|name| kicked.contains(&Key::of(name))));
+        locks.retain(|lock| match &lock.name {
+            Some(name) => !kicked.contains(&Key::of(name)),
+            None => true,
+        });
         if locks.len() < count_before {
-            // If that fails, others show a delay that has ended. They grant the lock all the same.
+            // If this fails, others show a delay that has ended. They grant the lock all the same.
             let _ = self.write(locks);
         }
     }
 
-    /// All holders have stopped.
+    /// Deletes the file and its kick markers. Call it when all holders have stopped.
     pub(crate) fn remove(self) {
-        self.with_name(kick_marker::remove_all);
+        self.with_folder_and_name(kick_marker::remove_all);
         let path = path_of(&self.file);
-        // It is emptied while it is locked, so that nobody takes it for that of a killed daemon.
+        // It is emptied while it is locked, so that nobody takes it for that of a killed daemon. If
+        // that fails, another daemon waits needlessly at worst.
         let _ = self.file.set_len(0);
+        // NFS would turn the deletion of an open file into a rename.
         drop(self.file);
-        path.inspect(|path| daemon_dir::remove(path));
+        if let Some(path) = path {
+            daemon_dir::remove(&path);
+        }
     }
 
-    /// Calls a function with the file's directory and name.
-    fn with_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
+    /// Calls a function with the file's directory and its current name. Returns `None` without
+    /// calling it if /proc does not show the file's path.
+    fn with_folder_and_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
         let path = path_of(&self.file)?;
-        Some(call(path.parent()?, path.file_name()?.to_str()?))
+        let folder = path.parent()?;
+        let name = path.file_name()?.to_str()?;
+        Some(call(folder, name))
     }
+}
+
+/// The path `kept-UUID` for a path `keeper-UUID`; `None` for a path of any other form.
+fn kept_path(keeper_path: &Path) -> Option<PathBuf> {
+    let unique = keeper_path.file_name()?.to_str()?.strip_prefix(KEEPER_PREFIX)?;
+    Some(keeper_path.with_file_name(format!("{KEPT_PREFIX}{unique}")))
 }
 
 #[cfg(test)]

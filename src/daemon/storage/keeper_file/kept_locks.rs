@@ -1,0 +1,77 @@
+//! Finds out which locks nobody gets because their daemon has died, to show them and to let a kick
+//! end the delay. No grant relies on this.
+//!
+//! There are three sources: the roster, the names that this daemon withholds from its start on, and
+//! the files of keepers that have outlived their daemons.
+
+use super::record::{NAME_BYTES, OtherKeeperFile};
+use crate::daemon::storage::daemon_dir::{DaemonDir, KEPT_PREFIX};
+use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::withheld::KeptLocks;
+use crate::limits::KEPT_NAMES_MAX;
+use distrilock_protocol::name::LockName;
+
+/// For how many more milliseconds this daemon withholds a name, if it does. This makes no file
+/// call, and so does not know what keepers keep.
+#[must_use]
+pub(crate) fn withheld_ms(files: &Files, name: &LockName) -> Option<u64> {
+    let by_keeper_files_ms = files.withheld.left_ms(name);
+    let by_roster_ms = files.roster.withheld_ms(name);
+    // `None` is less than any number.
+    by_keeper_files_ms.max(by_roster_ms)
+}
+
+/// What this daemon withholds, and what the keepers of dead daemons keep. This may wait for a file
+/// server.
+#[must_use]
+pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
+    let mut all = files.roster.kept_locks();
+    if let Some(withheld) = files.withheld.kept_locks() {
+        all.push(withheld);
+    }
+    for file_name in kept_file_names(&files.dir) {
+        if let Some(kept) = read_kept_file(&files.dir, &file_name) {
+            all.push(kept);
+        }
+    }
+    all
+}
+
+/// The file names of the keepers that keep a lock. Each file is read when the iterator reaches it.
+pub(in crate::daemon::storage) fn keepers_of(dir: &DaemonDir, name: &LockName) -> impl Iterator<Item = String> {
+    let keeps_name = |file_name: &String| read_kept_file(dir, file_name).is_some_and(|kept| kept.locks.contains(name));
+    kept_file_names(dir).into_iter().filter(keeps_name)
+}
+
+/// The file names of the keepers that have outlived their daemons; none if they cannot be listed.
+fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
+    dir.names(&[KEPT_PREFIX]).unwrap_or_default()
+}
+
+/// Reads which locks a keeper keeps, and for how much longer. Returns `None` if the keeper has
+/// ended, or its file cannot be read.
+fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
+    let found = OtherKeeperFile::read(dir, file_name).ok()?;
+    if !found.is_locked {
+        return None;
+    }
+    let record = found.content?;
+    // The delay counts from the last write. Both times are on the clock of the file system.
+    let age_ms = match dir.time_ms() {
+        Ok(now_unix_ms) => u64::try_from(now_unix_ms - found.written_ms).unwrap_or(0),
+        Err(_) => 0,
+    };
+
+    // Anyone who can write the directory can forge the number.
+    let further_count = record.further_locks.unwrap_or(0).min(KEPT_NAMES_MAX);
+    let mut bytes = found.bytes;
+    if further_count > 0
+        && let Ok(rest) = found.file.read_all(0, further_count as u64 * NAME_BYTES)
+    {
+        bytes.extend(rest);
+    }
+    let first_names = record.locks.iter().map(String::as_bytes);
+    let further_names = bytes.split(|byte| *byte == b'\n').skip(1).take(further_count);
+    let locks = first_names.chain(further_names).filter_map(|name| LockName::parse(name).ok()).collect();
+    Some(KeptLocks { locks, left_ms: record.delay_ms.saturating_sub(age_ms) })
+}

@@ -1,0 +1,275 @@
+//! [`KeeperFile`]: decides what this daemon's own keeper file says, and when it is written.
+
+use std::fs::{self, File};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::record::KeeperRecord;
+use crate::base::clock::now_ms;
+use crate::base::kept::Kept;
+use crate::base::sync::locked;
+use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
+use crate::daemon::storage::lock_directory::Files;
+
+/// A write that has failed is tried again no earlier than this, in milliseconds.
+const RETRY_MS: u64 = 10_000;
+
+/// This daemon's own keeper file, and what it should say.
+#[derive(Debug, Default)]
+pub(crate) struct KeeperFile {
+    /// `None` until it is created, and once it is removed.
+    file: Mutex<Option<OwnedFile>>,
+    /// The file has been removed for good, and must not be created again.
+    is_removed: AtomicBool,
+    /// The longest duration for which any holder so far may work on after the daemon's death.
+    delay_ms: AtomicU64,
+    /// The moment until which a holder has been promised its locks, or 0.
+    promised_until_ms: AtomicU64,
+    /// See [`KeeperRecord::settings`].
+    settings: AtomicU64,
+    /// See [`KeeperRecord::in_roster`].
+    in_roster: AtomicBool,
+    /// See [`KeeperRecord::unused`].
+    unused: AtomicBool,
+    /// The moment at which to repeat a write that has failed, or 0 if none has.
+    retry_at_ms: AtomicU64,
+}
+
+impl KeeperFile {
+    /// Prepares the keeper file of a daemon whose holders may work on for the duration `delay_ms`.
+    /// It exists only after [`create`](Self::create).
+    pub(crate) fn new(files: &Files, delay_ms: u64) -> Self {
+        Self {
+            delay_ms: AtomicU64::new(delay_ms),
+            in_roster: AtomicBool::new(files.roster.shows_own_names()),
+            unused: AtomicBool::new(is_unused(files)),
+            ..Self::default()
+        }
+    }
+
+    /// Creates the file, in place of any that the daemon has. The old file goes only when the new
+    /// one is locked and written, so that other daemons always find one.
+    ///
+    /// # Errors
+    /// If it cannot be created, locked or written.
+    pub(crate) fn create(&self, files: &Files) -> io::Result<()> {
+        let fresh = create_locked_file(files, self.delay_ms.load(Ordering::Relaxed))?;
+        let mut current = locked(&self.file);
+        let is_removed = self.is_removed.load(Ordering::SeqCst);
+        // Another thread may have been faster, with a file of a later lease.
+        let is_outdated = current.as_ref().is_some_and(|current| current.epoch > fresh.epoch);
+        let spare = if is_removed || is_outdated { Some(fresh) } else { current.replace(fresh) };
+        drop(current);
+        if let Some(spare) = spare {
+            discard(spare);
+        }
+        Ok(())
+    }
+
+    /// Records that a holder may work on for the duration `delay_ms` after the daemon's death.
+    ///
+    /// If that is longer than before, a new thread writes the file: that is seldom needed, and may
+    /// wait for a file server. If it fails, the call for a later holder tries again.
+    pub(crate) fn raise_to(self: &Arc<Self>, delay_ms: u64) {
+        let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
+        let must_write = has_risen || self.take_due_retry();
+        if must_write && self.spawn(Self::write_and_sync).is_err() {
+            self.schedule_retry();
+        }
+    }
+
+    /// Tells other daemons that this one honours a revision of the settings. It also repeats a
+    /// failed write, since a change of the settings may be waiting for it. This may wait for a file
+    /// server.
+    pub(crate) fn confirm_settings(&self, revision: u64) {
+        let has_changed = self.settings.swap(revision, Ordering::Relaxed) != revision;
+        let has_settings = revision > 0;
+        if has_changed || (has_settings && self.take_due_retry()) {
+            self.write();
+        }
+    }
+
+    /// Records whether the daemon is in the roster, has had names there, and has promised a holder
+    /// more time than usual. If any of that has changed, this writes the file, which may wait for
+    /// the disk or a file server.
+    pub(crate) fn follow_roster(&self, files: &Files) {
+        let until_ms = files.roster.promised_until_ms();
+        let has_promise_changed = self.promised_until_ms.swap(until_ms, Ordering::Relaxed) != until_ms;
+
+        let in_roster = files.roster.shows_own_names();
+        let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
+
+        let unused = is_unused(files);
+        let has_use_changed = self.unused.swap(unused, Ordering::Relaxed) != unused;
+
+        if has_promise_changed || has_roster_changed || has_use_changed {
+            self.write_and_sync();
+        }
+    }
+
+    /// Returns whether it is time to repeat a write that has failed. If so, it clears that retry,
+    /// so that only one caller gets it.
+    fn take_due_retry(&self) -> bool {
+        let clear_if_due = |retry_at_ms: u64| {
+            let is_scheduled = retry_at_ms > 0;
+            if is_scheduled && retry_at_ms <= now_ms() { Some(0) } else { None }
+        };
+        self.retry_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
+    }
+
+    /// Notes that the file may be out of date, and has to be written again after [`RETRY_MS`].
+    fn schedule_retry(&self) {
+        self.retry_at_ms.store(now_ms() + RETRY_MS, Ordering::Relaxed);
+    }
+
+    /// Brings the file up to date, and saves it. This may wait for the disk or a file server.
+    pub(crate) fn write_and_sync(&self) {
+        self.write();
+        self.sync();
+    }
+
+    /// Writes the current record, if the file exists. A failure is logged, and repeated later.
+    fn write(&self) {
+        // The record is built under the mutex, so that an older one cannot overwrite a newer one.
+        let guard = locked(&self.file);
+        let Some(owned) = &*guard else {
+            return;
+        };
+        if let Err(error) = self.record().write(&owned.file) {
+            tracing::warn!("cannot write {}: {error}", owned.path.display());
+            self.schedule_retry();
+        }
+    }
+
+    /// Makes the new file survive a loss of power, which holders on other hosts outlive. A thread
+    /// of its own does that, so that a busy disk does not hold up sessions that are handed over.
+    pub(crate) fn sync_soon(self: &Arc<Self>) {
+        if self.spawn(Self::sync).is_err() {
+            self.sync();
+        }
+    }
+
+    /// Runs `work` in a new thread, without waiting for it.
+    fn spawn(self: &Arc<Self>, work: fn(&Self)) -> io::Result<()> {
+        let file = Arc::clone(self);
+        std::thread::Builder::new().name("keeper-file".into()).spawn(move || work(&file))?;
+        Ok(())
+    }
+
+    /// Saves the file to the disk, if it exists. On ext4, XFS and Btrfs, this also saves the name
+    /// of a new file. A failure is logged, and repeated later.
+    fn sync(&self) {
+        let guard = locked(&self.file);
+        let Some(owned) = &*guard else {
+            return;
+        };
+        if let Err(error) = owned.file.sync_all() {
+            tracing::warn!("cannot sync {}: {error}", owned.path.display());
+            self.schedule_retry();
+        }
+    }
+
+    /// What the file should say now. Its delay is the longest so far, or what is left of a promise
+    /// if that is longer.
+    fn record(&self) -> KeeperRecord {
+        let settings = self.settings.load(Ordering::Relaxed);
+        let in_roster = self.in_roster.load(Ordering::Relaxed);
+        let unused = self.unused.load(Ordering::Relaxed);
+        let promised_ms = self.promised_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms());
+        let delay_ms = self.delay_ms.load(Ordering::Relaxed).max(promised_ms);
+        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) }
+    }
+
+    /// Checks that the next daemon would find the file. A write that has failed is repeated first,
+    /// even if its retry is not due yet. This may wait for a file server.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        let guard = locked(&self.file);
+        let Some(owned) = &*guard else {
+            return Ok(());
+        };
+        let has_failed_write = self.retry_at_ms.swap(0, Ordering::Relaxed) > 0;
+        if has_failed_write && let Err(error) = self.save_into(&owned.file) {
+            self.schedule_retry();
+            return Err(error);
+        }
+        fs::symlink_metadata(&owned.path)?;
+        Ok(())
+    }
+
+    /// Writes the current record into the open file, and saves it to the disk.
+    fn save_into(&self, file: &File) -> io::Result<()> {
+        self.record().write(file)?;
+        file.sync_all()
+    }
+
+    /// Deletes the file for good. Call it only when no holder is left, or the next process has them
+    /// all: a daemon that starts no longer waits for this one.
+    pub(crate) fn remove(&self) {
+        // This comes first, so that a thread which is creating a new file discards that too.
+        self.is_removed.store(true, Ordering::SeqCst);
+        let owned = locked(&self.file).take();
+        if let Some(owned) = owned {
+            discard(owned);
+        }
+    }
+}
+
+/// Whether a loss of power would leave no holder behind, because the daemon has granted nothing
+/// yet. That matters only on a local file system, so on any other this is false.
+fn is_unused(files: &Files) -> bool {
+    files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
+}
+
+/// Creates a keeper file with the duration `delay_ms`, and gives it to the keeper. It is locked
+/// while it is still empty, and an empty one makes nobody wait.
+fn create_locked_file(files: &Files, delay_ms: u64) -> io::Result<OwnedFile> {
+    let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
+    let in_roster = files.roster.shows_own_names();
+    let unused = is_unused(files);
+    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) };
+    if record.write(&owned.file).is_err() {
+        // Even on a full disk the file can get a length. It is then not empty and has no record,
+        // which makes the next daemon wait for a default delay.
+        let lengthened = owned.file.set_len(1);
+        if let Err(error) = lengthened {
+            discard(owned);
+            return Err(error);
+        }
+    }
+    owned.keep_as(Some(Kept::KeeperFile));
+    Ok(owned)
+}
+
+/// Takes a keeper file of this daemon away from its keeper, and deletes it.
+fn discard(owned: OwnedFile) {
+    owned.keep_as(None);
+    // It is emptied while it is locked, so that nobody takes it for that of a killed daemon. If
+    // that fails, another daemon waits needlessly at worst.
+    let _ = owned.file.set_len(0);
+    owned.remove();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::storage::keeper_file::record::OtherKeeperFile;
+
+    /// A confirmation could not be written. It is written later, although nothing has changed.
+    #[test]
+    fn a_confirmation_that_failed_is_written_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let own = KeeperFile::new(&files, 0);
+        own.create(&files).unwrap();
+        let name = files.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
+        let confirmed = || OtherKeeperFile::read(&files.dir, &name).unwrap().content.unwrap().settings;
+        own.settings.store(7, Ordering::Relaxed);
+        own.schedule_retry();
+        own.confirm_settings(7);
+        assert_eq!(confirmed(), 0);
+        own.retry_at_ms.store(now_ms(), Ordering::Relaxed);
+        own.confirm_settings(7);
+        assert_eq!(confirmed(), 7);
+    }
+}
