@@ -1,5 +1,8 @@
 //! What the keeper does when the daemon has died: it tells the holders, and keeps their locks until
 //! they have stopped (docs/internals/decisions/0034). `distrilock-keeper` has the process itself.
+//!
+//! The daemon's side is here as well: it starts and watches the keeper, and prepares the lock
+//! directory for the case that both are killed.
 
 use std::convert::Infallible;
 use std::fs::{self, File};
@@ -22,10 +25,9 @@ use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
 use crate::daemon::shared::Shared;
-use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::keeper_file::Crashed;
 use crate::daemon::storage::kept_file::{KeptFile, KeptLock};
-use crate::daemon::storage::leave_as_keeper;
+use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};
 use crate::settings::Settings;
 use crate::systemd::ids;
@@ -35,40 +37,47 @@ use distrilock_keeper::Inherited;
 /// pidof(8) do not find both.
 const NAME: &std::ffi::CStr = c"lock-keeper";
 
+/// The field of /proc/self/stat that follows the name of the command (proc_pid_stat(5)).
+const STAT_FIELD_AFTER_NAME: usize = 3;
+
+/// The field with the address at which the arguments start. The next one has their end.
+const STAT_FIELD_ARGUMENTS_START: usize = 48;
+
 /// If a call to a file server hangs, an alarm kills the keeper this many seconds after its time.
 const ALARM_LATER_S: u32 = 2;
 
 /// How often the keeper checks whether an administrator has ended a delay, in milliseconds.
 const KICK_POLL_MS: u64 = 250;
 
-/// How long the keeper rests if poll(2) fails.
-const REST: Duration = Duration::from_millis(100);
+/// How long the keeper sleeps if poll(2) fails.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
 /// The keeper, as the daemon knows it. When this is dropped, the keeper ends unless it has
 /// something to do.
 pub(super) struct Keeper {
+    /// `None` if it was never started, or has ended.
     process: Option<distrilock_keeper::Keeper>,
     /// Why the system has refused to start it.
     refusal: Option<Errno>,
 }
 
 impl Keeper {
-    /// Starts the keeper, unless lock delays are off. The process must have one thread.
+    /// Starts the keeper, unless lock delays are off. The process must have one thread. If the
+    /// system refuses, the daemon runs without a keeper, and [`watch`](Self::watch) reports that.
     pub(super) fn start(settings: &Settings, descriptors_max: u64) -> Self {
-        let start = || distrilock_keeper::Keeper::start(descriptors_max, rename, keep);
-        match (settings.lock_delay_ms() > 0 && !is_omitted("keeper")).then(start).transpose() {
-            Ok(process) => Self { process, refusal: None },
+        if settings.lock_delay_ms() == 0 || is_omitted("keeper") {
+            return Self { process: None, refusal: None };
+        }
+        match distrilock_keeper::Keeper::start(descriptors_max, rename_process, keep_locks) {
+            Ok(process) => Self { process: Some(process), refusal: None },
             Err(errno) => Self { process: None, refusal: Some(errno) },
         }
     }
 
-    /// Reports it if there is no keeper, or none any more.
+    /// Logs and records a problem if the keeper could not be started, or as soon as it is killed.
+    /// It never returns.
     pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> Infallible {
-        let why = match self.refusal {
-            Some(errno) => Some(format!("it cannot start a keeper: {}", io::Error::from(errno))),
-            None => self.ended().await.map(|()| "its keeper was killed".to_owned()),
-        };
-        if let Some(why) = why {
+        if let Some(why) = self.await_failure().await {
             tracing::error!(
                 MESSAGE_ID = ids::NO_KEEPER,
                 "if this daemon dies, daemons of earlier releases grant its locks while their holders still work, \
@@ -80,33 +89,45 @@ impl Keeper {
         std::future::pending().await
     }
 
-    /// Waits for the end of the keeper; `None` if there is none to wait for. A handler for SIGCHLD
-    /// would interrupt the calls of other threads each time a deletion's process ends.
-    async fn ended(&mut self) -> Option<()> {
+    /// Waits until the daemon lacks the keeper that it should have, and returns why. Returns `None`
+    /// at once if there is no keeper to wait for.
+    ///
+    /// It polls once a second. A handler for SIGCHLD would interrupt the calls of other threads
+    /// each time a deletion's process ends.
+    async fn await_failure(&mut self) -> Option<String> {
+        if let Some(errno) = self.refusal {
+            return Some(format!("it cannot start a keeper: {}", io::Error::from(errno)));
+        }
         loop {
-            self.process = self.process.take()?.if_alive();
+            let process = self.process.take()?;
+            self.process = process.if_alive();
             if self.process.is_none() {
-                return Some(());
+                return Some("its keeper was killed".to_owned());
             }
             tokio::time::sleep(until_next_second()).await;
         }
     }
 
-    /// Ends the keeper: nothing is left to keep.
+    /// Ends the keeper. Call it only when nothing is left to keep.
     pub(super) fn dismiss(&mut self) {
-        self.process.take().into_iter().for_each(distrilock_keeper::Keeper::dismiss);
+        if let Some(process) = self.process.take() {
+            process.dismiss();
+        }
     }
 }
 
 impl Drop for Keeper {
+    /// Leaves the keeper running if any descriptor still has a tag, since it may be a holder's.
     fn drop(&mut self) {
-        if distrilock_keeper::tags().next().is_none() {
+        let has_something_to_keep = distrilock_keeper::tags().next().is_some();
+        if !has_something_to_keep {
             self.dismiss();
         }
     }
 }
 
-/// Starts the thread that maintains the roster, unless lock delays are off.
+/// Starts the thread that maintains the roster, unless lock delays are off. After each round, that
+/// thread also brings the keeper file up to date with the roster.
 pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io::Result<()> {
     if settings.lock_delay_ms() == 0 {
         return Ok(());
@@ -114,88 +135,115 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
     let locks = Arc::clone(locks);
     let work = move || {
         let files = &locks.storage.files;
-        files.maintain_roster(|| _ = locks.keeper_file.get().inspect(|file| file.follow_roster(files)));
+        roster::maintain(files, || {
+            if let Some(keeper_file) = locks.keeper_file.get() {
+                keeper_file.follow_roster(files);
+            }
+        });
     };
-    std::thread::Builder::new().name("roster".into()).spawn(work).map(drop)
+    std::thread::Builder::new().name("roster".into()).spawn(work)?;
+    Ok(())
 }
 
-/// Lets other daemons wait for this one's holders if it is killed together with its keeper, and
-/// waits for those of such a daemon whose names are unknown.
+/// Prepares the lock directory for daemons that are killed together with their keepers. Call it
+/// before the first grant.
+///
+/// This daemon joins the roster and creates its keeper file, so that others would wait for its
+/// holders. In turn, it withholds names for any such dead daemon whose names the roster lacks.
+/// Returns what dead daemons have left behind, for the caller to clean up.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let files = &shared.locks.storage.files;
     let delay_max_ms = shared.settings.inherited_delay_ms_max();
-    files.join_roster(shared.settings.default_delay_ms(), delay_max_ms);
-    let crashed = files.crashed();
-    if let Some(crashed) = crashed.as_ref().filter(|crashed| crashed.unlisted_ms.min(delay_max_ms) > 0) {
+    // Joining comes first: the search relies on the roster only if this daemon is in it.
+    roster::join(files, shared.settings.default_delay_ms(), delay_max_ms);
+    let crashed = Crashed::find(files);
+    if let Some(crashed) = &crashed {
         let delay_ms = crashed.unlisted_ms.min(delay_max_ms);
-        files.withhold(crashed, delay_ms);
-        tracing::warn!(
-            MESSAGE_ID = ids::LOCKS_WITHHELD,
-            DELAY_MS = delay_ms,
-            "a daemon of this directory was killed together with its keeper: names that it may have held are not \
-             granted for {delay_ms} ms, until its holders have stopped"
-        );
+        if delay_ms > 0 {
+            crashed.withhold(files, delay_ms);
+            tracing::warn!(
+                MESSAGE_ID = ids::LOCKS_WITHHELD,
+                DELAY_MS = delay_ms,
+                "a daemon of this directory was killed together with its keeper: names that it may have held are not \
+                 granted for {delay_ms} ms, until its holders have stopped"
+            );
+        }
     }
     shared.locks.create_keeper_file(shared.settings.default_delay_ms());
     crashed
 }
 
-/// Gives the keeper its name, also in place of the daemon's arguments (proc_pid_stat(5), fields 48
-/// and 49), as far as /proc allows.
-fn rename() {
+/// Gives the keeper its [`NAME`], both as the name of its process and as its command line.
+fn rename_process() {
+    // The keeper works under any name, so failures are ignored.
     let _ = set_name(NAME);
-    let overwrite = || {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        let mut bounds = stat.rsplit_once(')')?.1.split_whitespace().skip(48 - 3).map(str::parse::<u64>);
-        let (start, end) = (bounds.next()?.ok()?, bounds.next()?.ok()?);
-        let mut arguments = NAME.to_bytes().to_vec();
-        arguments.resize(usize::try_from(end.checked_sub(start + 1)?).ok()?, 0);
-        File::options().write(true).open("/proc/self/mem").ok()?.write_all_at(&arguments, start).ok()
-    };
-    overwrite();
+    let _ = overwrite_arguments();
+}
+
+/// Overwrites the daemon's arguments in the keeper's memory with [`NAME`], so that the keeper's
+/// command line is not the daemon's. Returns `None` if /proc does not allow that.
+fn overwrite_arguments() -> Option<()> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The name of the command is in parentheses, and may itself contain spaces and parentheses.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(STAT_FIELD_ARGUMENTS_START - STAT_FIELD_AFTER_NAME);
+    let start: u64 = fields.next()?.parse().ok()?;
+    let end: u64 = fields.next()?.parse().ok()?;
+
+    // The last byte is left alone, so that the arguments still end in a NUL byte.
+    let length = usize::try_from(end.checked_sub(start + 1)?).ok()?;
+    let mut arguments = NAME.to_bytes().to_vec();
+    arguments.resize(length, 0);
+    let memory = File::options().write(true).open("/proc/self/mem").ok()?;
+    memory.write_all_at(&arguments, start).ok()
 }
 
 /// A session that held locks when the daemon died.
 struct OrphanedHolder {
     socket: OwnedFd,
-    /// When its work has stopped at the latest.
+    /// The moment by which its work has stopped at the latest.
     until_ms: u64,
     /// Its work has stopped if it closes the connection.
     is_direct: bool,
 }
 
-/// The daemon has died.
-fn keep(Inherited { tagged, untagged }: Inherited) {
+/// The dead daemon's place in the roster.
+struct RosterPlace {
+    table: OwnedFd,
+    index: u16,
+}
+
+/// The tagged descriptors of the dead daemon, by what they are.
+#[derive(Default)]
+struct Descriptors {
+    holders: Vec<OrphanedHolder>,
+    lock_files: Vec<KeptLock>,
+    keeper_file: Option<OwnedFd>,
+    /// Its board and its segment of the history.
+    boards: Vec<OwnedFd>,
+    roster: Option<RosterPlace>,
+}
+
+/// The keeper's whole work, once the daemon has died. It tells the holders that their locks are
+/// lost, keeps the lock files locked until the holders have stopped, and then cleans up.
+fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     let died_ms = now_ms();
-    let (mut holders, mut lock_files, mut own_file, mut boards) = (Vec::new(), Vec::new(), None, Vec::new());
-    let mut roster = None;
-    for (descriptor, tag) in tagged {
-        match Kept::of_tag(tag) {
-            Some(Kept::Holder { delay_ms, is_direct }) => {
-                // The client takes the end of the stream for the loss of its locks.
-                let _ = shutdown(descriptor.as_raw_fd(), Shutdown::Write);
-                holders.push(OrphanedHolder { socket: descriptor, until_ms: died_ms + u64::from(delay_ms), is_direct });
-            }
-            Some(Kept::LockFile) => lock_files.push(KeptLock::new(descriptor)),
-            Some(Kept::KeeperFile) => own_file = Some(descriptor),
-            Some(Kept::Board) => boards.push(descriptor),
-            // It stays open until the keeper ends.
-            Some(Kept::Directory) => std::mem::forget(descriptor),
-            Some(Kept::Roster { index }) => roster = Some((descriptor, index)),
-            None => {}
-        }
-    }
+    let Descriptors { holders, mut lock_files, keeper_file, boards, roster } = sort_and_notify(tagged, died_ms);
     let delay_ms = holders.iter().map(|holder| holder.until_ms - died_ms).max().unwrap_or(0);
-    alarm::set(u32::try_from(delay_ms.div_ceil(1000)).unwrap_or(0) + ALARM_LATER_S);
-    let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
+    // The alarm is set before files are closed or written, which may wait for a file server.
+    set_alarm_after(delay_ms);
     drop(untagged);
-    boards.into_iter().for_each(daemon_dir::note_death);
-    let mut own_file = own_file.map(|file| KeptFile::new(file, died_ms + delay_ms, roster.is_some()));
-    if let Some(file) = &mut own_file {
-        file.announce(&lock_files);
+    for board in boards {
+        daemon_dir::note_death(board);
+    }
+
+    let in_roster = roster.is_some();
+    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, died_ms + delay_ms, in_roster));
+    if let Some(kept_file) = &mut kept_file {
+        kept_file.announce(&lock_files);
     }
     if !holders.is_empty() && stderr_has_room() {
-        // Its log has died with the daemon.
+        // The daemon's log has died with it. Nobody could be told if this fails.
         let _ = writeln!(
             io::stderr(),
             "lock-keeper: the daemon is gone; keeping {} locks until {} holders have stopped, for {delay_ms} ms at most",
@@ -203,50 +251,113 @@ fn keep(Inherited { tagged, untagged }: Inherited) {
             holders.len()
         );
     }
+
     await_stop(holders, || {
-        if let Some(file) = &mut own_file {
-            file.announce(&lock_files);
-            file.release_kicked(&mut lock_files);
+        if let Some(kept_file) = &mut kept_file {
+            kept_file.announce(&lock_files);
+            kept_file.release_kicked(&mut lock_files);
         }
     });
-    roster.into_iter().for_each(|(table, index)| leave_as_keeper(table, index));
+
+    // Only now may other daemons stop waiting. The keeper leaves the roster before it frees the
+    // locks, so that whoever gets one finds no dead daemon with a delay.
+    if let Some(place) = roster {
+        leave_as_keeper(place.table, place.index);
+    }
     drop(lock_files);
-    own_file.into_iter().for_each(KeptFile::remove);
+    if let Some(kept_file) = kept_file {
+        kept_file.remove();
+    }
 }
 
-/// Whether a line can be written without waiting for a reader, which would keep the locks closed
-/// until the alarm. O_NONBLOCK would also affect the other processes that write there.
+/// Sorts the descriptors of a daemon that died at the moment `died_ms` by their tags. On the way,
+/// it tells each holder that its locks are lost, so that it begins to stop.
+fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_ms: u64) -> Descriptors {
+    let mut sorted = Descriptors::default();
+    for (descriptor, tag) in tagged {
+        match Kept::of_tag(tag) {
+            Some(Kept::Holder { delay_ms, is_direct }) => {
+                // The client takes the end of the stream for the loss of its locks. If this fails,
+                // the client gives up at its own deadline, which its delay includes.
+                let _ = shutdown(descriptor.as_raw_fd(), Shutdown::Write);
+                let until_ms = died_ms + u64::from(delay_ms);
+                sorted.holders.push(OrphanedHolder { socket: descriptor, until_ms, is_direct });
+            }
+            Some(Kept::LockFile) => sorted.lock_files.push(KeptLock::new(descriptor)),
+            Some(Kept::KeeperFile) => sorted.keeper_file = Some(descriptor),
+            Some(Kept::Board) => sorted.boards.push(descriptor),
+            // Its BSD lock keeps systemd-tmpfiles out, so it stays open until the keeper ends.
+            Some(Kept::Directory) => std::mem::forget(descriptor),
+            Some(Kept::Roster { index }) => sorted.roster = Some(RosterPlace { table: descriptor, index }),
+            None => {}
+        }
+    }
+    sorted
+}
+
+/// Has SIGALRM kill the keeper shortly after the duration `delay_ms`, so that a call which hangs
+/// cannot keep the locks forever.
+fn set_alarm_after(delay_ms: u64) {
+    // A holder's delay is a day at most, so it always fits.
+    let delay_s = u32::try_from(delay_ms.div_ceil(1000)).unwrap_or(0);
+    alarm::set(delay_s + ALARM_LATER_S);
+    // The keeper starts with all signals blocked. Without the alarm, locks are only kept longer.
+    let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
+}
+
+/// Whether a line can be written to standard error without waiting for a reader, which would keep
+/// the locks until the alarm. O_NONBLOCK would also affect the other processes that write there.
 fn stderr_has_room() -> bool {
     poll(&mut [PollFd::new(io::stderr().as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1)
 }
 
-/// Waits until each holder has closed its direct connection, or its time is over. Calls `idle`
-/// whenever nothing has happened for [`KICK_POLL_MS`].
+/// Waits until every holder has stopped: it has closed its direct connection, or its time is over.
+/// Calls `idle` whenever nothing has happened for [`KICK_POLL_MS`].
 fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
-    // nix has no name for it. It reports FIN even behind bytes that nobody reads (poll(2)).
-    let closed = PollFlags::from_bits_retain(POLLRDHUP);
+    // The keeper does not know whose lock is which, so it waits for the last holder.
     while let Some(last_ms) = holders.iter().map(|holder| holder.until_ms).max() {
-        let Some(left_ms @ 1..) = last_ms.checked_sub(now_ms()) else { return };
-        let direct = holders.iter().filter(|holder| holder.is_direct);
-        let mut sockets: Vec<PollFd<'_>> = direct.map(|holder| PollFd::new(holder.socket.as_fd(), closed)).collect();
-        match poll(&mut sockets, PollTimeout::try_from(left_ms.min(KICK_POLL_MS)).unwrap_or(PollTimeout::MAX)) {
-            Ok(0) => idle(),
-            Ok(_) => {}
-            Err(_) => std::thread::sleep(REST),
+        let left_ms = last_ms.saturating_sub(now_ms());
+        if left_ms == 0 {
+            return;
         }
-        // `None` means events that nix does not know, such as POLLRDHUP.
-        let ended: Vec<bool> = sockets.iter().map(|socket| socket.any().unwrap_or(true)).collect();
-        let mut ended = ended.into_iter();
+        let mut direct_ends = poll_direct_connections(&holders, left_ms.min(KICK_POLL_MS), &mut idle).into_iter();
         holders.retain_mut(|holder| {
-            let has_ended = holder.is_direct && ended.next() == Some(true);
-            holder.is_direct &= !has_ended;
-            !(has_ended && was_closed(&holder.socket))
+            if !holder.is_direct {
+                return true;
+            }
+            let has_ended = direct_ends.next() == Some(true);
+            if !has_ended {
+                return true;
+            }
+            // The connection has nothing more to say. Unless the holder closed it, its work may go
+            // on, and the keeper waits for its whole time.
+            holder.is_direct = false;
+            !was_closed_by_peer(&holder.socket)
         });
     }
 }
 
-/// Whether the peer has closed a connection that is over. Anybody on the way can reset one of TCP.
-fn was_closed(socket: &OwnedFd) -> bool {
+/// Waits for up to the duration `wait_ms` until a direct connection ends, and calls `idle` if none
+/// does. Returns for each direct holder, in order, whether its connection has ended.
+fn poll_direct_connections(holders: &[OrphanedHolder], wait_ms: u64, idle: &mut impl FnMut()) -> Vec<bool> {
+    // nix has no name for POLLRDHUP. It reports FIN even behind bytes that nobody reads (poll(2)).
+    let peer_has_closed = PollFlags::from_bits_retain(POLLRDHUP);
+    let direct = holders.iter().filter(|holder| holder.is_direct);
+    let mut sockets: Vec<PollFd<'_>> =
+        direct.map(|holder| PollFd::new(holder.socket.as_fd(), peer_has_closed)).collect();
+    match poll(&mut sockets, PollTimeout::try_from(wait_ms).unwrap_or(PollTimeout::MAX)) {
+        Ok(0) => idle(),
+        Ok(_) => {}
+        Err(_) => std::thread::sleep(PAUSE_AFTER_ERROR),
+    }
+    // `None` means events that nix does not know, such as POLLRDHUP.
+    sockets.iter().map(|socket| socket.any().unwrap_or(true)).collect()
+}
+
+/// Whether a connection that has ended was closed by its peer, which proves that the holder has
+/// stopped. A TCP connection that ended with an error proves nothing: anybody on the way can reset
+/// it.
+fn was_closed_by_peer(socket: &OwnedFd) -> bool {
     let is_unix = getsockname::<UnixAddr>(socket.as_raw_fd()).is_ok();
     is_unix || getsockopt(socket, sockopt::SocketError) == Ok(0)
 }
