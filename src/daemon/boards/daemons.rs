@@ -1,5 +1,5 @@
-//! [`DaemonList`]: the other daemons of the directory, for people. Their boards say how they are,
-//! and the files that they keep locked find those that have no board.
+//! [`DaemonList`]: the other daemons of the directory, for people. Their boards show their state,
+//! and `membership` adds those that have no board.
 
 use std::io;
 
@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::board_file::FoundBoard;
 use super::content::Board;
-use crate::daemon::membership::live_daemons::LiveDaemon;
+use crate::daemon::membership::{Daemon, Liveness, Release};
 
-/// How a daemon is (docs/reference/http.md).
+/// The state of a daemon (docs/reference/http.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DaemonHealth {
@@ -38,6 +38,7 @@ pub(crate) struct ListedDaemon {
     pub(crate) state: DaemonHealth,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
+    /// For a silent or dead daemon, the duration since its last sign of life.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seen_ms: Option<u64>,
     pub(crate) locks: usize,
@@ -53,67 +54,124 @@ pub(crate) struct DaemonList {
     pub(crate) incomplete: Option<String>,
 }
 
+impl DaemonHealth {
+    /// The state of a daemon by its board. If several apply, the first of these tests decides.
+    fn of_board(found: &FoundBoard<Board>) -> Self {
+        let board = &found.board;
+        if Liveness::of_board(found) == Liveness::Dead {
+            Self::Dead
+        } else if board.handed_over {
+            Self::Restarting
+        } else if board.is_overdue(found.age_ms) {
+            Self::Silent
+        } else if board.draining {
+            Self::Draining
+        } else {
+            Self::Running
+        }
+    }
+}
+
 impl ListedDaemon {
+    /// Describes a daemon by its board. A dead daemon is shown without locks or waiters.
     fn of_board(found: &FoundBoard<Board>) -> Self {
         let board = &*found.board;
-        let state = match found.runs {
-            false => DaemonHealth::Dead,
-            true if board.handed_over => DaemonHealth::Restarting,
-            true if board.is_overdue(found.age_ms) => DaemonHealth::Silent,
-            true if board.draining => DaemonHealth::Draining,
-            true => DaemonHealth::Running,
-        };
-        let locks = || board.locks.iter().filter(|_| found.runs);
-        let waiters = locks().map(|lock| lock.waiters_total.unwrap_or(lock.waiters.len()));
-        let unlisted = if found.runs { board.unlisted } else { 0 };
-        let is_gone = matches!(state, DaemonHealth::Silent | DaemonHealth::Dead);
-        Self {
+        let state = DaemonHealth::of_board(found);
+        let mut listed = Self {
             node: board.node.clone(),
             pid: Some(board.pid),
             version: board.version.clone(),
             server: board.server.clone(),
             state,
-            seen_ms: is_gone.then(|| found.age_ms.saturating_sub(found.lived_ms)),
-            locks: locks().filter(|lock| !lock.holders.is_empty()).count().saturating_add(unlisted),
-            waiters: waiters.fold(0, usize::saturating_add),
             ..Self::default()
+        };
+        if matches!(state, DaemonHealth::Silent | DaemonHealth::Dead) {
+            listed.seen_ms = Some(found.age_ms.saturating_sub(found.lived_ms));
         }
+        if state != DaemonHealth::Dead {
+            // The sums saturate, since their numbers come from a file.
+            let held = board.locks.iter().filter(|lock| !lock.holders.is_empty()).count();
+            listed.locks = held.saturating_add(board.unlisted);
+            for lock in &board.locks {
+                let waiters = lock.waiters_total.unwrap_or(lock.waiters.len());
+                listed.waiters = listed.waiters.saturating_add(waiters);
+            }
+        }
+        listed
+    }
+
+    /// Describes a daemon that `membership` has found, as one that runs and has no locks. Returns
+    /// `None` if not even its host is known.
+    fn of_member(daemon: Daemon) -> Option<Self> {
+        let node = daemon.host?;
+        let version = match daemon.release {
+            Release::UpTo0_3 => None,
+            Release::Known(version) => Some(version),
+            // To clients, a missing version would mean a release up to 0.3.
+            Release::Unknown => Some(String::new()),
+        };
+        Some(Self { node, pid: daemon.pid, version, ..Self::default() })
+    }
+
+    /// Whether this is the given process of the given host. An unknown process matches none.
+    fn is_process(&self, node: &str, pid: Option<u32>) -> bool {
+        self.node == node && self.pid.is_some() && self.pid == pid
     }
 }
 
 impl DaemonList {
-    /// `boards` has those of running daemons first, and lacks `unread` ones. `live` may have this
-    /// daemon, which is `own`.
+    /// Lists each other daemon once, sorted by host and process.
+    ///
+    /// `boards` are those of the other daemons, except for `unread_boards` that could not be read.
+    /// `live` has the daemons that `membership` has found. It may include this daemon, whose host
+    /// and process are `own`.
     pub(super) fn of(
         boards: &[FoundBoard<Board>],
-        unread: usize,
-        live: io::Result<Vec<LiveDaemon>>,
+        unread_boards: usize,
+        live: io::Result<Vec<Daemon>>,
         own: (&str, u32),
     ) -> Self {
-        let is_read = |live: &LiveDaemon| !live.node.is_empty();
-        let unread = unread + live.iter().flatten().filter(|live| !is_read(live)).count();
-        let incomplete = match &live {
-            Err(error) => Some(format!("daemons without locks cannot be found: {error}")),
-            Ok(_) => (unread > 0).then(|| format!("the daemon cannot read {unread} of the files of other daemons")),
-        };
-        let (running, dead): (Vec<_>, Vec<_>) = boards.iter().partition(|found| found.runs);
-        let mut daemons: Vec<_> = running.into_iter().map(ListedDaemon::of_board).collect();
-        let idle = live.unwrap_or_default().into_iter().filter(is_read).map(|live| ListedDaemon {
-            node: live.node,
-            pid: live.pid,
-            version: live.version,
-            ..ListedDaemon::default()
-        });
-        // A daemon that has lost its lease and made a new board is not dead.
-        for daemon in idle.chain(dead.into_iter().map(ListedDaemon::of_board)) {
-            let is_it = |node: &str, pid| daemon.node == node && daemon.pid.is_some() && daemon.pid == pid;
-            if !is_it(own.0, Some(own.1)) && !daemons.iter().any(|known| is_it(&known.node, known.pid)) {
+        let (own_node, own_pid) = own;
+        let incomplete = why_incomplete(unread_boards, &live);
+
+        // The board of a running daemon says most, so it always counts.
+        let mut daemons = Vec::new();
+        let mut by_dead_boards = Vec::new();
+        for found in boards {
+            if Liveness::of_board(found).may_be_alive() {
+                daemons.push(ListedDaemon::of_board(found));
+            } else {
+                by_dead_boards.push(ListedDaemon::of_board(found));
+            }
+        }
+
+        // The others count only for daemons that are not listed yet. Dead boards come last: a
+        // daemon that has lost its lease, and with it the lock on its board, is not dead.
+        let members = live.unwrap_or_default().into_iter().filter_map(ListedDaemon::of_member);
+        for daemon in members.chain(by_dead_boards) {
+            let is_own = daemon.is_process(own_node, Some(own_pid));
+            let is_listed = daemons.iter().any(|listed| daemon.is_process(&listed.node, listed.pid));
+            if !is_own && !is_listed {
                 daemons.push(daemon);
             }
         }
         daemons.sort_by(|one, other| (&one.node, one.pid).cmp(&(&other.node, other.pid)));
         Self { daemons, incomplete }
     }
+}
+
+/// Why a list made from the boards and from these `live` daemons may lack some, if it may.
+fn why_incomplete(unread_boards: usize, live: &io::Result<Vec<Daemon>>) -> Option<String> {
+    let daemons = match live {
+        Ok(daemons) => daemons,
+        Err(error) => return Some(format!("daemons without locks cannot be found: {error}")),
+    };
+    let unidentified = daemons.iter().filter(|daemon| daemon.host.is_none()).count();
+    let unread = unread_boards + unidentified;
+    if unread == 0 {
+        return None;
+    }
+    Some(format!("the daemon cannot read {unread} of the files of other daemons"))
 }
 
 #[cfg(test)]

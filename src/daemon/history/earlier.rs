@@ -1,5 +1,6 @@
-//! Daemons of earlier releases, which write no history. They do write a board once they have held a
-//! lock for a second, which is when the history begins to miss something.
+//! Finds the gaps in the history that daemons of releases up to 0.3 cause, which write none. They
+//! do write a board once they have held a lock for a second, which is when the history begins to
+//! miss something.
 
 use std::io;
 
@@ -7,33 +8,67 @@ use serde::Deserialize;
 
 use super::record::{Gap, GapCause};
 use crate::daemon::boards::board_file::{BoardContent, FoundBoard, ReadBoards};
+use crate::daemon::membership::{Liveness, Release};
 use crate::daemon::storage::Files;
 
-/// What a board says of its daemon.
+/// The part of a board that says which daemon wrote it.
 #[derive(Debug, Deserialize)]
-pub(super) struct Release {
+pub(super) struct BoardAuthor {
     node: String,
-    /// Absent up to release 0.3.
+    /// Its release writes a history. This field is absent up to release 0.3.
     #[serde(default)]
     history: bool,
 }
 
-impl BoardContent for Release {
+impl BoardAuthor {
+    /// The daemon's release, as far as these fields show it.
+    fn release(&self) -> Release {
+        if self.history { Release::Unknown } else { Release::UpTo0_3 }
+    }
+}
+
+impl BoardContent for BoardAuthor {
+    /// Parses a board, and ignores all fields but those of its author.
     fn read(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok()
     }
 
+    /// Always false: this reader does not see the locks, and an empty board of a dead daemon would
+    /// be deleted.
     fn is_empty(&self) -> bool {
         false
     }
 }
 
-/// A gap for each such daemon, from `from_ms` until it ended.
-pub(super) fn gaps(files: &Files, read: &mut ReadBoards<Release>, from_ms: u64, now_ms: u64) -> io::Result<Vec<Gap>> {
-    let gap = |found: FoundBoard<Release>| {
-        let until_ms = if found.runs { now_ms } else { now_ms.saturating_sub(found.age_ms - found.lived_ms) };
-        Gap { from_ms, until_ms, cause: GapCause::EarlierRelease, node: found.board.node.clone() }
-    };
+/// Returns a gap for each daemon of a release up to 0.3 that has a board, from `from_ms` until that
+/// daemon ended, or until `now_ms` if it still runs. Both are wall-clock times. A daemon that ended
+/// before `from_ms` causes no gap. `read` has the boards that were read before.
+pub(super) fn gaps(
+    files: &Files,
+    read: &mut ReadBoards<BoardAuthor>,
+    from_ms: u64,
+    now_ms: u64,
+) -> io::Result<Vec<Gap>> {
     let boards = files.boards(None, now_ms.cast_signed(), read)?;
-    Ok(boards.into_iter().filter(|found| !found.board.history).map(gap).filter(|gap| gap.until_ms >= from_ms).collect())
+    let mut gaps = Vec::new();
+    for found in boards {
+        if found.board.release() != Release::UpTo0_3 {
+            continue;
+        }
+        let until_ms = last_alive_ms(&found, now_ms);
+        if until_ms >= from_ms {
+            gaps.push(Gap { from_ms, until_ms, cause: GapCause::EarlierRelease, node: found.board.node.clone() });
+        }
+    }
+    Ok(gaps)
+}
+
+/// The latest wall-clock time at which a board's daemon is known to have lived: `now_ms` if it
+/// runs, and otherwise its death if that was noted, or else the last write of the board.
+fn last_alive_ms(found: &FoundBoard<BoardAuthor>, now_ms: u64) -> u64 {
+    if Liveness::of_board(found).may_be_alive() {
+        return now_ms;
+    }
+    let dead_for_ms = found.age_ms - found.lived_ms;
+    now_ms.saturating_sub(dead_for_ms)
 }

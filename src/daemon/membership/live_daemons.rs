@@ -1,4 +1,4 @@
-//! The daemons that run on a lock directory. Each has a keeper file; those of earlier releases have
+//! Lists the daemons that may be alive. Each has a keeper file; those of releases up to 0.3 have
 //! only a presence file on a network file system, and a socket on a local one.
 
 use std::io;
@@ -6,90 +6,135 @@ use std::io;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 
+use super::daemon::{Daemon, Liveness};
 use crate::base::host::host_name;
 use crate::daemon::storage::daemon_dir::{
-    KEEPER_PREFIX, PRESENCE_PREFIX, SOCKET_SUFFIX, is_no_file, is_one_of, proc_path,
+    DaemonDir, KEEPER_PREFIX, PRESENCE_PREFIX, SOCKET_SUFFIX, is_no_file, is_one_of, proc_path,
 };
+use crate::daemon::storage::keeper_file::OtherKeeperFile;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::presence::others;
 
-/// A daemon that runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LiveDaemon {
-    /// Its host; empty if its file cannot be read just now.
-    pub node: String,
-    /// Its process, if that is known.
-    pub pid: Option<u32>,
-    /// Its release; `None` if that is one up to 0.3, and empty if its file cannot be read just now.
-    pub version: Option<String>,
-    /// The revision of the settings that it honours.
-    pub settings_revision: u64,
-    /// The name of its keeper file.
-    file: String,
+/// All daemons that are alive or may be, this one among them. This may wait for a file server.
+///
+/// # Errors
+/// If there may be daemons that the list would lack.
+pub(crate) fn live_daemons(files: &Files) -> io::Result<Vec<Daemon>> {
+    // A daemon creates its socket after its keeper file, and removes it before. So the sockets are
+    // listed first: otherwise a daemon that starts could be taken for one without a keeper file.
+    let file_names = files.dir.names(&[""])?;
+    let mut daemons = daemons_with_keeper_files(&files.dir)?;
+    if files.network().is_none() {
+        add_earlier_by_sockets(&files.dir, &file_names, &mut daemons);
+    }
+    if file_names.iter().any(|name| name.starts_with(PRESENCE_PREFIX)) {
+        add_earlier_by_presence_files(&files.dir, &mut daemons)?;
+    }
+    Ok(daemons)
 }
 
-impl Files {
-    /// All daemons that run, this one among them. This may wait for a file server.
-    ///
-    /// # Errors
-    /// If there may be more.
-    pub(crate) fn live_daemons(&self) -> io::Result<Vec<LiveDaemon>> {
-        // A daemon's socket comes after its keeper file and goes before it.
-        let names = self.dir.names(&[""])?;
-        let mut daemons = self.daemons_with_keeper_files()?;
-        let earlier = |node, pid| LiveDaemon { node, pid, ..LiveDaemon::default() };
-        if self.network().is_none() {
-            // Daemons in containers may have the same process number.
-            let mut known: Vec<Option<u32>> = daemons.iter().map(|daemon| daemon.pid).collect();
-            for name in names.iter().filter(|name| name.ends_with(SOCKET_SUFFIX) && self.is_listened_on(name)) {
-                let pid = name.split('-').next().and_then(|pid| pid.parse().ok());
-                let place = |pid| known.iter().position(|known| *known == pid);
-                match place(pid).or_else(|| place(None)) {
-                    Some(place) => drop(known.swap_remove(place)),
-                    None => daemons.push(earlier(host_name(), pid)),
-                }
-            }
+/// The daemons that have keeper files, and are alive or may be.
+pub(super) fn daemons_with_keeper_files(dir: &DaemonDir) -> io::Result<Vec<Daemon>> {
+    let mut daemons = Vec::new();
+    for keeper_file in dir.names(&[KEEPER_PREFIX])? {
+        let daemon = examine_keeper_file(dir, keeper_file);
+        if daemon.liveness.may_be_alive() {
+            daemons.push(daemon);
         }
-        if names.iter().any(|name| name.starts_with(PRESENCE_PREFIX)) {
-            let found = others(&self.dir, None)?;
-            if !found.is_complete {
-                return Err(io::Error::other("the files of some daemons cannot be read"));
-            }
-            let without_version = found.running.into_iter().filter(|info| info.version.is_empty());
-            daemons.extend(without_version.map(|info| earlier(info.node, Some(info.pid))));
+    }
+    Ok(daemons)
+}
+
+/// Reads a daemon's keeper file again, to learn whether it has died or confirmed another revision.
+/// If the file cannot be read just now, or the daemon has none, what was known of it stays.
+#[must_use]
+pub(crate) fn refresh(dir: &DaemonDir, known: Daemon) -> Daemon {
+    let Some(keeper_file) = known.keeper_file.clone() else {
+        return known;
+    };
+    let current = examine_keeper_file(dir, keeper_file);
+    if current.liveness == Liveness::Dead || current.host.is_some() {
+        return current;
+    }
+    Daemon { liveness: current.liveness, ..known }
+}
+
+/// Finds out from a keeper file whether its daemon lives, and who it is.
+fn examine_keeper_file(dir: &DaemonDir, keeper_file: String) -> Daemon {
+    let found = match OtherKeeperFile::read(dir, &keeper_file) {
+        Ok(found) => found,
+        Err(error) if is_no_file(&error) => return Daemon::without_record(keeper_file, Liveness::Dead),
+        Err(_) => return Daemon::without_record(keeper_file, Liveness::Unknown),
+    };
+    if !found.is_locked {
+        return Daemon::without_record(keeper_file, Liveness::Dead);
+    }
+    match found.content {
+        Some(record) => Daemon::of_keeper_record(keeper_file, record),
+        // The daemon has not written the file yet, or its disk is full.
+        None => Daemon::without_record(keeper_file, Liveness::Alive),
+    }
+}
+
+/// Adds a daemon of an earlier release for each socket among `file_names` that may be in use, and
+/// that belongs to none of the `daemons` with keeper files.
+fn add_earlier_by_sockets(dir: &DaemonDir, file_names: &[String], daemons: &mut Vec<Daemon>) {
+    // Daemons in containers may have the same process number, so each keeper file accounts for only
+    // one socket.
+    let mut unmatched_pids: Vec<Option<u32>> = daemons.iter().map(|daemon| daemon.pid).collect();
+    for name in file_names.iter().filter(|name| name.ends_with(SOCKET_SUFFIX)) {
+        let liveness = examine_socket(dir, name);
+        if !liveness.may_be_alive() {
+            continue;
         }
-        Ok(daemons)
+        let pid = pid_in_socket_name(name);
+        let with_same_pid = unmatched_pids.iter().position(|unmatched| *unmatched == pid);
+        // A keeper file that could not be read may belong to any socket.
+        let with_unknown_pid = unmatched_pids.iter().position(Option::is_none);
+        if let Some(position) = with_same_pid.or(with_unknown_pid) {
+            unmatched_pids.swap_remove(position);
+        } else {
+            daemons.push(Daemon::of_earlier_release(liveness, host_name(), pid));
+        }
     }
+}
 
-    pub(crate) fn daemons_with_keeper_files(&self) -> io::Result<Vec<LiveDaemon>> {
-        Ok(self.dir.names(&[KEEPER_PREFIX])?.into_iter().filter_map(|file| self.daemon_of(file)).collect())
-    }
+/// The process number in the name of a socket, `PID-NUMBER.sock`.
+fn pid_in_socket_name(name: &str) -> Option<u32> {
+    name.split('-').next()?.parse().ok()
+}
 
-    /// What a daemon of this release says now; `None` if it has ended.
-    #[must_use]
-    pub(crate) fn daemon_again(&self, daemon: LiveDaemon) -> Option<LiveDaemon> {
-        let now = self.daemon_of(daemon.file.clone())?;
-        Some(if now.node.is_empty() { daemon } else { now })
+/// Finds out whether a daemon listens on a socket in `.distrilock/`.
+fn examine_socket(dir: &DaemonDir, name: &str) -> Liveness {
+    match try_connect(dir, name) {
+        Ok(()) => Liveness::Alive,
+        Err(error) if is_one_of(&error, &[Errno::CONNREFUSED, Errno::NOENT, Errno::NOTSOCK]) => Liveness::Dead,
+        Err(_) => Liveness::Unknown,
     }
+}
 
-    fn daemon_of(&self, file: String) -> Option<LiveDaemon> {
-        let record = match self.read_keeper_file(&file) {
-            Ok(found) if !found.is_locked => return None,
-            Err(error) if is_no_file(&error) => return None,
-            found => found.ok().and_then(|found| found.content).unwrap_or_default(),
-        };
-        let (node, pid, version) = (record.host, record.pid, Some(record.version));
-        Some(LiveDaemon { node, pid, version, settings_revision: record.settings, file })
-    }
+/// Connects to a socket in `.distrilock/` without blocking, and closes the connection at once. It
+/// goes through an open descriptor of the socket's file, so that no link is followed.
+fn try_connect(dir: &DaemonDir, name: &str) -> io::Result<()> {
+    let folder = dir.folder()?;
+    let (file, _) = folder.open_socket(name)?;
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    connect(socket, &SocketAddrUnix::new(proc_path(&file))?)?;
+    Ok(())
+}
 
-    /// Whether a daemon listens on a socket of `.distrilock/`, or may. A link is not followed.
-    fn is_listened_on(&self, name: &str) -> bool {
-        let tried = self.dir.folder().and_then(|folder| {
-            let (file, _) = folder.open_socket(name)?;
-            let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-            let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-            Ok(connect(socket, &SocketAddrUnix::new(proc_path(&file))?)?)
-        });
-        !tried.is_err_and(|error| is_one_of(&error, &[Errno::CONNREFUSED, Errno::NOENT, Errno::NOTSOCK]))
+/// Adds a daemon of an earlier release for each locked presence file that has no version. Fails if
+/// some presence files cannot be read.
+fn add_earlier_by_presence_files(dir: &DaemonDir, daemons: &mut Vec<Daemon>) -> io::Result<()> {
+    let found = others(dir, None)?;
+    if !found.is_complete {
+        return Err(io::Error::other("the files of some daemons cannot be read"));
     }
+    for info in found.running {
+        if info.version.is_empty() {
+            daemons.push(Daemon::of_earlier_release(Liveness::Alive, info.node, Some(info.pid)));
+        }
+    }
+    Ok(())
 }

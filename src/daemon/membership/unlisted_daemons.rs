@@ -1,4 +1,5 @@
-//! How a change of the settings finds daemons that have no keeper file, as on a full disk.
+//! Finds the *unlisted* daemons: those that honour the settings, but have no keeper file in which
+//! to confirm a revision, as on a full disk. A change of the settings has to wait for them too.
 //!
 //! On a network file system, such a daemon still has its presence file, without which it does not
 //! start. On a local one it takes a [`RevisionLock`], which needs neither room nor the right to
@@ -9,69 +10,91 @@ use std::io;
 
 use rustix::io::Errno;
 
+use super::live_daemons::daemons_with_keeper_files;
 use crate::daemon::storage::daemon_dir::{SharedFile, is_one_of, poll};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::presence::locked_pids;
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
 
+/// The errors by which a directory shows that it will never take locks.
+const NEVER_LOCKABLE: [Errno; 6] =
+    [Errno::ACCESS, Errno::PERM, Errno::BADF, Errno::INVAL, Errno::ISDIR, Errno::OPNOTSUPP];
+
 /// A read lock on the lock directory itself. Byte N is locked until the daemon honours revision N.
 #[derive(Debug)]
 pub(crate) struct RevisionLock(SharedFile);
 
 impl RevisionLock {
-    /// Unlocks all revisions up to this one. If that fails, a change waits for the next call.
+    /// Shows that this daemon honours a revision, by unlocking its byte and all before it.
     pub(crate) fn confirm(&self, revision: u64) {
+        // If this fails, a change of the settings waits for the next call.
         let _ = self.0.unlock_range((0, byte_of(revision) + 1));
     }
 }
 
+/// The byte that stands for a revision. It is capped so that the range up to and including it still
+/// has a length that fcntl(2) can take.
 fn byte_of(revision: u64) -> i64 {
     i64::try_from(revision).unwrap_or(i64::MAX).min(i64::MAX - 1)
 }
 
-impl Files {
-    /// Makes changes of the settings wait for this daemon, if the directory can be locked at all.
-    pub(crate) fn lock_revisions(&self) -> io::Result<Option<RevisionLock>> {
+/// Makes changes of the settings wait for this daemon, by locking the bytes of all revisions.
+/// Returns `None` on a network file system, and if the directory cannot be locked at all.
+pub(crate) fn lock_revisions(files: &Files) -> io::Result<Option<RevisionLock>> {
+    with_local_directory(files, |directory| {
         // A directory cannot be opened for writing, so no write lock is ever in the way.
-        self.with_local_directory(|directory| directory.lock_range(Mode::Shared, ALL).map(|_| RevisionLock(directory)))
+        directory.lock_range(Mode::Shared, ALL)?;
+        Ok(RevisionLock(directory))
+    })
+}
+
+/// Waits until each daemon honours a revision or has a keeper file, and looks every `pause_ms`.
+/// Returns false if that is still not certain after the duration `wait_ms`.
+pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
+    let is_none_left = || -> Result<bool, ()> {
+        // An error leaves the question open, so the wait goes on.
+        let may_have_one = has_unlisted_daemon(files, revision).unwrap_or(true);
+        Ok(!may_have_one)
+    };
+    poll(wait_ms, &(pause_ms..=pause_ms), is_none_left) == Ok(true)
+}
+
+/// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
+fn has_unlisted_daemon(files: &Files, revision: u64) -> io::Result<bool> {
+    let is_revision_locked = with_local_directory(files, |directory| directory.is_locked((byte_of(revision), 1)))?;
+    if is_revision_locked.unwrap_or(false) {
+        return Ok(true);
     }
 
-    /// Waits until each daemon honours a revision or has a keeper file. Returns false if that is
-    /// not known after `wait_ms`.
-    pub(crate) fn await_unlisted_daemons(&self, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
-        let is_done = || Ok::<_, ()>(self.has_unlisted_daemon(revision).is_ok_and(|found| !found));
-        poll(wait_ms, &(pause_ms..=pause_ms), is_done) == Ok(true)
+    // On a network file system, a presence file that no keeper file accounts for shows one.
+    let mut unmatched_pids = locked_pids(&files.dir)?;
+    if unmatched_pids.is_empty() {
+        return Ok(false);
     }
-
-    fn has_unlisted_daemon(&self, revision: u64) -> io::Result<bool> {
-        if self.with_local_directory(|directory| directory.is_locked((byte_of(revision), 1)))? == Some(true) {
-            return Ok(true);
+    // Host names can change, so files are matched by process number alone. Daemons of different
+    // hosts may have the same one, so each keeper file accounts for only one presence file.
+    for daemon in daemons_with_keeper_files(&files.dir)? {
+        // A keeper file that cannot be read may account for any: its daemon is awaited anyway.
+        let could_be_its_pid = |pid: &u32| daemon.pid.is_none_or(|listed| listed == *pid);
+        if let Some(position) = unmatched_pids.iter().position(could_be_its_pid) {
+            unmatched_pids.swap_remove(position);
         }
-        let mut unlisted = locked_pids(&self.dir)?;
-        if unlisted.is_empty() {
-            return Ok(false);
-        }
-        // Daemons of different hosts may have the same process number. Host names can change.
-        for daemon in self.daemons_with_keeper_files()? {
-            // A file that cannot be read is awaited anyway.
-            if let Some(index) = unlisted.iter().position(|pid| daemon.pid.is_none_or(|listed| listed == *pid)) {
-                unlisted.swap_remove(index);
-            }
-        }
-        Ok(!unlisted.is_empty())
     }
+    Ok(!unmatched_pids.is_empty())
+}
 
-    /// Returns `None` on a network file system, and for a directory that never takes locks.
-    fn with_local_directory<T>(&self, call: impl FnOnce(SharedFile) -> io::Result<T>) -> io::Result<Option<T>> {
-        if self.network().is_some() {
-            return Ok(None);
-        }
-        let lasting = [Errno::ACCESS, Errno::PERM, Errno::BADF, Errno::INVAL, Errno::ISDIR, Errno::OPNOTSUPP];
-        match File::open(self.directory()).map(SharedFile).and_then(call) {
-            Err(error) if is_one_of(&error, &lasting) => Ok(None),
-            result => result.map(Some),
-        }
+/// Opens the lock directory itself, and passes it to `call`. Returns `None` on a network file
+/// system, and for a directory that never takes locks.
+fn with_local_directory<T>(files: &Files, call: impl FnOnce(SharedFile) -> io::Result<T>) -> io::Result<Option<T>> {
+    if files.network().is_some() {
+        return Ok(None);
+    }
+    let result = File::open(files.directory()).and_then(|directory| call(SharedFile(directory)));
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if is_one_of(&error, &NEVER_LOCKABLE) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -81,6 +104,7 @@ mod tests {
 
     use super::*;
     use crate::daemon::storage::daemon_dir::{OwnedFile, PRESENCE_PREFIX};
+    use crate::daemon::storage::keeper_file::KeeperFile;
     use crate::daemon::storage::network::presence::DaemonInfo;
 
     /// Two daemons lock the directory. They confirm different revisions, one after the other.
@@ -88,8 +112,8 @@ mod tests {
     fn a_revision_is_awaited_until_every_daemon_confirms_it() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().into());
-        let awaited = || [6, 7, 8, u64::MAX].map(|revision| files.has_unlisted_daemon(revision).unwrap());
-        let [one, other] = [(); 2].map(|()| files.lock_revisions().unwrap().unwrap());
+        let awaited = || [6, 7, 8, u64::MAX].map(|revision| has_unlisted_daemon(&files, revision).unwrap());
+        let [one, other] = [(); 2].map(|()| lock_revisions(&files).unwrap().unwrap());
         one.confirm(7);
         assert_eq!(awaited(), [true; 4]);
         other.confirm(u64::MAX);
@@ -107,12 +131,12 @@ mod tests {
             (&*presence.file).write_all(&serde_json::to_vec(&info).unwrap()).unwrap();
             presence
         };
-        let (_listed, keeper_file) = (announce(), files.keeper_file(0));
-        files.create_keeper_file(&keeper_file).unwrap();
-        assert!(files.await_unlisted_daemons(1, 0, 0));
+        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, 0));
+        keeper_file.create(&files).unwrap();
+        assert!(await_unlisted_daemons(&files, 1, 0, 0));
         let unlisted = announce();
-        assert!(!files.await_unlisted_daemons(1, 0, 0));
+        assert!(!await_unlisted_daemons(&files, 1, 0, 0));
         unlisted.file.unlock_range(ALL).unwrap();
-        assert!(files.await_unlisted_daemons(1, 0, 0));
+        assert!(await_unlisted_daemons(&files, 1, 0, 0));
     }
 }

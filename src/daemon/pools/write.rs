@@ -12,23 +12,30 @@ use super::moves::{Arrival, Moves};
 use super::names::{Names, by_name};
 use super::policies::{self, Policies};
 use super::refused::Refused;
-use super::settings_file::SettingsFiles;
+use super::settings_file::{Copies, SettingsFiles};
 use super::settings_table::SettingsTable;
 use super::stored::{self, Notes, parse};
 use super::unknown::Unknown;
 use crate::base::patience::stretched_ms;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::locks::Locks;
-use crate::daemon::membership::live_daemons::LiveDaemon;
+use crate::daemon::membership::{self, Daemon};
 use crate::daemon::storage::Files;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::systemd::ids;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::v1::{ErrorWord, NameSettings, Unconfirmed};
 
+/// The duration between two checks for confirmations on a local file system.
+const CONFIRMATION_PAUSE_MS: u64 = 20;
+
+/// The same on a network file system, where each check makes calls to the server.
+const CONFIRMATION_PAUSE_NETWORK_MS: u64 = 400;
+
 /// What a change has done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Written {
+    /// The revision that the files have afterwards.
     pub(super) revision: u64,
     /// How many names have other settings than before.
     pub(super) changed: usize,
@@ -36,18 +43,70 @@ pub(super) struct Written {
     pub(super) has_moved: bool,
 }
 
-/// What the files say, sorted out for an edit.
+/// The settings from which a change starts.
+struct Base {
+    revision: u64,
+    names: Names,
+    notes: Notes,
+    /// The stored fields that this release does not know. They are written back.
+    unknown: Unknown,
+    /// The files are damaged or lack something, so they are written even if nothing changes.
+    needs_repair: bool,
+    /// An earlier release wrote the files, and may have dropped policies.
+    is_of_earlier_release: bool,
+}
+
+impl Base {
+    /// The settings in the files. If there are no files, it has only the pauses that this daemon
+    /// knows (`known`). Returns `None` if the files are damaged beyond use.
+    fn stored(copies: &Copies, known: &SettingsTable) -> Option<Self> {
+        let content = copies.content.as_ref()?;
+        let (names, notes) = parse(content)?;
+        if content.revision == 0 {
+            // There are no settings yet, or the files have vanished. That ends no pause.
+            let paused = edit::only_pauses(known.iter());
+            let needs_repair = !paused.is_empty();
+            return Some(Self { needs_repair, ..Self::from_memory(0, by_name(paused)) });
+        }
+        let unknown = stored::unknown_in(content, &names, &notes);
+        Some(Self {
+            revision: content.revision,
+            names,
+            notes,
+            unknown,
+            needs_repair: copies.bad.is_some(),
+            is_of_earlier_release: stored::is_of_earlier_release(content),
+        })
+    }
+
+    /// Settings that come from this daemon's memory, and that the files lack.
+    fn from_memory(revision: u64, names: Names) -> Self {
+        Self {
+            revision,
+            names,
+            notes: Notes::default(),
+            unknown: Unknown::default(),
+            needs_repair: true,
+            is_of_earlier_release: false,
+        }
+    }
+}
+
+/// The settings in the form in which an edit works on them.
 #[derive(Clone)]
 struct Contents {
-    /// Without the pauses that have ended, and those of moves.
+    /// The settings of the names, without the pauses that have ended, and without those of moves.
     names: Names,
     ended: EndedPauses,
     moves: Moves,
 }
 
 impl Contents {
+    /// Separates the stored settings of a revision from the pauses that have ended by the
+    /// wall-clock time `now_unix_ms`, and from those of moves. A name with nothing left is dropped.
     fn new(mut names: Names, notes: Notes, revision: u64, now_unix_ms: u64) -> Self {
         let mut ended = notes.ended;
+        // The clock that ended a pause may have been ahead, so this one decides anew about each.
         ended.restore(&mut names, now_unix_ms);
         ended.collect(&mut names, now_unix_ms);
         let moves = Moves::take_from(&mut names, notes.departures, revision);
@@ -55,6 +114,8 @@ impl Contents {
         Self { names, ended, moves }
     }
 
+    /// The text to store, with the `unknown` fields of other releases. If it is too long, the ended
+    /// pauses are left out; if it still is, the change is refused.
     fn text(&self, unknown: &Unknown) -> Result<Vec<u8>, Refused> {
         let mut names = self.names.clone();
         self.moves.put_into(&mut names);
@@ -73,10 +134,27 @@ impl Contents {
         }
         Ok(text)
     }
+
+    /// The names whose settings differ from those in `old`, including added and removed ones.
+    fn names_changed_from<'a>(&'a self, old: &'a Self) -> BTreeSet<&'a String> {
+        let all = self.names.keys().chain(old.names.keys());
+        all.filter(|name| old.names.get(*name) != self.names.get(*name)).collect()
+    }
+
+    /// Whether a pool has to know if a member is still in use in another one: the member has
+    /// arrived since `old`, or it has left a pool while another one lists it too.
+    fn has_moved_from(&self, old: &Self) -> bool {
+        let has_new_arrival = self.moves.arrivals.keys().any(|arrival| !old.moves.arrivals.contains_key(arrival));
+        has_new_arrival || self.moves.departures.iter().any(|departure| !departure.also_in.is_empty())
+    }
 }
 
-/// Changes the files by `edit`, which gets their revision and the time, and by the `findings` about
-/// members that have left their pools. Only a change that `clears` the files can replace lost ones.
+/// Changes the files of the settings under their lock, and logs the change as made `by` somebody.
+/// If nothing changes and the files are in order, nothing is written.
+///
+/// `edit` makes the change. It gets the names, their revision and the wall-clock time, and returns
+/// the pauses that its author has ended. The `findings` say which members that have left their
+/// pools are still in use. Only a change that `clears` the files can replace lost or damaged ones.
 pub(super) fn change(
     locks: &Locks,
     by: &str,
@@ -92,57 +170,50 @@ pub(super) fn change(
     if !clears && locks.name_settings.current().fault() == Some(&files.loss()) {
         return Err((ErrorWord::Storage, files.loss()));
     }
-    let (writer, known, now_ms) = (files.lock().map_err(failed)?, locks.name_settings.current(), unix_ms());
-    let stored = writer.copies.content.as_ref().and_then(|content| Some((content.revision, parse(content)?)));
-    let mut is_whole = stored.is_some() && writer.copies.bad.is_none();
-    let mut unknown = Unknown::default();
-    let mut is_of_earlier_release = false;
-    if let (Some(content), Some((1.., (names, notes)))) = (&writer.copies.content, &stored) {
-        unknown = stored::unknown_in(content, names, notes);
-        is_of_earlier_release = stored::is_of_earlier_release(content);
-    }
-    let (revision, (mut names, notes)) = match stored {
-        // There are no settings yet, or the files have vanished. That ends no pause.
-        Some((0, _)) => {
-            let paused = edit::only_pauses(known.iter());
-            is_whole = paused.is_empty();
-            (0, (by_name(paused), Notes::default()))
-        }
-        Some(stored) => stored,
-        // This replaces everything but the pauses, of which this daemon may still know.
-        None if clears => (known.revision, (by_name(known.iter().cloned()), Notes::default())),
+
+    let writer = files.lock().map_err(failed)?;
+    let known = locks.name_settings.current();
+    let now_unix_ms = unix_ms();
+    let mut base = match Base::stored(&writer.copies, &known) {
+        Some(base) => base,
+        // The edit replaces everything but the pauses, of which this daemon may still know.
+        None if clears => Base::from_memory(known.revision, by_name(known.iter().cloned())),
         None => return Err((ErrorWord::Storage, files.damage())),
     };
     // With the time in it, a revision that daemons have confirmed does not come again after
     // somebody has deleted the files.
-    let next_revision = revision.max(known.revision).saturating_add(1).max(now_ms);
+    let next_revision = base.revision.max(known.revision).saturating_add(1).max(now_unix_ms);
 
+    // Without a readable note, only this daemon's memory has the policies.
     let noted: Policies = files.note().unwrap_or_default();
-    let mut mended = Vec::new();
-    if is_of_earlier_release {
-        mended = latest_policies(&noted, &known).put_back(&mut names);
-        is_whole &= mended.is_empty();
+    let mut with_restored_policies = Vec::new();
+    if base.is_of_earlier_release {
+        with_restored_policies = latest_policies(&noted, &known).put_back(&mut base.names);
     }
+    let needs_repair = base.needs_repair || !with_restored_policies.is_empty();
 
-    let old = Contents::new(names, notes, revision, now_ms);
+    let old = Contents::new(base.names, base.notes, base.revision, now_unix_ms);
     let mut new = old.clone();
-    let by_author = edit(&mut new.names, revision, now_ms)?;
-    let warnings = moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &by_author);
-    // What somebody has ended must not come back with another clock.
-    new.ended.0.retain(|(name, pause)| !by_author.ends(name, pause));
-    new.moves.apply_findings(findings, now_ms);
-    new.moves.follow(&old.names, &new.names, next_revision, now_ms);
-    new.moves.lift(&by_author);
+    let ended_by_author = edit(&mut new.names, base.revision, now_unix_ms)?;
+    let warnings = moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &ended_by_author);
+    // A pause that somebody has ended must not come back under a clock that is behind.
+    new.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
+    new.moves.apply_findings(findings, now_unix_ms);
+    new.moves.follow(&old.names, &new.names, next_revision, now_unix_ms);
+    new.moves.lift(&ended_by_author);
 
-    let all = new.names.keys().chain(old.names.keys());
-    let changed: BTreeSet<&String> = all.filter(|name| old.names.get(*name) != new.names.get(*name)).collect();
-    if changed.is_empty() && is_whole && new.ended == old.ended && new.moves.has_same_effect(&old.moves) {
-        return Ok(Written { revision, ..Written::default() });
+    let changed = new.names_changed_from(&old);
+    let is_unchanged = changed.is_empty() && new.ended == old.ended && new.moves.has_same_effect(&old.moves);
+    if is_unchanged && !needs_repair {
+        return Ok(Written { revision: base.revision, ..Written::default() });
     }
-    unknown.follow(&old.names, &new.names);
-    if let Some(error) = writer.write(next_revision, &new.text(&unknown)?).map_err(failed)? {
+
+    base.unknown.follow(&old.names, &new.names);
+    let text = new.text(&base.unknown)?;
+    if let Some(error) = writer.write(next_revision, &text).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
+    // The note has a copy of the policies, since a daemon of 0.4 drops them from the settings.
     let policies = Policies::of(next_revision, new.names.values());
     if policies.names != noted.names
         && let Err(error) = writer.write_note(&policies)
@@ -150,26 +221,32 @@ pub(super) fn change(
         tracing::debug!("only running daemons can put back what a daemon of 0.4 drops: {error}");
     }
     drop(writer);
-    policies::log_mended(&mended);
-    log(&changed, &old.names, &new.names, by);
+
+    policies::log_mended(&with_restored_policies);
+    log_changes(&changed, &old.names, &new.names, by);
     log_moves(&old.moves, &new.moves);
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
     for name in &changed {
         locks.telemetry.history.backlog.add_edit(old.names.get(*name), new.names.get(*name), by);
     }
-    let has_arrived = new.moves.arrivals.keys().any(|arrival| !old.moves.arrivals.contains_key(arrival));
-    let has_moved = has_arrived || new.moves.departures.iter().any(|departure| !departure.also_in.is_empty());
-    Ok(Written { revision: next_revision, changed: changed.len(), has_moved })
+    Ok(Written { revision: next_revision, changed: changed.len(), has_moved: new.has_moved_from(&old) })
 }
 
-/// The policies as they were before a daemon of 0.4 wrote. The note lacks the changes of a daemon
-/// of 0.5, and this daemon's own settings lack those that it has not read.
+/// The policies as they were before a daemon of 0.4 wrote the settings, and dropped them.
+///
+/// There are two sources, and the newer one counts. The note (`noted`) lacks the changes of a
+/// daemon of 0.5, and this daemon's own settings (`known`) lack those that it has not read.
 pub(super) fn latest_policies(noted: &Policies, known: &SettingsTable) -> Policies {
     let own = Policies::of(known.revision, known.iter());
-    // Without any, it may have read what 0.4 has left.
-    if own.revision > noted.revision && !own.names.is_empty() { own } else { noted.clone() }
+    let is_newer = own.revision > noted.revision;
+    // If this daemon knows no policies, it may have read what the daemon of 0.4 has left.
+    if is_newer && !own.names.is_empty() { own } else { noted.clone() }
 }
 
+/// Logs the moved members that begin to wait for a job of their former pool, and those that no
+/// longer do. Each kind gets at most [`SETTINGS_LOGGED_MAX`] lines.
 fn log_moves(old: &Moves, new: &Moves) {
     let begun = new.arrivals.keys().filter(|arrival| !old.arrivals.contains_key(arrival));
     for Arrival { former_pool, member, pool } in begun.take(SETTINGS_LOGGED_MAX) {
@@ -184,51 +261,78 @@ fn log_moves(old: &Moves, new: &Moves) {
     }
 }
 
-fn log(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) {
-    let none = NameSettings::default();
+/// Logs what `by` has changed, with a line for each of the first [`SETTINGS_LOGGED_MAX`] names, and
+/// one line that counts the rest.
+fn log_changes(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) {
+    let no_settings = NameSettings::default();
+    let by = by.escape_debug().to_string();
     for name in changed.iter().take(SETTINGS_LOGGED_MAX) {
-        let what = edit::describe(old.get(*name).unwrap_or(&none), new.get(*name).unwrap_or(&none));
-        // Only the counts of failures differ.
+        let before = old.get(*name).unwrap_or(&no_settings);
+        let after = new.get(*name).unwrap_or(&no_settings);
+        let what = edit::describe(before, after);
         if what.is_empty() {
+            // Only the counts of failures differ.
             continue;
         }
-        let (name, by) = (name.as_str(), by.escape_debug().to_string());
+        let name = name.as_str();
         tracing::info!(MESSAGE_ID = ids::SETTINGS_CHANGED, LOCK = name, BY = by, "{by} changed {name}: {what}");
     }
-    if let Some(more @ 1..) = changed.len().checked_sub(SETTINGS_LOGGED_MAX) {
-        let by = by.escape_debug().to_string();
+    let more = changed.len().saturating_sub(SETTINGS_LOGGED_MAX);
+    if more > 0 {
         tracing::info!(MESSAGE_ID = ids::SETTINGS_CHANGED, BY = by, "{by} changed the settings of {more} more names");
     }
 }
 
-/// Waits until the daemons that run honour a revision. Returns those that are not known to.
+/// Waits until the daemons that run honour a revision, for [`SETTINGS_CONFIRMED_WITHIN_MS`] at
+/// most. Returns those that are not known to: first the daemons of releases that ignore the
+/// settings, which are not waited for, and then those that have not confirmed in time.
 pub(super) fn await_daemons(files: &Files, revision: u64) -> Vec<Unconfirmed> {
-    let begun = Instant::now();
-    let pause_ms = if files.network().is_some() { 400 } else { 20 };
-    let unknown = || Unconfirmed::new(String::new(), None, Unconfirmed::NO_ANSWER);
-    // First, since such a daemon may create its keeper file at any time.
-    let unlisted =
-        (!files.await_unlisted_daemons(revision, stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS), pause_ms)).then(unknown);
-    let is_late = || begun.elapsed() > Duration::from_millis(stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS));
+    let started = Instant::now();
+    let pause_ms = if files.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };
+    // Daemons without keeper files come first: one may create its file at any time, and an earlier
+    // list of the daemons would then lack it.
+    let wait_ms = stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS);
+    let have_unlisted_confirmed = membership::await_unlisted_daemons(files, revision, wait_ms, pause_ms);
+
     let daemons = loop {
-        match files.live_daemons() {
+        match membership::live_daemons(files) {
             Ok(daemons) => break daemons,
-            Err(_) if is_late() => return vec![unknown()],
+            Err(_) if is_wait_over(started) => return vec![unidentified_daemon()],
             // A daemon that starts, or was killed just then, has files that cannot be read yet.
             Err(_) => std::thread::sleep(Duration::from_millis(pause_ms)),
         }
     };
-    let (earlier, mut behind): (Vec<_>, Vec<_>) = daemons.into_iter().partition(|daemon| daemon.version.is_none());
+    let (mut behind, earlier): (Vec<Daemon>, Vec<Daemon>) =
+        daemons.into_iter().partition(|daemon| daemon.release.honours_settings());
     loop {
-        behind.retain(|daemon| daemon.settings_revision < revision);
-        if behind.is_empty() || is_late() {
+        // A daemon that has died grants nothing, so it need not confirm.
+        behind.retain(|daemon| daemon.liveness.may_be_alive() && daemon.settings_revision < revision);
+        if behind.is_empty() || is_wait_over(started) {
             break;
         }
         std::thread::sleep(Duration::from_millis(pause_ms));
-        behind = behind.into_iter().filter_map(|daemon| files.daemon_again(daemon)).collect();
+        behind = behind.into_iter().map(|daemon| membership::refresh(&files.dir, daemon)).collect();
     }
-    let named = |daemons: Vec<LiveDaemon>, cause| {
-        daemons.into_iter().take(LIST_SESSIONS_MAX).map(move |it| Unconfirmed::new(it.node, it.pid, cause))
-    };
-    named(earlier, Unconfirmed::EARLIER_RELEASE).chain(named(behind, Unconfirmed::NO_ANSWER)).chain(unlisted).collect()
+
+    let mut unconfirmed = Vec::new();
+    for daemon in earlier.iter().take(LIST_SESSIONS_MAX) {
+        unconfirmed.push(Unconfirmed::new(daemon.shown_host().to_owned(), daemon.pid, Unconfirmed::EARLIER_RELEASE));
+    }
+    for daemon in behind.iter().take(LIST_SESSIONS_MAX) {
+        unconfirmed.push(Unconfirmed::new(daemon.shown_host().to_owned(), daemon.pid, Unconfirmed::NO_ANSWER));
+    }
+    if !have_unlisted_confirmed {
+        unconfirmed.push(unidentified_daemon());
+    }
+    unconfirmed
+}
+
+/// Whether the time is over for a wait for confirmations that began at `started`.
+fn is_wait_over(started: Instant) -> bool {
+    started.elapsed() > Duration::from_millis(stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS))
+}
+
+/// Stands in a reply for daemons that may not have confirmed, and of which nothing else is known.
+fn unidentified_daemon() -> Unconfirmed {
+    Unconfirmed::new(String::new(), None, Unconfirmed::NO_ANSWER)
 }

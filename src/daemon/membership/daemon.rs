@@ -1,0 +1,119 @@
+//! [`Daemon`]: what the lock directory says of one daemon, and what is left open.
+
+use crate::base::host::host_name;
+use crate::daemon::boards::board_file::FoundBoard;
+use crate::daemon::storage::keeper_file::KeeperRecord;
+
+/// Whether a daemon runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    /// Its file is locked, or its socket accepts connections.
+    Alive,
+    /// Its file is unlocked or gone, or nobody listens on its socket.
+    Dead,
+    /// Its file or socket exists, but cannot be examined just now.
+    Unknown,
+}
+
+impl Liveness {
+    /// What a board proves of its daemon, which keeps the board locked while it runs.
+    pub(crate) fn of_board<C>(found: &FoundBoard<C>) -> Self {
+        if found.runs { Self::Alive } else { Self::Dead }
+    }
+
+    /// Whether the daemon has to be reckoned with: only a proof of its death says otherwise.
+    pub(crate) fn may_be_alive(self) -> bool {
+        self != Self::Dead
+    }
+}
+
+/// The release of a daemon.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// Release 0.3 or an earlier one. These do not record their version, ignore the settings of
+    /// names, and write no history.
+    UpTo0_3,
+    /// Release 0.4 or a later one, with this version.
+    Known(String),
+    /// Release 0.4 or a later one, whose version has not been read.
+    Unknown,
+}
+
+impl Release {
+    /// Whether daemons of this release honour the settings of names, and confirm their revisions.
+    pub(crate) fn honours_settings(&self) -> bool {
+        *self != Self::UpTo0_3
+    }
+}
+
+/// A daemon of the lock directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Daemon {
+    pub(crate) liveness: Liveness,
+    /// The name of its host; `None` if its file cannot be read just now, or does not say.
+    pub(crate) host: Option<String>,
+    /// Its process, if that is known.
+    pub(crate) pid: Option<u32>,
+    pub(crate) release: Release,
+    /// The revision of the settings that it is known to honour; 0 if it has confirmed none.
+    pub(crate) settings_revision: u64,
+    /// The name of its keeper file, if it has one.
+    pub(super) keeper_file: Option<String>,
+}
+
+impl Daemon {
+    /// A daemon that runs, as the record in its keeper file describes it.
+    pub(super) fn of_keeper_record(keeper_file: String, record: KeeperRecord) -> Self {
+        let release = match non_empty(record.version) {
+            Some(version) => Release::Known(version),
+            None => Release::Unknown,
+        };
+        Self {
+            liveness: Liveness::Alive,
+            host: non_empty(record.host),
+            pid: record.pid,
+            release,
+            settings_revision: record.settings,
+            keeper_file: Some(keeper_file),
+        }
+    }
+
+    /// A daemon whose keeper file has given no record.
+    pub(super) fn without_record(keeper_file: String, liveness: Liveness) -> Self {
+        Self {
+            liveness,
+            host: None,
+            pid: None,
+            release: Release::Unknown,
+            settings_revision: 0,
+            keeper_file: Some(keeper_file),
+        }
+    }
+
+    /// A daemon of a release up to 0.3, which has no keeper file.
+    pub(super) fn of_earlier_release(liveness: Liveness, host: String, pid: Option<u32>) -> Self {
+        Self {
+            liveness,
+            host: non_empty(host),
+            pid,
+            release: Release::UpTo0_3,
+            settings_revision: 0,
+            keeper_file: None,
+        }
+    }
+
+    /// The name of its host, as messages and replies show it: empty if it is not known.
+    pub(crate) fn shown_host(&self) -> &str {
+        self.host.as_deref().unwrap_or_default()
+    }
+
+    /// Whether it has the process number and the host name of this very process.
+    pub(crate) fn is_this_process(&self) -> bool {
+        self.pid == Some(std::process::id()) && self.shown_host() == host_name()
+    }
+}
+
+/// Returns `None` for an empty text, which is what a field that is missing from a file reads as.
+fn non_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
+}
