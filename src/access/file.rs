@@ -13,8 +13,9 @@ use super::lint;
 use super::pattern::{Glob, Who, WhoError};
 use super::quota::Limits;
 use super::rule_set::RuleSet;
-use super::rules::{ModeName, Right, Rule, Rules, RulesId};
+use super::rules::{Rule, Rules, RulesId};
 use super::subjects::{Mentioned, Subjects};
+use super::tables::{FileLimit, FileRule, is_every_name};
 use super::token::TokenHash;
 use crate::base::human_values;
 use crate::limits::ACCESS_RULES_MAX;
@@ -46,28 +47,6 @@ struct File {
     rules: Vec<Spanned<FileRule>>,
     #[serde(default, rename = "limit")]
     limits: Vec<Spanned<FileLimit>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FileRule {
-    pub(super) who: Vec<Spanned<String>>,
-    pub(super) names: Option<Vec<Spanned<String>>>,
-    pub(super) may: Vec<Right>,
-    pub(super) modes: Option<Vec<ModeName>>,
-    pub(super) slots_max: Option<u32>,
-    pub(super) priority_max: Option<Spanned<i64>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FileLimit {
-    pub(super) who: Vec<Spanned<String>>,
-    sessions: Option<usize>,
-    locks: Option<usize>,
-    waits: Option<usize>,
-    requests_per_second: Option<u32>,
-    hold_max: Option<Spanned<String>>,
 }
 
 /// The longest `hold_max`: a year.
@@ -289,12 +268,6 @@ impl Rules {
     }
 }
 
-/// `names = ["*"]` says the same as no names: a rule is then also for what is no lock, such as
-/// `drain`.
-pub(super) fn is_every_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte == b'*')
-}
-
 #[cfg(test)]
 mod tests {
     use std::fmt::Write;
@@ -303,7 +276,7 @@ mod tests {
     use proptest::sample::{select, subsequence};
 
     use super::super::identity::{Identity, Origin, UnixPeer};
-    use super::super::rules::{Demand, RIGHTS};
+    use super::super::rules::{Demand, ModeName, RIGHTS, Right};
     use super::*;
     use crate::base::wildcard;
     use distrilock_engine::{Extent, Want};

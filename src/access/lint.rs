@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use toml::Spanned;
 
-use super::file::{FileLimit, FileRule, is_every_name};
 use super::rules::Right;
+use super::tables::{FileLimit, FileRule, is_every_name};
 use distrilock_client::TEXT_PREFIX;
 
 /// A generated file may repeat one mistake thousands of times.

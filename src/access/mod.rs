@@ -14,6 +14,7 @@ mod quota;
 mod rule_set;
 mod rules;
 mod subjects;
+mod tables;
 mod token;
 
 use std::collections::HashMap;

@@ -13,10 +13,11 @@ use rustls::{
     SignatureScheme,
 };
 
+use super::error::TlsError;
+use super::file::contents;
 use super::name::is_self_issued;
 use super::paths::TlsPaths;
 use super::revocation::{CrlInfo, authority_of};
-use super::{TlsError, contents};
 use crate::base::pem::{is_of_authority, unsupported_key};
 use crate::settings::ClientCertificates;
 

@@ -6,14 +6,16 @@
 
 mod certificate;
 mod clients;
+mod error;
+mod file;
 mod name;
 mod paths;
 mod revocation;
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,58 +24,22 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 
-use crate::base::pem::{self, Contents, PemError};
+use crate::base::pem;
 use crate::base::sync::locked;
 use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;
 pub(crate) use certificate::Validity;
 use clients::Clients;
+pub(crate) use error::TlsError;
+use file::{contents, text_of};
 pub(crate) use name::hosts_of;
 pub(crate) use name::name_of;
 pub(crate) use paths::TlsPaths;
 pub(crate) use revocation::{revoked_by, serial_of};
 
-/// A longer file is refused. Bundles of all public authorities have some 200 KiB, and revocation
-/// lists of large authorities some MiB.
-const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
-
 /// How long before its end a certificate is worth a warning: those that are renewed by themselves
 /// are new by then.
 pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
-
-/// Why TLS connections cannot be served. Each message says what to do.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    #[error(
-        "TLS needs a certificate, and {} is not there: make one (distrilock cert, see docs/operating/tls.md), or name yours with \
-         --tls-cert and --tls-key", path.display()
-    )]
-    NoCertificate { path: PathBuf },
-    #[error("--tls-client-auth needs the authorities of the clients' certificates: name them with --tls-client-ca")]
-    NoAuthorities,
-    #[error("cannot read {}: {error}; the daemon's user has to be able to read it", path.display())]
-    Read { path: PathBuf, error: io::Error },
-    #[error(
-        "every user of this host can read the key {}: remove that permission (chmod o=), and replace the key, since \
-         somebody may have read it", path.display()
-    )]
-    OpenKey { path: PathBuf },
-    #[error("{}", error.of(path))]
-    Pem { path: PathBuf, error: PemError },
-    #[error("{} is damaged: it says not until when it is valid; copy the certificate anew", path.display())]
-    NoValidity { path: PathBuf },
-    #[error("the certificate {} and the key {} do not serve together: {why}", certificate.display(), key.display())]
-    Unfit { certificate: PathBuf, key: PathBuf, why: String },
-    #[error("{} has no authority that can be used: {why}", path.display())]
-    Authorities { path: PathBuf, why: String },
-    #[error(
-        "{} has an authority among the revocation lists, where it does not count: put it into the file of \
-         --tls-client-ca", path.display()
-    )]
-    AuthorityAmongLists { path: PathBuf },
-    #[error("the certificate {} ran out at {validity}: replace it", path.display())]
-    RunOut { path: PathBuf, validity: Validity },
-}
 
 /// What TLS connections are made with.
 #[derive(Debug)]
@@ -274,15 +240,6 @@ fn validity_of(chain: &[CertificateDer<'_>], path: &Path) -> Result<Validity, Tl
     chain.first().and_then(Validity::of).ok_or_else(|| TlsError::NoValidity { path: path.to_owned() })
 }
 
-/// What a file has, if `is_there` finds what is wanted in it.
-fn contents(path: &Path, wanted: &'static str, is_there: fn(&Contents) -> bool) -> Result<Contents, TlsError> {
-    let text = text_of(path)?;
-    let contents = Contents::read(&text, wanted);
-    let contents =
-        contents.and_then(|found| if is_there(&found) { Ok(found) } else { Err(found.without(wanted, &text)) });
-    contents.map_err(|error| TlsError::Pem { path: path.to_owned(), error })
-}
-
 /// The key in a file that not everybody can read.
 fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     const OTHERS_READ: u32 = 0o004;
@@ -291,18 +248,4 @@ fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         return Err(TlsError::OpenKey { path: path.to_owned() });
     }
     pem::key(&text_of(path)?).map_err(|error| TlsError::Pem { path: path.to_owned(), error })
-}
-
-fn text_of(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let read = || {
-        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, why);
-        // Opening a FIFO would wait for a writer.
-        if !fs::metadata(path)?.is_file() {
-            return Err(invalid("it is not a file"));
-        }
-        let mut text = Vec::new();
-        let read = File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
-        if read as u64 > FILE_BYTES_MAX { Err(invalid("it is longer than 64 MiB")) } else { Ok(text) }
-    };
-    read().map_err(|error| TlsError::Read { path: path.to_owned(), error })
 }

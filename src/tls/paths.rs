@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use libsystemd::credentials::CredentialsLoader;
 
-use super::TlsError;
+use super::error::TlsError;
 use crate::settings::{ClientCertificates, Settings};
 
 /// Where they are if neither the command line nor systemd says so.

@@ -1,0 +1,34 @@
+//! The tables `[[rule]]` and `[[limit]]`, as they are written in the file of rules.
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::rules::{ModeName, Right};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FileRule {
+    pub(super) who: Vec<Spanned<String>>,
+    pub(super) names: Option<Vec<Spanned<String>>>,
+    pub(super) may: Vec<Right>,
+    pub(super) modes: Option<Vec<ModeName>>,
+    pub(super) slots_max: Option<u32>,
+    pub(super) priority_max: Option<Spanned<i64>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FileLimit {
+    pub(super) who: Vec<Spanned<String>>,
+    pub(super) sessions: Option<usize>,
+    pub(super) locks: Option<usize>,
+    pub(super) waits: Option<usize>,
+    pub(super) requests_per_second: Option<u32>,
+    pub(super) hold_max: Option<Spanned<String>>,
+}
+
+/// `names = ["*"]` says the same as no names: a rule is then also for what is no lock, such as
+/// `drain`.
+pub(super) fn is_every_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte == b'*')
+}

@@ -1,0 +1,41 @@
+//! [`TlsError`]: why the daemon's certificate, its key or its authorities cannot be used.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::certificate::Validity;
+use crate::base::pem::PemError;
+
+/// Why TLS connections cannot be served. Each message says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error(
+        "TLS needs a certificate, and {} is not there: make one (distrilock cert, see docs/operating/tls.md), or name yours with \
+         --tls-cert and --tls-key", path.display()
+    )]
+    NoCertificate { path: PathBuf },
+    #[error("--tls-client-auth needs the authorities of the clients' certificates: name them with --tls-client-ca")]
+    NoAuthorities,
+    #[error("cannot read {}: {error}; the daemon's user has to be able to read it", path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error(
+        "every user of this host can read the key {}: remove that permission (chmod o=), and replace the key, since \
+         somebody may have read it", path.display()
+    )]
+    OpenKey { path: PathBuf },
+    #[error("{}", error.of(path))]
+    Pem { path: PathBuf, error: PemError },
+    #[error("{} is damaged: it says not until when it is valid; copy the certificate anew", path.display())]
+    NoValidity { path: PathBuf },
+    #[error("the certificate {} and the key {} do not serve together: {why}", certificate.display(), key.display())]
+    Unfit { certificate: PathBuf, key: PathBuf, why: String },
+    #[error("{} has no authority that can be used: {why}", path.display())]
+    Authorities { path: PathBuf, why: String },
+    #[error(
+        "{} has an authority among the revocation lists, where it does not count: put it into the file of \
+         --tls-client-ca", path.display()
+    )]
+    AuthorityAmongLists { path: PathBuf },
+    #[error("the certificate {} ran out at {validity}: replace it", path.display())]
+    RunOut { path: PathBuf, validity: Validity },
+}
