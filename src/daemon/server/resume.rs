@@ -6,25 +6,33 @@ use super::connection::Connection;
 use super::hand_over::{Frozen, Parts};
 use super::threads::{AssignedThread, SessionThreads};
 
-/// Connections whose threads already watch their sockets, as far as that was possible.
-pub(crate) struct Resumed(Vec<(AssignedThread, Parts)>);
+/// Connections of the previous process, each assigned to a thread that already watches its socket,
+/// where that was possible.
+pub(crate) struct Resumed(Vec<AssignedConnection>);
+
+/// A connection, and the thread that will serve it.
+struct AssignedConnection {
+    thread: AssignedThread,
+    parts: Parts,
+}
 
 impl Resumed {
-    /// Has the threads watch the sockets. That takes one free descriptor, so it has to come before
-    /// sessions and locks can use the last.
+    /// Assigns each connection to a thread, and registers its socket with that thread's runtime.
+    /// This needs one free descriptor, so it has to happen before sessions and locks can use up the
+    /// last one.
     pub(crate) fn watch(threads: &SessionThreads, connections: Vec<Frozen>) -> Self {
-        let mut all = Vec::with_capacity(connections.len());
+        let mut assigned = Vec::with_capacity(connections.len());
         for frozen in connections {
             let thread = threads.assign();
             let _context = threads.runtime(&thread).enter();
-            all.push((thread, Parts::watch(frozen)));
+            assigned.push(AssignedConnection { thread, parts: Parts::watch(frozen) });
         }
-        Self(all)
+        Self(assigned)
     }
 
-    /// Serves the connections. The engine must have their locks by now.
+    /// Spawns the task that serves each connection. The engine must have their locks by now.
     pub(crate) fn serve(self, threads: &Arc<SessionThreads>) {
-        for (thread, parts) in self.0 {
+        for AssignedConnection { thread, parts } in self.0 {
             threads.spawn_on(thread, async move { Some(Connection::resume(parts)) });
         }
     }

@@ -2,7 +2,7 @@
 
 #[path = "../../../../src/daemon/server/accept.rs"]
 mod accept;
-#[path = "../../../../src/daemon/server/connection.rs"]
+#[path = "../../../../src/daemon/server/connection/mod.rs"]
 mod connection;
 #[path = "../../../../src/daemon/server/hand_over.rs"]
 mod hand_over;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use crate::access::Identity;
 use crate::daemon::shared::Shared;
 pub(crate) use accept::{Endpoint, Transport, accept};
-pub(crate) use hand_over::{Frozen, HandedConnection};
+pub(crate) use hand_over::{Frozen, HandedClient, HandedConnection};
 pub(crate) use handshake::Handshakes;
 use handshake_slots::{DescriptorPool, HandshakeSlots};
 pub(crate) use resume::Resumed;
