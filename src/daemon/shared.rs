@@ -3,7 +3,6 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
 
 use tokio::runtime::Handle;
 
@@ -27,8 +26,8 @@ use crate::tls::Tls;
 use distrilock_engine::SessionId;
 
 /// What all sessions of a daemon share. Each part knows those that it needs: `boards`,
-/// `health_check` and `deadlocks` know `locks`, and all of them can tell what happens. None knows
-/// this value.
+/// `health_check` and `deadlocks` know `locks`, and all of them can log and count. No part knows
+/// `Shared` itself.
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// The command line.
@@ -59,7 +58,7 @@ pub(crate) struct Shared {
     pub health_check: Arc<HealthCheck>,
     /// What is logged and counted.
     pub telemetry: Arc<Telemetry>,
-    /// What there is for all sessions together.
+    /// The limits for all sessions together.
     pub(crate) budgets: Budgets,
     /// See [`Shared::hand_overs`].
     hand_overs: AtomicU64,
@@ -67,24 +66,26 @@ pub(crate) struct Shared {
     reserve_from: u64,
     /// The main thread's runtime.
     timers: Handle,
+    /// The number of the next ticket of [`Shared::await_for`].
     next_ticket: AtomicU64,
 }
 
-/// What there is for all sessions together. Of each, every session may always have some; what goes
-/// beyond that comes out of the budget.
+/// The limits for all sessions together. Each session has a guaranteed minimum of each resource;
+/// what it uses above that comes out of the budget.
 #[derive(Debug)]
 pub(crate) struct Budgets {
     /// Locks that are held or being acquired.
     pub(crate) locks: Budget,
     /// Requests that wait.
     pub(crate) waits: Budget,
-    /// Requests that do not wait, and have no answer.
+    /// Requests that do not wait, and are not answered yet.
     pub(crate) unanswered: Budget,
     /// Bytes that are not a whole message yet, or that clients have not read.
     pub(crate) bytes: Budget,
 }
 
 impl Budgets {
+    /// Creates unused budgets, with the sizes that the command line sets.
     fn new(settings: &Settings) -> Self {
         Self {
             locks: Budget::new(settings.locks),
@@ -96,8 +97,8 @@ impl Budgets {
 }
 
 impl Shared {
-    /// Without sessions and locks. `descriptors_max` is the limit of open files, and `timers` the
-    /// main thread's runtime.
+    /// Creates the parts of a daemon and connects them. It has no sessions and no locks yet.
+    /// `descriptors_max` is the limit of open descriptors, and `timers` the main thread's runtime.
     pub(crate) fn new(
         settings: Settings,
         storage: Storage,
@@ -120,8 +121,8 @@ impl Shared {
         ));
         let watchers = Arc::new(Watchers::default());
         let newest = Newest::new(Arc::clone(&locks), Arc::clone(&peers), &settings, timers.clone());
-        let parts = (Arc::clone(&locks), Arc::clone(&peers), Arc::clone(&telemetry));
-        let history = Arc::new(DirectoryHistory::new(parts, &settings, node.clone()));
+        let history_uses = (Arc::clone(&locks), Arc::clone(&peers), Arc::clone(&telemetry));
+        let history = Arc::new(DirectoryHistory::new(history_uses, &settings, node.clone()));
         let boards = Boards::new(
             Arc::clone(&locks),
             Arc::clone(&telemetry),
@@ -153,30 +154,33 @@ impl Shared {
         }
     }
 
-    /// Awaits a future on the main thread for a session, which cannot await. The session then gets
-    /// [`Notice::Ready`] with the returned ticket.
+    /// Awaits `wait` on the main thread on behalf of a session, which cannot await anything itself.
+    /// When it completes, the session gets [`Notice::Ready`] with the ticket that this returns.
     pub(crate) fn await_for(&self, session: SessionId, wait: impl Future<Output = ()> + Send + 'static) -> Ticket {
-        let (ticket, locks) = (Ticket(self.next_ticket.fetch_add(1, Ordering::Relaxed)), Arc::clone(&self.locks));
+        let ticket = Ticket(self.next_ticket.fetch_add(1, Ordering::Relaxed));
+        let locks = Arc::clone(&self.locks);
         self.timers.spawn(async move {
             wait.await;
-            locks.mailboxes.post(session, Notice::Ready(ticket)).into_iter().for_each(Waker::wake);
+            if let Some(waker) = locks.mailboxes.post(session, Notice::Ready(ticket)) {
+                waker.wake();
+            }
         });
         ticket
     }
 
-    /// How often sessions have been handed from one process of the daemon to the next.
+    /// Returns how often sessions have been handed from one process of the daemon to the next.
     #[must_use]
     pub(crate) fn hand_overs(&self) -> u64 {
         self.hand_overs.load(Ordering::Relaxed)
     }
 
-    /// This process has its sessions from another one: that was the hand-over of this number.
-    pub(crate) fn handed_over(&self, hand_overs: u64) {
+    /// Sets the count of hand-overs, including the one by which this process got its sessions.
+    pub(crate) fn set_hand_overs(&self, hand_overs: u64) {
         self.hand_overs.store(hand_overs, Ordering::Relaxed);
     }
 
-    /// Whether a descriptor that was just opened belongs to the reserve for lock files. The kernel
-    /// gives out the lowest number that is free (open(2)), so all below it are in use.
+    /// Returns whether a descriptor that was just opened belongs to the reserve for lock files. The
+    /// kernel gives out the lowest number that is free (open(2)), so all below it are in use.
     #[must_use]
     pub(crate) fn in_reserve(&self, descriptor: BorrowedFd<'_>) -> bool {
         u64::try_from(descriptor.as_raw_fd()).is_ok_and(|number| number >= self.reserve_from)

@@ -53,7 +53,8 @@ const BEGIN: &[u8] = b"begin";
 const MORE: &[u8] = b"more";
 /// The last message: nothing is missing.
 const END: &[u8] = b"end";
-/// The sessions have been ended. The moment at which their locks are free follows in 8 bytes.
+/// The sessions have been ended. The moment at which their locks are free follows in 8 bytes,
+/// little-endian.
 const UNTIL: &[u8] = b"until";
 
 /// The mode that the memory file gets when a process begins to start. Earlier releases ignore it.
@@ -63,7 +64,8 @@ const STARTED_MODE: u32 = 0o400;
 #[derive(Debug)]
 pub(crate) struct Store {
     ends: [OwnedFd; 2],
-    /// Will have the bytes. It is made at the start, since descriptors may have run out at the end.
+    /// The memory file for the bytes of this process's hand-over. It is created at the start, since
+    /// descriptors may have run out at the end.
     memory: Option<File>,
     /// For a new pair: whether the manager has read the request to keep it.
     receipt: Option<Receipt>,
@@ -88,17 +90,6 @@ pub(crate) enum NotKeptError {
     Closed,
 }
 
-fn pair(stored: Vec<(String, OwnedFd)>) -> Option<[OwnedFd; 2]> {
-    let ends: Vec<OwnedFd> = stored.into_iter().filter(|(name, _)| name == NAME).map(|(_, end)| end).collect();
-    // A process may have died in `copy`. What is no socket fails when it is read.
-    ends.iter().for_each(|end| _ = set_peeks_advance(end.as_fd(), false));
-    ends.try_into().ok()
-}
-
-fn memory() -> io::Result<File> {
-    Ok(File::from(memfd_create("distrilock hand-over", MFdFlags::MFD_CLOEXEC)?))
-}
-
 /// What is in the store.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
@@ -113,7 +104,7 @@ pub(crate) enum Contents {
     },
     /// Only locks, whose sessions have been ended.
     HungUp {
-        /// When they are to be free, on this host's clock.
+        /// The moment at which they may be freed, on this host's monotonic clock.
         free_at_ms: u64,
     },
 }
@@ -133,30 +124,39 @@ pub(crate) enum StoreError {
 }
 
 impl Store {
-    /// The pair that the service manager passed, if it passed one.
+    /// Opens the store from the named descriptors that the service manager has passed. Returns
+    /// `None` if it has passed none.
     ///
     /// # Errors
-    /// The names of everything that was passed, if it is not exactly one pair; all of it is closed.
-    pub(crate) fn of(stored: Vec<(String, OwnedFd)>) -> Result<Option<Self>, Vec<String>> {
+    /// If not exactly two descriptors are named [`NAME`]. All are then closed, and the error has
+    /// their names.
+    pub(crate) fn from_passed(stored: Vec<(String, OwnedFd)>) -> Result<Option<Self>, Vec<String>> {
         if stored.is_empty() {
             return Ok(None);
         }
         let names = stored.iter().map(|(name, _)| name.clone()).collect();
-        pair(stored).map(|ends| Some(Self::with(ends))).ok_or(names)
+        match find_pair(stored) {
+            Some(ends) => Ok(Some(Self::with_ends(ends))),
+            None => Err(names),
+        }
     }
 
-    /// Opens the store only to inspect it; `None` if `stored` is not exactly one pair.
+    /// Opens the store for a process that will not hand over through it, and so needs no memory
+    /// file. Returns `None` if not exactly two descriptors are named [`NAME`].
     #[must_use]
-    pub(crate) fn to_look_at(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
-        Some(Self { ends: pair(stored)?, memory: None, receipt: None })
+    pub(crate) fn for_inspection(stored: Vec<(String, OwnedFd)>) -> Option<Self> {
+        let ends = find_pair(stored)?;
+        Some(Self { ends, memory: None, receipt: None })
     }
 
-    fn with(ends: [OwnedFd; 2]) -> Self {
-        // If there is none now, there may be one later.
-        Self { ends, memory: memory().ok(), receipt: None }
+    /// Makes a store of a socket pair, and creates the memory file for the next hand-over.
+    fn with_ends(ends: [OwnedFd; 2]) -> Self {
+        // If the file cannot be created yet, `StoreWriter::leave` tries again.
+        Self { ends, memory: create_memory_file().ok(), receipt: None }
     }
 
-    /// Makes a new pair and asks the service manager to keep it; `None` without such a manager.
+    /// Makes a new pair and asks the service manager to keep it. Returns `None` if there is no
+    /// manager that could.
     ///
     /// # Errors
     /// If the system refuses the pair, or the manager does not take the message.
@@ -165,7 +165,7 @@ impl Store {
             return Ok(None);
         }
         let (one, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        let mut store = Self::with([one, other]);
+        let mut store = Self::with_ends([one, other]);
         // One message each: a store that is too small then lacks the second end, which is the one
         // that `into_writer` checks. systemd takes the descriptors of one message in any order.
         for end in &store.ends {
@@ -188,83 +188,118 @@ impl Store {
         let Self { ends: [first, second], memory, receipt } = self;
         // A message that the manager has not read yet keeps its descriptors open as well.
         if let Some(receipt) = receipt {
-            let begun = Instant::now();
+            let started = Instant::now();
             while !receipt.has_come() {
-                if begun.elapsed() >= stretched(RECEIPT_WAIT_MAX) {
+                if started.elapsed() >= stretched(RECEIPT_WAIT_MAX) {
                     return Err(NotKeptError::Silent);
                 }
                 tokio::time::sleep(RECEIPT_POLL).await;
             }
         }
         drop(second);
-        // Nothing is sent to this end, so all that it can receive is the end of the stream.
+        // Nothing is sent to this end, so all that it can receive is the end of the stream. An
+        // empty queue therefore means that the second end is still open somewhere.
         match peek(&first) {
             Ok(None) => Ok(StoreWriter { end: first, memory }),
             Ok(Some(_)) | Err(_) => Err(NotKeptError::Closed),
         }
     }
 
-    /// Says what is in the store, and leaves it there.
+    /// Returns what is in the store, and leaves it there. Both ends are examined, since the manager
+    /// may pass them in any order.
     ///
     /// # Errors
     /// If it cannot be read.
-    pub(crate) fn look(&self) -> io::Result<Contents> {
+    pub(crate) fn contents(&self) -> io::Result<Contents> {
         let mut contents = Contents::Nothing;
         for end in &self.ends {
             let Some(first) = peek(end)? else { continue };
-            if let Some(Ok(moment)) = first.word.strip_prefix(UNTIL).map(<[u8; 8]>::try_from) {
-                return Ok(Contents::HungUp { free_at_ms: u64::from_le_bytes(moment) });
+            // After `hang_up`, the other end still has the lock files, so this message decides.
+            if let Some(free_at_ms) = first.free_at_ms() {
+                return Ok(Contents::HungUp { free_at_ms });
             }
-            // Without a beginning there are no bytes, but there may be locks.
-            contents = Contents::Left { bytes: Vec::new(), age_ms: u64::MAX };
-            if let Some(memory) = first.into_memory() {
-                let age_ms = memory.metadata()?.modified()?.elapsed().map_or(0, millis);
-                contents = Contents::Left { bytes: read_all(memory)?, age_ms };
-            }
+            contents = match first.into_memory_file() {
+                Some(memory) => {
+                    // A wall clock that was set back counts as no time having passed.
+                    let age_ms = memory.metadata()?.modified()?.elapsed().map_or(0, millis);
+                    Contents::Left { bytes: read_all(memory)?, age_ms }
+                }
+                // Without the first message there are no bytes, but there may be locks.
+                None => Contents::Left { bytes: Vec::new(), age_ms: u64::MAX },
+            };
         }
         Ok(contents)
     }
 
-    /// Notes in what was left that a process begins to start. Returns whether one has before.
+    /// Records that a process begins to start, in the mode of the memory file that was left.
+    /// Returns whether another process has begun before, or there is no such file.
     #[must_use]
-    pub(crate) fn note_start(&self) -> bool {
-        let Some(memory) = self.ends.iter().find_map(|end| peek(end).ok()??.into_memory()) else {
+    pub(crate) fn record_start(&self) -> bool {
+        let Some(memory) = self.left_memory_file() else {
             // What is there, if anything, has been given up.
             return true;
         };
-        let is_noted = memory.metadata().is_ok_and(|file| file.permissions().mode() & 0o777 == STARTED_MODE);
-        // Another user may not change it. Then only the processes that report their failure count.
+        let was_recorded = memory.metadata().is_ok_and(|file| file.permissions().mode() & 0o777 == STARTED_MODE);
+        // This fails if the file belongs to another user. A start then counts as failed only if its
+        // process lives to report that.
         let _ = memory.set_permissions(Permissions::from_mode(STARTED_MODE));
-        is_noted
+        was_recorded
     }
 
-    /// Tells the clients of the sockets that were left that their sessions have ended. Their locks
-    /// stay in the store, with the moment at which they are to be free.
+    /// Returns a copy of the memory file that the previous process left, if the first message at
+    /// either end can be read and has one.
+    fn left_memory_file(&self) -> Option<File> {
+        for end in &self.ends {
+            if let Ok(Some(first)) = peek(end)
+                && let Some(memory) = first.into_memory_file()
+            {
+                return Some(memory);
+            }
+        }
+        None
+    }
+
+    /// Shuts down the sockets in the store, so that their clients learn that their sessions have
+    /// ended. The locks stay in the store, together with the moment `free_at_ms` at which they may
+    /// be freed.
     ///
     /// # Errors
     /// If the system refuses.
     pub(crate) fn hang_up(&self, free_at_ms: u64) -> io::Result<()> {
         let Some(end) = self.filled_end() else { return Ok(()) };
+        // If the queue stays too small, `send` reports it.
         let _ = set_socket_send_buffer_size(end, QUEUE_BYTES);
+        // What is sent from this end arrives at the other. The moment has to go first, since
+        // `contents` reads only the first message at each end.
         send(end, &[UNTIL, &free_at_ms.to_le_bytes()].concat(), &[])?;
-        // Lock files stay where they are: those that this process may not open would be closed.
-        let has_sockets = |next: Received| next.word == BEGIN || next.descriptors.first().is_some_and(is_socket);
-        while peek(end)?.is_some_and(has_sockets) {
+        // Messages with only lock files stay where they are: receiving them would close the files
+        // that exceed this process's limit of descriptors, and free their locks.
+        while next_precedes_lock_files(end)? {
             let Received { descriptors, .. } = receive(end, RecvFlags::empty())?;
-            for socket in descriptors.iter().filter(|descriptor| is_socket(descriptor)) {
-                // It fails if the client has gone.
-                let _ = shutdown(socket, Shutdown::Write);
+            for descriptor in &descriptors {
+                if is_socket(descriptor) {
+                    // This fails if the client has gone.
+                    let _ = shutdown(descriptor, Shutdown::Write);
+                }
             }
-            // Earlier releases leave the first lock files with the last sockets.
+            // The descriptors go back into the store, since earlier releases put the first lock
+            // files into one message with the last sockets.
             send(end, MORE, &borrowed(&descriptors))?;
         }
         Ok(())
     }
 
-    /// Closes everything that is in the store.
+    /// Empties the store, by receiving every message and closing its descriptors. This frees each
+    /// lock whose file no process has a copy of.
     pub(crate) fn clear(&self) {
         for end in &self.ends {
-            while receive(end, RecvFlags::empty()).is_ok_and(|it| !it.word.is_empty() || !it.descriptors.is_empty()) {}
+            // An empty queue is an error, since `receive` does not wait.
+            while let Ok(message) = receive(end, RecvFlags::empty()) {
+                let is_end_of_stream = message.word.is_empty() && message.descriptors.is_empty();
+                if is_end_of_stream {
+                    break;
+                }
+            }
         }
     }
 
@@ -275,13 +310,16 @@ impl Store {
     /// If they are incomplete.
     pub(crate) fn copy(&self) -> Result<Vec<OwnedFd>, StoreError> {
         let end = self.filled_end().ok_or(StoreError::Cut)?;
+        // With this option, each peek returns the next message (SO_PEEK_OFF, socket(7)).
         set_peeks_advance(end.as_fd(), true).map_err(io::Error::from)?;
         let copies = copy_all(end);
-        // The option outlives this process, and earlier releases do not reset it.
+        // It is reset even after an error: it outlives this process, and earlier releases do not
+        // reset it.
         set_peeks_advance(end.as_fd(), false).map_err(io::Error::from)?;
         copies
     }
 
+    /// Returns the first end of the pair at which a message can be read.
     fn filled_end(&self) -> Option<&OwnedFd> {
         self.ends.iter().find(|end| matches!(peek(end), Ok(Some(_))))
     }
@@ -302,56 +340,100 @@ impl StoreWriter {
         files: &[OwnedFd],
         kept_open: &[BorrowedFd<'_>],
     ) -> io::Result<()> {
-        let mut memory = self.memory.map_or_else(memory, Ok)?;
+        let mut memory = match self.memory {
+            Some(memory) => memory,
+            None => create_memory_file()?,
+        };
         memory.write_all(bytes)?;
-        // The kernel reduces it to the system's maximum.
+        // The kernel reduces the size to the system's maximum. If the queue is too small, `send`
+        // reports it.
         let _ = set_socket_send_buffer_size(&self.end, QUEUE_BYTES);
         send(&self.end, BEGIN, &[&[memory.as_fd()], kept_open].concat())?;
-        // In messages of their own, so that the sockets can be reached without opening the files.
-        for some in sockets.chunks(DESCRIPTORS_PER_MESSAGE).chain(files.chunks(DESCRIPTORS_PER_MESSAGE)) {
-            send(&self.end, MORE, &borrowed(some))?;
+        // Sockets and lock files never share a message, so that `hang_up` can reach the sockets
+        // without receiving the files.
+        for chunk in sockets.chunks(DESCRIPTORS_PER_MESSAGE) {
+            send(&self.end, MORE, &borrowed(chunk))?;
+        }
+        for chunk in files.chunks(DESCRIPTORS_PER_MESSAGE) {
+            send(&self.end, MORE, &borrowed(chunk))?;
         }
         send(&self.end, END, &[])
     }
 }
 
-/// Peeks at one message after the other.
+/// Returns the two descriptors that are named [`NAME`], or `None` if there are not exactly two. All
+/// other descriptors are closed.
+fn find_pair(stored: Vec<(String, OwnedFd)>) -> Option<[OwnedFd; 2]> {
+    let ends: Vec<OwnedFd> = stored.into_iter().filter(|(name, _)| name == NAME).map(|(_, end)| end).collect();
+    for end in &ends {
+        // A process that died in `Store::copy` has left this option on. The error is ignored: a
+        // descriptor that is no socket fails again when it is read.
+        let _ = set_peeks_advance(end.as_fd(), false);
+    }
+    ends.try_into().ok()
+}
+
+/// Creates an empty file in memory, for the bytes of a hand-over (memfd_create(2)).
+fn create_memory_file() -> io::Result<File> {
+    Ok(File::from(memfd_create("distrilock hand-over", MFdFlags::MFD_CLOEXEC)?))
+}
+
+/// Returns whether the next message at `end` comes before the messages that have only lock files:
+/// it is the first message, or it begins with a socket.
+fn next_precedes_lock_files(end: &OwnedFd) -> io::Result<bool> {
+    let Some(next) = peek(end)? else { return Ok(false) };
+    Ok(next.word == BEGIN || next.descriptors.first().is_some_and(is_socket))
+}
+
+/// Peeks at every message at `end`, whose peeks must advance, and returns copies of the sockets and
+/// lock files. The messages must be one `BEGIN`, any number of `MORE`, and one `END`.
 fn copy_all(end: &OwnedFd) -> Result<Vec<OwnedFd>, StoreError> {
-    peek(end)?.and_then(Received::into_memory).ok_or(StoreError::Cut)?;
+    let first = peek(end)?.ok_or(StoreError::Cut)?;
+    if first.into_memory_file().is_none() {
+        return Err(StoreError::Cut);
+    }
     let mut copies = Vec::new();
     loop {
-        let Received { word, descriptors, whole } = peek(end)?.ok_or(StoreError::Cut)?;
-        match &word[..] {
-            _ if !whole => return Err(StoreError::Descriptors),
-            MORE => copies.extend(descriptors),
-            END if peek(end)?.is_none() => return Ok(copies),
-            _ => return Err(StoreError::Cut),
+        let Received { word, descriptors, has_all_descriptors } = peek(end)?.ok_or(StoreError::Cut)?;
+        if !has_all_descriptors {
+            return Err(StoreError::Descriptors);
+        }
+        if word == MORE {
+            copies.extend(descriptors);
+        } else if word == END && peek(end)?.is_none() {
+            return Ok(copies);
+        } else {
+            return Err(StoreError::Cut);
         }
     }
 }
 
+/// Sends one message to the other end of the pair, without waiting: `word` says what it is, and at
+/// most [`DESCRIPTORS_PER_MESSAGE`] descriptors go with it.
 fn send(end: &OwnedFd, word: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_MESSAGE))];
-    let mut control = SendAncillaryBuffer::new(&mut room);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_MESSAGE))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
     if !descriptors.is_empty() {
-        assert!(
-            control.push(SendAncillaryMessage::ScmRights(descriptors)),
-            "the buffer is large enough for a whole chunk"
-        );
+        let fits = control.push(SendAncillaryMessage::ScmRights(descriptors));
+        assert!(fits, "the buffer is large enough for a whole chunk");
     }
     sendmsg(end, &[IoSlice::new(word)], &mut control, SendFlags::DONTWAIT)?;
     Ok(())
 }
 
+/// Borrows each descriptor, as [`send`] needs them.
 fn borrowed(descriptors: &[OwnedFd]) -> Vec<BorrowedFd<'_>> {
     descriptors.iter().map(AsFd::as_fd).collect()
 }
 
+/// Returns whether a descriptor is a socket, as opposed to a lock file.
 fn is_socket(descriptor: &OwnedFd) -> bool {
     // Unlike fstat(2), this never asks a file server.
     rustix::net::sockopt::socket_type(descriptor).is_ok()
 }
 
+/// Reads the memory file from its beginning. Its offset is shared with every process that has
+/// written or read it before.
 fn read_all(mut memory: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     memory.rewind()?;
@@ -361,41 +443,55 @@ fn read_all(mut memory: File) -> io::Result<Vec<u8>> {
 
 /// One message, with the descriptors that it carries.
 struct Received {
+    /// The message's bytes, which say what it is: [`BEGIN`], [`MORE`], [`END`] or [`UNTIL`].
     word: Vec<u8>,
     descriptors: Vec<OwnedFd>,
-    /// Whether none of the descriptors is missing.
-    whole: bool,
+    /// False if the kernel has left descriptors out, as when this process may open no more.
+    has_all_descriptors: bool,
 }
 
 impl Received {
-    /// The file with the bytes, if this is the first message.
-    fn into_memory(self) -> Option<File> {
-        self.descriptors.into_iter().next().filter(|_| self.word == BEGIN).map(File::from)
+    /// Returns the moment at which the locks may be freed, if this is an [`UNTIL`] message.
+    fn free_at_ms(&self) -> Option<u64> {
+        let moment = self.word.strip_prefix(UNTIL)?;
+        let moment: [u8; 8] = moment.try_into().ok()?;
+        Some(u64::from_le_bytes(moment))
+    }
+
+    /// Returns the memory file, if this is the [`BEGIN`] message, and closes the other descriptors.
+    fn into_memory_file(self) -> Option<File> {
+        if self.word != BEGIN {
+            return None;
+        }
+        self.descriptors.into_iter().next().map(File::from)
     }
 }
 
-/// The next message, which stays in the queue. Its descriptors are copies (unix_peek_fds in
-/// net/unix/af_unix.c).
+/// Returns the next message, which stays in the queue, or `None` if the queue is empty. Its
+/// descriptors are copies (unix_peek_fds in net/unix/af_unix.c).
 fn peek(end: &OwnedFd) -> io::Result<Option<Received>> {
     match receive(end, RecvFlags::PEEK) {
+        Ok(next) => Ok(Some(next)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-        next => next.map(Some),
+        Err(error) => Err(error),
     }
 }
 
+/// Receives one message with its descriptors, without waiting. An empty queue is the error
+/// `WouldBlock`, and the end of the stream is a message without word or descriptors.
 fn receive(end: &OwnedFd, flags: RecvFlags) -> io::Result<Received> {
-    let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_MESSAGE))];
-    let mut control = RecvAncillaryBuffer::new(&mut room);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_PER_MESSAGE))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut word = [0; 16];
     let flags = flags | RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
-    let got = recvmsg(end, &mut [IoSliceMut::new(&mut word)], &mut control, flags)?;
+    let received = recvmsg(end, &mut [IoSliceMut::new(&mut word)], &mut control, flags)?;
     let rights = control.drain().filter_map(|message| match message {
         RecvAncillaryMessage::ScmRights(descriptors) => Some(descriptors),
         _ => None,
     });
     let descriptors: Vec<OwnedFd> = rights.flatten().collect();
-    let whole = !got.flags.contains(rustix::net::ReturnFlags::CTRUNC);
-    Ok(Received { word: word[..got.bytes].to_vec(), descriptors, whole })
+    let has_all_descriptors = !received.flags.contains(rustix::net::ReturnFlags::CTRUNC);
+    Ok(Received { word: word[..received.bytes].to_vec(), descriptors, has_all_descriptors })
 }
 
 #[cfg(test)]
@@ -406,7 +502,7 @@ mod tests {
 
     fn store() -> Store {
         let (one, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
-        Store::with([one, other])
+        Store::with_ends([one, other])
     }
 
     impl Store {
@@ -426,17 +522,17 @@ mod tests {
     fn left_and_taken() {
         let store = store();
         for round in 0..3 {
-            assert_eq!(store.look().unwrap(), Contents::Nothing);
+            assert_eq!(store.contents().unwrap(), Contents::Nothing);
             let files: Vec<File> = (0..600).map(|_| tempfile::tempfile().unwrap()).collect();
             for (n, mut file) in files.iter().enumerate() {
                 write!(file, "{n}").unwrap();
             }
             let bytes = vec![round; 1 << 20];
             store.leave(&bytes, &[], &files.into_iter().map(OwnedFd::from).collect::<Vec<_>>()).unwrap();
-            assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
-            assert_eq!([store.note_start(), store.note_start()], [false, true]);
+            assert!(matches!(store.contents().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
+            assert_eq!([store.record_start(), store.record_start()], [false, true]);
             assert_eq!(store.copy().unwrap().len(), 600);
-            assert!(matches!(store.look().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
+            assert!(matches!(store.contents().unwrap(), Contents::Left { bytes: seen, .. } if seen == bytes));
             let left = store.copy().unwrap();
             store.clear();
             let text = |descriptor: OwnedFd| {
@@ -467,9 +563,9 @@ mod tests {
         UnixStream::connect(&path).expect("a failed copy closes nothing");
         store.clear();
         UnixStream::connect(&path).expect_err("it is closed");
-        assert_eq!(store.look().unwrap(), Contents::Nothing);
+        assert_eq!(store.contents().unwrap(), Contents::Nothing);
         store.leave(b"x", &[], &[]).unwrap();
-        assert!(matches!(store.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
+        assert!(matches!(store.contents().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
         assert!(store.copy().is_ok());
     }
 
@@ -480,8 +576,8 @@ mod tests {
         store.leave(b"x", &[], &[tempfile::tempfile().unwrap().into()]).unwrap();
         set_peeks_advance(store.ends[1].as_fd(), true).unwrap();
         peek(&store.ends[1]).unwrap();
-        let next = Store::of(store.ends.map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
-        assert!(matches!(next.look().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
+        let next = Store::from_passed(store.ends.map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
+        assert!(matches!(next.contents().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));
         assert_eq!(next.copy().unwrap().len(), 1);
     }
 
@@ -504,12 +600,12 @@ mod tests {
             }
             store.hang_up(4711).unwrap();
             assert_eq!(client.read(&mut [0]).unwrap(), 0);
-            assert_eq!(store.look().unwrap(), Contents::HungUp { free_at_ms: 4711 });
+            assert_eq!(store.contents().unwrap(), Contents::HungUp { free_at_ms: 4711 });
             assert_eq!(reader.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
             store.clear();
             rustix::io::ioctl_fionbio(&reader, false).unwrap();
             assert_eq!(reader.read(&mut [0]).unwrap(), 0);
-            assert_eq!(store.look().unwrap(), Contents::Nothing);
+            assert_eq!(store.contents().unwrap(), Contents::Nothing);
         }
     }
 

@@ -249,9 +249,9 @@ const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 15] = [
     ("cli/verbs/run/job.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("systemd/notify.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("systemd/sockets.rs", "fcntl", "names the call in an error of a socket"),
-    ("daemon/process/mod.rs", "fcntl", "duplicates a descriptor to a high number, so that the table has room"),
-    ("daemon/process/listen.rs", "flock", "locks the folder in which it binds a Unix socket"),
-    ("daemon/process/listen.rs", "remove_file", "removes the Unix socket that a dead daemon left"),
+    ("daemon/process/resource_limits.rs", "fcntl", "duplicates a descriptor to a high number, so that the table grows"),
+    ("daemon/process/bind.rs", "flock", "locks the folder in which it binds a Unix socket"),
+    ("daemon/process/bind.rs", "remove_file", "removes the Unix socket that a dead daemon left"),
 ];
 
 /// A module takes something from one that stands above or beside it.

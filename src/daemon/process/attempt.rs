@@ -1,6 +1,6 @@
 //! [`Attempt`]: a process's attempt to start, which may fail at any point. The locks that the
-//! previous process has handed over wait in the store meanwhile, and whoever fails sees to it that
-//! they do not wait for ever (`hand_over::give_up`).
+//! previous process has handed over wait in the store meanwhile. A process that fails makes sure
+//! that they do not wait for ever (`hand_over::give_up`).
 
 use super::hand_over;
 use crate::settings::Settings;
@@ -8,34 +8,55 @@ use crate::systemd::journal::{self, Log};
 use crate::systemd::sockets::{self, Passed, SocketError};
 use crate::systemd::store::Store;
 
-/// Has a copy of the store, if one was passed, and the settings.
-pub(super) struct Attempt(Option<(Store, Settings)>);
+/// A process's attempt to start.
+pub(super) enum Attempt {
+    /// systemd has passed a store, which may contain a hand-over that is not taken over yet.
+    WithStore {
+        /// A second copy of the store's descriptors, which outlives a failed start.
+        store: Store,
+        settings: Box<Settings>,
+    },
+    /// No store was passed, or the process has started.
+    NothingAtStake,
+}
 
 impl Attempt {
-    /// Takes the descriptors that were passed; see [`sockets::take`].
+    /// Begins the attempt, and takes the descriptors that systemd has passed ([`sockets::take`]).
+    /// The attempt has its copy of the store even if the other descriptors cannot be used.
     pub(super) fn begin(settings: &Settings) -> (Result<Passed, SocketError>, Self) {
         let mut copies = Vec::new();
         let passed = sockets::take(&mut copies);
-        (passed, Self(Store::to_look_at(copies).map(|store| (store, settings.clone()))))
+        let attempt = match Store::for_inspection(copies) {
+            Some(store) => Self::WithStore { store, settings: Box::new(settings.clone()) },
+            None => Self::NothingAtStake,
+        };
+        (passed, attempt)
     }
 
-    /// Notes the attempt in the store, in case this process hangs or crashes.
-    pub(super) fn note(&self) {
-        if let Some((store, settings)) = &self.0 {
-            hand_over::note_start(store, settings);
+    /// Records the attempt in the store, so that it counts as failed even if this process hangs or
+    /// crashes.
+    pub(super) fn record_start(&self) {
+        if let Self::WithStore { store, settings } = self {
+            hand_over::record_start(store, settings);
         }
     }
 
-    /// The process serves. Its copy of the store would look like the service manager's
-    /// ([`Store::into_writer`]), so it is closed.
+    /// Ends the attempt because the process serves. This closes its copy of the store, which
+    /// [`Store::into_writer`] would mistake for the service manager's.
     pub(super) fn succeeded(&mut self) {
-        self.0 = None;
+        *self = Self::NothingAtStake;
     }
 
-    /// The process ends without serving. `log` is its log, if it has started one.
+    /// Ends the attempt because the process cannot start, and gives up a hand-over in the store as
+    /// far as that is due. `log` is the process's log, if it has started one. After
+    /// [`Self::succeeded`], this does nothing.
     pub(super) fn failed(self, log: Option<Log>) {
-        let Some((store, settings)) = self.0 else { return };
-        let _log = log.or_else(|| journal::start(settings.log).ok());
+        let Self::WithStore { store, settings } = self else { return };
+        let _log = match log {
+            Some(log) => Some(log),
+            // The locks have to be dealt with even if nothing can be logged.
+            None => journal::start(settings.log).ok(),
+        };
         hand_over::after_failed_start(&store, &settings);
     }
 }

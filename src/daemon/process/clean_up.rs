@@ -11,8 +11,9 @@ use crate::systemd::ids;
 /// How often to check whether the keepers of dead daemons have ended.
 const KEEPER_POLL: Duration = Duration::from_millis(250);
 
-/// Does it in a thread of its own: there may be much to delete, and the end of the daemon need not
-/// wait.
+/// Starts a thread that deletes the files of the `crashed` daemons and, on a local file system, the
+/// lock files that nobody holds. There may be much to delete, and the daemon does not wait for the
+/// thread when it ends.
 pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
     let is_local = locks.storage.files.network().is_none();
     if !is_local && crashed.is_none() {
@@ -20,7 +21,11 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
     }
     let locks = Arc::clone(locks);
     let work = move || {
-        crashed.into_iter().for_each(Crashed::outwait);
+        // No lock file may be deleted until the holders of the crashed daemons have stopped: a
+        // daemon that starts learns from the lock files which names to withhold.
+        if let Some(crashed) = crashed {
+            crashed.outwait();
+        }
         if is_local {
             collect(&locks.storage.files);
         }
@@ -30,21 +35,31 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
     }
 }
 
-/// Deletes the lock files that nobody holds. After a crash the dead daemon's keeper still has some,
-/// and they go when it has ended.
+/// Deletes the lock files that nobody holds. After a crash, the dead daemon's keeper still holds
+/// some; this waits until it has ended, and then deletes those too.
 fn collect(files: &Files) {
-    let delete = || match files.collect() {
+    // This is checked first, so that a keeper which ends during the first pass is not missed.
+    let had_kept_locks = has_kept_locks(files);
+    delete_unheld(files);
+    if had_kept_locks {
+        while has_kept_locks(files) {
+            std::thread::sleep(KEEPER_POLL);
+        }
+        delete_unheld(files);
+    }
+}
+
+/// Returns whether the keeper of a dead daemon still holds locks in the directory.
+fn has_kept_locks(files: &Files) -> bool {
+    !files.kept_locks().is_empty()
+}
+
+/// Makes one pass over the directory to delete the lock files that nobody holds, and logs the
+/// result.
+fn delete_unheld(files: &Files) {
+    match files.collect() {
         Ok(0) => {}
         Ok(count) => tracing::info!("deleted {count} lock files that nobody held"),
         Err(fault) => tracing::warn!(MESSAGE_ID = ids::STORAGE_FAULT, "{fault}: {}", fault.remedy()),
-    };
-    let is_kept = || !files.kept_locks().is_empty();
-    let was_kept = is_kept();
-    delete();
-    if was_kept {
-        while is_kept() {
-            std::thread::sleep(KEEPER_POLL);
-        }
-        delete();
     }
 }

@@ -3,63 +3,127 @@
 use std::env;
 
 use super::listen::Listeners;
+use crate::access::Access;
 use crate::base::clock::millis;
 use crate::daemon::storage::directory::Directory;
 use crate::settings::{OnSilence, Settings};
 
-/// Logs a warning for each such option.
-pub(super) fn log(settings: &Settings, listeners: &Listeners, directory: &Directory, has_rules: bool) {
-    let warn = |applies: bool, options: &[(&str, bool)], why: &str| {
-        for (option, _) in options.iter().filter(|(_, is_given)| applies && *is_given) {
-            tracing::warn!("{option} {why}");
-        }
-    };
-    warn(
-        listeners.tls.is_empty() && listeners.wss.is_empty(),
-        &[
-            ("--tls-cert", settings.tls_cert.is_some()),
-            ("--tls-client-ca", settings.tls_client_ca.is_some()),
-            ("--tls-client-auth", settings.tls_client_auth.is_some()),
-        ],
-        "has no effect, and nothing is encrypted: listen with --tls or --wss",
-    );
-    warn(
-        listeners.ws.is_empty() && listeners.wss.is_empty(),
-        &[("--allow-host", !settings.allow_host.is_empty()), ("--allow-origin", !settings.allow_origin.is_empty())],
-        "has no effect without --ws or --wss; access rules decide who may lock",
-    );
-    warn(
-        directory.timing.is_none(),
-        &[
-            ("--storage-lease", settings.storage_lease.is_some()),
-            ("--storage-silence", settings.storage_silence.is_some()),
-            ("--on-storage-silence", settings.on_storage_silence != OnSilence::Fence),
-        ],
-        "has no effect, since the lock directory is on neither NFSv4 nor CephFS; is its mount missing?",
-    );
-    warn(has_rules, &[("--open", settings.open)], "has no effect: there are access rules, and they apply");
-    warn(
-        !has_rules,
-        &[("--revoke", settings.revoke), ("--tokens-in-clear", settings.tokens_in_clear)],
-        "has no effect, since there are no access rules; name their file with --access",
-    );
-    warn(
-        true,
-        &[("--sessions", settings.sessions == 0), ("--locks-per-session", settings.locks_per_session == 0)],
-        "0 does not lift the limit: no lock can be granted; leave the option out for the default",
-    );
-    warn(
-        settings.lock_delay_ms() > 0,
-        &[("--stop-time", settings.stop_time.is_some_and(|time| millis(time) > settings.lock_delay_ms()))],
-        "is longer than the lock delay, so a lock may pass on before its holder has stopped; raise --lock-delay",
-    );
-    let has_variable = env::var("DISTRILOCKD_OPTIONS").is_ok_and(|options| {
-        let first = options.split_whitespace().next().filter(|word| !word.contains(['"', '\'', '\\']));
-        first.is_some_and(|first| env::args_os().all(|argument| argument != first))
-    });
-    warn(
-        true,
-        &[("DISTRILOCKD_OPTIONS", has_variable)],
-        "is ignored, since only the systemd unit reads it; put its options on the command line",
-    );
+/// Logs a warning for each option that has no effect, or not the one that it seems to have.
+pub(super) fn log(settings: &Settings, listeners: &Listeners, directory: &Directory, access: &Access) {
+    let has_rules = access.has_rules();
+    if listeners.tls.is_empty() && listeners.wss.is_empty() {
+        warn_of_tls_options(settings);
+    }
+    if listeners.ws.is_empty() && listeners.wss.is_empty() {
+        warn_of_websocket_options(settings);
+    }
+    if directory.timing.is_none() {
+        warn_of_file_server_options(settings);
+    }
+    if !has_rules {
+        warn_of_access_options(settings);
+    } else if settings.open {
+        warn("--open", "has no effect: there are access rules, and they apply");
+    }
+    warn_of_zero_limits(settings);
+    warn_of_long_stop_time(settings);
+    if is_options_variable_ignored() {
+        warn(
+            "DISTRILOCKD_OPTIONS",
+            "is ignored, since only the systemd unit reads it; put its options on the command line",
+        );
+    }
+}
+
+/// Logs one warning: the name of an option, followed by what is wrong with it.
+fn warn(option: &str, why: &str) {
+    tracing::warn!("{option} {why}");
+}
+
+/// Warns of the options for TLS that were given to a daemon without a TLS listener.
+fn warn_of_tls_options(settings: &Settings) {
+    let why = "has no effect, and nothing is encrypted: listen with --tls or --wss";
+    if settings.tls_cert.is_some() {
+        warn("--tls-cert", why);
+    }
+    if settings.tls_client_ca.is_some() {
+        warn("--tls-client-ca", why);
+    }
+    if settings.tls_client_auth.is_some() {
+        warn("--tls-client-auth", why);
+    }
+}
+
+/// Warns of the options for WebSocket that were given to a daemon without a WebSocket listener.
+fn warn_of_websocket_options(settings: &Settings) {
+    let why = "has no effect without --ws or --wss; access rules decide who may lock";
+    if !settings.allow_host.is_empty() {
+        warn("--allow-host", why);
+    }
+    if !settings.allow_origin.is_empty() {
+        warn("--allow-origin", why);
+    }
+}
+
+/// Warns of the options for a file server that were given to a daemon whose lock directory has no
+/// lease.
+fn warn_of_file_server_options(settings: &Settings) {
+    let why = "has no effect, since the lock directory is on neither NFSv4 nor CephFS; is its mount missing?";
+    if settings.storage_lease.is_some() {
+        warn("--storage-lease", why);
+    }
+    if settings.storage_silence.is_some() {
+        warn("--storage-silence", why);
+    }
+    if settings.on_storage_silence != OnSilence::Fence {
+        warn("--on-storage-silence", why);
+    }
+}
+
+/// Warns of the options for access rules that were given to a daemon without such rules.
+fn warn_of_access_options(settings: &Settings) {
+    let why = "has no effect, since there are no access rules; name their file with --access";
+    if settings.revoke {
+        warn("--revoke", why);
+    }
+    if settings.tokens_in_clear {
+        warn("--tokens-in-clear", why);
+    }
+}
+
+/// Warns of limits that are set to 0, which allows nothing and does not mean "unlimited".
+fn warn_of_zero_limits(settings: &Settings) {
+    let why = "0 does not lift the limit: no lock can be granted; leave the option out for the default";
+    if settings.sessions == 0 {
+        warn("--sessions", why);
+    }
+    if settings.locks_per_session == 0 {
+        warn("--locks-per-session", why);
+    }
+}
+
+/// Warns if `--stop-time` is longer than the lock delay, unless lock delays are off.
+fn warn_of_long_stop_time(settings: &Settings) {
+    let lock_delay_ms = settings.lock_delay_ms();
+    if lock_delay_ms > 0
+        && let Some(stop_time) = settings.stop_time
+        && millis(stop_time) > lock_delay_ms
+    {
+        warn(
+            "--stop-time",
+            "is longer than the lock delay, so a lock may pass on before its holder has stopped; raise --lock-delay",
+        );
+    }
+}
+
+/// Returns whether `DISTRILOCKD_OPTIONS` has options that did not reach the command line. Only the
+/// systemd unit puts them there. The variable's first word serves as the sample.
+fn is_options_variable_ignored() -> bool {
+    let Ok(options) = env::var("DISTRILOCKD_OPTIONS") else { return false };
+    let Some(first_word) = options.split_whitespace().next() else { return false };
+    if first_word.contains(['"', '\'', '\\']) {
+        // A word with quotes or escapes would look different on the command line.
+        return false;
+    }
+    env::args_os().all(|argument| argument != first_word)
 }

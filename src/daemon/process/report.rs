@@ -18,23 +18,26 @@ use crate::systemd::ids;
 use crate::systemd::notify::{Notifier, watchdog_interval};
 use crate::tls::Tls;
 
-/// Pings systemd's watchdog as long as the session threads run and no shard is stuck.
-pub(super) async fn ping(shared: Arc<Shared>, threads: Arc<SessionThreads>, notifier: Arc<Notifier>) {
+/// A shortage of descriptors is over when no connection has had to wait for so many seconds. A
+/// connection that waits is counted every second.
+const SHORTAGE_SECONDS: u32 = 3;
+
+/// Whether connections have had to wait for a free descriptor lately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Descriptors {
+    Enough,
+    Short,
+}
+
+/// Pings systemd's watchdog as long as the session threads run and no shard is stuck. Returns at
+/// once if the unit has no watchdog.
+pub(super) async fn ping_watchdog(shared: Arc<Shared>, threads: Arc<SessionThreads>, notifier: Arc<Notifier>) {
     let Some(period) = watchdog_interval() else { return };
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let checks = threads.runtimes().map(|runtime| {
-            let shared = Arc::clone(&shared);
-            runtime.spawn(async move { shared.locks.shards.reach_all() })
-        });
-        let checked = async {
-            for check in checks.collect::<Vec<_>>() {
-                let _ = check.await;
-            }
-        };
-        if timeout(period, checked).await.is_ok() {
+        if timeout(period, reach_threads_and_shards(&shared, &threads)).await.is_ok() {
             notifier.watchdog();
         } else {
             tracing::error!(MESSAGE_ID = ids::ENGINE_STALLED, "a thread or a shard of the engine is stuck");
@@ -42,10 +45,24 @@ pub(super) async fn ping(shared: Arc<Shared>, threads: Arc<SessionThreads>, noti
     }
 }
 
-/// Warns once a day of a certificate that runs out.
+/// Completes when every session thread has locked and unlocked every shard of the engine. It does
+/// not complete while a thread or a shard is stuck.
+async fn reach_threads_and_shards(shared: &Arc<Shared>, threads: &SessionThreads) {
+    let mut checks = Vec::new();
+    for runtime in threads.runtimes() {
+        let shared = Arc::clone(shared);
+        checks.push(runtime.spawn(async move { shared.locks.shards.reach_all() }));
+    }
+    for check in checks {
+        // A check has no result: it only has to end.
+        let _ = check.await;
+    }
+}
+
+/// Checks the certificate once a day, and logs a warning if it has expired or soon will.
 pub(super) async fn watch_certificate(tls: Arc<Tls>) {
     let mut days = interval(Duration::from_secs(24 * 3600));
-    // The first tick comes at once, and the start has said it.
+    // The first tick comes at once, and the start has just logged the validity.
     days.tick().await;
     loop {
         days.tick().await;
@@ -53,52 +70,69 @@ pub(super) async fn watch_certificate(tls: Arc<Tls>) {
     }
 }
 
-/// A shortage of descriptors is over when no connection has had to wait for so many seconds. One
-/// that waits is counted every second.
-const SHORTAGE_TICKS: u32 = 3;
-
-/// Reports to systemd how many sessions and locks there are, when that changes, at most once a
-/// second, and logs the number of messages that were held back and when a session has kept its
-/// thread for long.
-pub(super) async fn report(shared: Arc<Shared>, notifier: Arc<Notifier>) {
-    let (mut reported, mut faults) = (status(&shared, false), BTreeMap::new());
-    let (mut shortages, mut calm_ticks) = (shared.telemetry.log.count(Trouble::Exhausted), SHORTAGE_TICKS);
+/// Runs once a second: writes the log's summaries, checks the daemon's health again if there is a
+/// sign of trouble, and sends systemd the [`status`] if it has changed.
+pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifier>) {
+    let mut reported_status = status(&shared, Descriptors::Enough);
+    let mut previous_faults = BTreeMap::new();
+    let mut previous_shortages = shared.telemetry.log.count(Trouble::Exhausted);
+    let mut seconds_without_shortage = SHORTAGE_SECONDS;
     loop {
         sleep(until_next_second()).await;
-        shared.telemetry.log.summarise();
-        shared.telemetry.history.summarise();
-        if let Some((thread, turn)) = shared.telemetry.stalls.take_lately()
-            && turn.as_millis() > STALL_LOGGED_MS
-        {
-            shared.telemetry.log.long_turn(thread, turn);
+        log_summaries(&shared);
+
+        let shortages = shared.telemetry.log.count(Trouble::Exhausted);
+        if shortages == previous_shortages {
+            seconds_without_shortage = seconds_without_shortage.saturating_add(1);
+        } else {
+            seconds_without_shortage = 0;
         }
-        let until_now = shared.telemetry.log.count(Trouble::Exhausted);
-        calm_ticks = if until_now == shortages { calm_ticks.saturating_add(1) } else { 0 };
-        shortages = until_now;
+        previous_shortages = shortages;
+        let descriptors =
+            if seconds_without_shortage < SHORTAGE_SECONDS { Descriptors::Short } else { Descriptors::Enough };
+
         // The storage of a healthy daemon is checked only when somebody asks.
-        let (checkup, faults_before) = (shared.health_check.latest(), faults);
-        faults = shared.telemetry.log.faults();
-        let is_short = calm_ticks < SHORTAGE_TICKS;
-        if !is_short && (faults != faults_before || checkup.storage.is_err() || checkup.survey != Survey::default()) {
+        let checkup = shared.health_check.latest();
+        let faults = shared.telemetry.log.faults();
+        let has_new_faults = faults != previous_faults;
+        let was_unhealthy = checkup.storage.is_err() || checkup.survey != Survey::default();
+        if descriptors == Descriptors::Enough && (has_new_faults || was_unhealthy) {
             shared.health_check.refresh();
         }
-        let now = status(&shared, is_short);
-        if now != reported {
-            notifier.status(&now);
-            reported = now;
+        previous_faults = faults;
+
+        let current_status = status(&shared, descriptors);
+        if current_status != reported_status {
+            notifier.status(&current_status);
+            reported_status = current_status;
         }
     }
 }
 
-pub(super) fn status(shared: &Shared, lacks_descriptors: bool) -> String {
+/// Logs how many messages were held back, and whether a session has kept its thread busy for long.
+fn log_summaries(shared: &Shared) {
+    shared.telemetry.log.summarise();
+    shared.telemetry.history.summarise();
+    if let Some((thread, turn)) = shared.telemetry.stalls.take_lately()
+        && turn.as_millis() > STALL_LOGGED_MS
+    {
+        shared.telemetry.log.long_turn(thread, turn);
+    }
+}
+
+/// Returns the line for systemd's `STATUS=`: the numbers of sessions, locks and waiting requests,
+/// the longest time for which a session has kept its thread busy, and the daemon's problems.
+pub(super) fn status(shared: &Shared, descriptors: Descriptors) -> String {
     let (held, waiting) = shared.locks.shards.count();
     let mut status = format!("{} sessions, {held} locks, {waiting} waiting requests", shared.locks.mailboxes.count());
     let longest = shared.telemetry.stalls.longest();
     if longest.as_millis() >= STALL_SHOWN_MS {
         status += &format!(", longest turn {:.1} ms", longest.as_secs_f64() * 1000.0);
     }
+    let lacks_descriptors = descriptors == Descriptors::Short;
     for problem in Diagnosis::of(shared, &shared.health_check.latest(), lacks_descriptors).problems() {
-        status = status + ", " + problem.summary();
+        status += ", ";
+        status += problem.summary();
     }
     status
 }

@@ -1,4 +1,9 @@
 //! Connections on their way to the next process of the daemon.
+//!
+//! ```text
+//! old process:   Connection -> Frozen -> HandedConnection, socket, bytes
+//! next process:  HandedConnection, socket, bytes -> Frozen -> Parts -> Connection
+//! ```
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -38,19 +43,35 @@ pub(crate) struct Frozen {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HandedConnection {
     session: HandedSession,
-    /// How many bytes of input, and then of output, it has among the bytes of all connections.
-    input: usize,
-    output: usize,
+    /// How many bytes of unhandled input it has among the bytes of all connections.
+    #[serde(rename = "input")]
+    input_bytes: usize,
+    /// How many bytes of unsent output follow these.
+    #[serde(rename = "output")]
+    output_bytes: usize,
     /// Who is at the other end of a TLS connection, whose keys the kernel has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tls: Option<Identity>,
     /// Who is at the other end of another connection, if the socket does not say it: the client has
-    /// presented a token, or a proxy speaks for it. It does not do so again.
+    /// presented a token, or a proxy speaks for it. The client does not repeat that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
 }
 
+/// Who the client of a handed connection is.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HandedClient {
+    /// What it says of itself.
+    pub(crate) introduction: Introduction,
+    /// Who it verifiably is, if the socket does not say that.
+    pub(crate) identity: Option<String>,
+}
+
 impl Frozen {
+    /// Freezes a connection: takes its socket out of the runtime, and keeps its session and bytes.
+    ///
+    /// # Errors
+    /// If the runtime cannot give the socket up.
     pub(super) fn new(
         stream: Stream,
         session: Session,
@@ -62,44 +83,55 @@ impl Frozen {
         Ok(Self { socket: stream.into_socket()?, is_tls, session, mailbox, input, output })
     }
 
-    /// Handles the notices in the mailbox. Returns whether there were any.
+    /// Lets the session handle the notices in its mailbox and its unfinished work. Replies are
+    /// added to the output, which the next process sends. Returns whether there was anything to do.
     pub(crate) fn read_notices(&mut self) -> bool {
-        let any = !self.mailbox.is_empty() || self.session.has_work();
-        if any {
-            // Nobody is served meanwhile.
-            let mut all = TimeSlice::endless();
-            // A client whose session is over has been told everything.
-            let mut unsaid = Vec::new();
-            let out = if self.session.ended().is_some() { &mut unsaid } else { &mut self.output };
-            for wake in [Wake::Notices, Wake::Work] {
-                self.session.turn(wake, &mut &b""[..], &mut all, out);
-            }
+        if self.mailbox.is_empty() && !self.session.has_work() {
+            return false;
         }
-        any
+        // No other session is being served, so this one need not yield.
+        let mut slice = TimeSlice::endless();
+        // A client whose session is over has been told everything.
+        let mut discarded = Vec::new();
+        let out = if self.session.ended().is_some() { &mut discarded } else { &mut self.output };
+        for wake in [Wake::Notices, Wake::Work] {
+            self.session.turn(wake, &mut &b""[..], &mut slice, out);
+        }
+        true
     }
 
-    /// What is known of its session.
+    /// Returns the session's mailbox.
     #[must_use]
     pub(crate) fn mailbox(&self) -> &Mailbox {
         &self.mailbox
     }
 
-    /// Its state and its socket for the next process. Its bytes are appended to those of the other
-    /// connections.
+    /// Returns the connection's state and its socket for the next process. Its unhandled input and
+    /// unsent output are appended to `bytes`.
     #[must_use]
     pub(crate) fn hand_over(self, bytes: &mut Vec<u8>) -> (HandedConnection, OwnedFd) {
         let Self { session, mailbox, socket, is_tls, input, output } = self;
         bytes.extend_from_slice(&input);
         bytes.extend_from_slice(&output);
-        let says_more = |known: &Identity| is_tls || known.token.is_some() || known.origin == Origin::Proxy;
-        let known = Some(Identity::clone(&mailbox.identity())).filter(says_more);
-        let (tls, identity) = if is_tls { (known, None) } else { (None, known) };
-        let (input, output) = (input.len(), output.len());
-        (HandedConnection { session: session.hand_over(), input, output, tls, identity }, socket)
+        let client = Identity::clone(&mailbox.identity());
+        let mut tls = None;
+        let mut identity = None;
+        // In all other cases, the next process learns the identity from the socket.
+        if is_tls {
+            tls = Some(client);
+        } else if client.token.is_some() || client.origin == Origin::Proxy {
+            identity = Some(client);
+        }
+        let session = session.hand_over();
+        let handed = HandedConnection { session, input_bytes: input.len(), output_bytes: output.len(), tls, identity };
+        (handed, socket)
     }
 
-    /// Ends it, since calls on the files of the `hung` names do not come back. Its client learns
-    /// why if that can be written at once. Returns it if its session keeps other locks for a while.
+    /// Ends the session, because calls on the files of the `hung` names do not return. Its client
+    /// learns the `reason` if that can be written at once.
+    ///
+    /// Returns the connection if the session keeps other locks until its client has stopped
+    /// working. It then still has to be handed over.
     pub(crate) fn end(mut self, reason: &str, hung: &BTreeSet<LockName>) -> Option<Self> {
         let keeps_locks = self.session.end_keeping(reason, hung, &mut self.output);
         if !keeps_locks {
@@ -107,8 +139,9 @@ impl Frozen {
         }
         // The socket does not block: a client that does not read misses the reason.
         let _ = send(&self.socket, &std::mem::take(&mut self.output), SendFlags::NOSIGNAL);
+        // This fails only if the connection has ended already.
         let _ = shutdown(&self.socket, Shutdown::Write);
-        keeps_locks.then_some(self)
+        if keeps_locks { Some(self) } else { None }
     }
 }
 
@@ -127,36 +160,40 @@ impl Frozen {
 }
 
 impl HandedConnection {
-    /// Its session.
+    /// Returns the number of its session.
     #[must_use]
     pub(crate) fn session(&self) -> SessionId {
         self.session.id()
     }
 
-    /// What its session says of itself, and who it verifiably is, if the socket does not say that.
+    /// Returns who its client is, for the history of a hand-over that has failed.
     #[must_use]
-    pub(crate) fn into_who(mut self) -> (Introduction, Option<String>) {
-        let introduction = self.session.introduction().map(|introduction| *introduction).unwrap_or_default();
-        (introduction, self.tls.or(self.identity).map(|identity| identity.to_string()))
+    pub(crate) fn into_client(mut self) -> HandedClient {
+        let introduction = match self.session.introduction() {
+            Some(introduction) => *introduction,
+            None => Introduction::default(),
+        };
+        let identity = self.tls.or(self.identity);
+        HandedClient { introduction, identity: identity.map(|identity| identity.to_string()) }
     }
 
-    /// How many bytes it has among those of all connections.
+    /// Returns how many of the bytes of all connections belong to this one.
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
-        self.input.saturating_add(self.output)
+        self.input_bytes.saturating_add(self.output_bytes)
     }
 
-    /// Opens the session's mailbox, so that notices find it.
+    /// Opens the session's mailbox in this process, under its old number, so that notices find it.
     #[must_use]
-    pub(crate) fn open(&mut self, shared: &Shared) -> Arc<Mailbox> {
+    pub(crate) fn open_mailbox(&mut self, shared: &Shared) -> Arc<Mailbox> {
         let introduction = self.session.introduction();
         let mailbox = shared.locks.mailboxes.reopen(self.session.id(), introduction);
         mailbox.set_host_names(self.session.host_names());
         mailbox
     }
 
-    /// Makes the connection again. Its bytes are taken from the front of `bytes`, which must have
-    /// enough of them.
+    /// Rebuilds the connection and its session in this process. Its input and output are taken from
+    /// the front of `bytes`, which must have at least [`Self::bytes`] of them.
     #[must_use]
     pub(crate) fn revive(
         self,
@@ -165,12 +202,8 @@ impl HandedConnection {
         socket: OwnedFd,
         bytes: &mut &[u8],
     ) -> Frozen {
-        let mut take = |count: usize| {
-            let (taken, rest) = bytes.split_at(count);
-            *bytes = rest;
-            taken.to_vec()
-        };
-        let (input, output) = (take(self.input), take(self.output));
+        let input = take_front(bytes, self.input_bytes);
+        let output = take_front(bytes, self.output_bytes);
         let is_tls = self.tls.is_some();
         if let Some(identity) = self.tls.or(self.identity) {
             mailbox.identify(identity.into());
@@ -181,7 +214,14 @@ impl HandedConnection {
     }
 }
 
-/// The parts of which a connection is made again.
+/// Removes the first `count` bytes from `bytes`, and returns a copy of them.
+fn take_front(bytes: &mut &[u8], count: usize) -> Vec<u8> {
+    let (front, rest) = bytes.split_at(count);
+    *bytes = rest;
+    front.to_vec()
+}
+
+/// A connection of the previous process, ready to be served again.
 pub(super) struct Parts {
     pub(super) stream: Stream,
     pub(super) peer: String,
@@ -192,26 +232,30 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Has the current runtime watch the socket, which takes a free descriptor for a moment. If
-    /// that fails, the stream is [`Stream::Unwatched`].
+    /// Registers the socket of a frozen connection with the current runtime, which needs a free
+    /// descriptor for a moment. If that fails, the stream is [`Stream::Unwatched`].
     pub(super) fn watch(frozen: Frozen) -> Self {
         let Frozen { session, mailbox, socket, is_tls, input, output } = frozen;
-        let accepted = |socket: OwnedFd| match is_unix(&socket) {
-            true => Accepted::Unix(socket.into()),
-            // If the session is over, the previous process has ended TLS. To do so again would
-            // fail, as if the client were gone.
-            false if is_tls && session.ended().is_none() => {
+        let with_transport = |socket: OwnedFd| {
+            if is_unix(&socket) {
+                Accepted::Unix(socket.into())
+            } else if is_tls && session.ended().is_none() {
                 Accepted::Tls(socket.into(), Layer::taken_over(mailbox.identity()).into())
+            } else {
+                // This includes TLS whose session is over: the previous process has ended TLS, and
+                // ending it again would fail as if the client were gone.
+                Accepted::Tcp(socket.into())
             }
-            false => Accepted::Tcp(socket.into()),
         };
-        let copy = socket.try_clone().map(accepted);
-        let original = accepted(socket);
+        // The runtime closes a socket that it cannot watch, so it gets a copy: the keeper and the
+        // next process protect only holders whose sockets are open.
+        let copy = socket.try_clone().map(with_transport);
+        let original = with_transport(socket);
         let peer = peer_of(&original);
-        // The runtime closes what it cannot watch, so it gets a copy: the keeper and the next
-        // process protect only holders whose sockets are open.
-        let stream = match copy.and_then(|copy| Stream::new(copy, session.shared().settings.dead_after)) {
+        let watched = copy.and_then(|copy| Stream::new(copy, session.shared().settings.dead_after));
+        let stream = match watched {
             Ok(stream) => {
+                // The copy takes the place of the original, which is closed on return.
                 mailbox.facts.replace_socket(stream.as_fd().as_raw_fd());
                 stream
             }
@@ -224,6 +268,7 @@ impl Parts {
     }
 }
 
+/// Returns whether `socket` is a Unix socket. One whose address cannot be read counts as TCP.
 fn is_unix(socket: &OwnedFd) -> bool {
     let address = getsockname::<SockaddrStorage>(socket.as_raw_fd());
     address.is_ok_and(|address| address.family() == Some(AddressFamily::Unix))
@@ -254,7 +299,7 @@ mod tests {
 
         let text = serde_json::to_string(&handed).unwrap();
         let mut handed: HandedConnection = serde_json::from_str(&text).unwrap();
-        let mailbox = handed.open(&shared);
+        let mailbox = handed.open_mailbox(&shared);
         let frozen = handed.revive(&shared, Arc::clone(&mailbox), socket.into(), &mut &b""[..]);
         let _context = runtime.enter();
         let parts = Parts::watch(frozen);

@@ -15,7 +15,7 @@ mod tls;
 mod write_batch;
 
 pub(crate) use accept::{Endpoint, Transport, accept};
-pub(crate) use hand_over::{Frozen, HandedConnection};
+pub(crate) use hand_over::{Frozen, HandedClient, HandedConnection};
 pub(crate) use handshake::Handshakes;
 pub(crate) use resume::Resumed;
 pub(crate) use stream::Listening;

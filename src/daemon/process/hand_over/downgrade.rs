@@ -18,13 +18,17 @@ const MARK: &[u8] = b"[distrilockd takes over pools]";
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// Whether the next process can take over, as far as this one can tell. It cannot tell if the next
-/// program has another path.
-pub(in crate::daemon::process) fn is_understood(locks: &Locks) -> bool {
+/// Returns whether the program that systemd starts next can read this process's hand-over, and logs
+/// a warning if not. Where that cannot be found out, the answer is yes: the next program may have
+/// another path, or may not be readable.
+pub(in crate::daemon::process) fn next_program_can_take_over(locks: &Locks) -> bool {
     if !locks.has_pools() {
         return true;
     }
-    let Some(path) = next_program().filter(|path| is_older(path).unwrap_or(false)) else { return true };
+    let Some(path) = next_program() else { return true };
+    if !predates_pools(&path).unwrap_or(false) {
+        return true;
+    }
     tracing::warn!(
         MESSAGE_ID = ids::HAND_OVER_FAILED,
         "the sessions end as in a stop: the lock directory has pools, and {} is now of a release without them",
@@ -33,18 +37,35 @@ pub(in crate::daemon::process) fn is_understood(locks: &Locks) -> bool {
     false
 }
 
-/// The path by which this process was started, which may lead through a link.
+/// Returns the path of the program that will probably be started next: the absolute path by which
+/// this process was started, which may lead through a link, or else the former path of its own
+/// program, if that file has been replaced.
 fn next_program() -> Option<PathBuf> {
-    env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute()).or_else(|| {
-        // The kernel adds this to the path of a file that was replaced (proc_pid_exe(5)).
-        let own = fs::read_link(OWN_PROGRAM).ok()?;
-        Some(OsStr::from_bytes(own.as_os_str().as_bytes().strip_suffix(b" (deleted)")?).into())
-    })
+    if let Some(started_as) = env::args_os().next().map(PathBuf::from)
+        && started_as.is_absolute()
+    {
+        return Some(started_as);
+    }
+    let own_program = fs::read_link(OWN_PROGRAM).ok()?;
+    // The kernel adds this to the path of a file that was replaced (proc_pid_exe(5)).
+    let former_path = own_program.as_os_str().as_bytes().strip_suffix(b" (deleted)")?;
+    Some(PathBuf::from(OsStr::from_bytes(former_path)))
 }
 
-fn is_older(program: &Path) -> io::Result<bool> {
-    let id = |path: &Path| nix::sys::stat::stat(path).map(|stat| FileId::from(&stat));
-    // Without `black_box`, the compiler may keep the mark in pieces only.
+/// Returns whether `program` is of a release without pools: it is another file than this process's
+/// own program, and does not contain [`MARK`].
+fn predates_pools(program: &Path) -> io::Result<bool> {
+    // This program has to contain the mark too. Without `black_box`, the compiler may keep it in
+    // pieces only.
     let mark = std::hint::black_box(MARK);
-    Ok(id(program)? != id(Path::new(OWN_PROGRAM))? && !fs::read(program)?.windows(mark.len()).any(|it| it == mark))
+    if file_id(program)? == file_id(Path::new(OWN_PROGRAM))? {
+        return Ok(false);
+    }
+    let has_mark = fs::read(program)?.windows(mark.len()).any(|window| window == mark);
+    Ok(!has_mark)
+}
+
+/// Returns the device and inode of the file to which `path` leads.
+fn file_id(path: &Path) -> io::Result<FileId> {
+    Ok(FileId::from(&nix::sys::stat::stat(path)?))
 }

@@ -6,22 +6,25 @@ use serde::{Deserialize, Serialize};
 use distrilock_engine::{Claim, Extent, Handed, HandedWaiter, Mode, RequestId, SessionId, Taken};
 use distrilock_protocol::name::LockName;
 
-/// A [`Handed`] name. `F` describes its open file.
+/// The written form of a [`Handed`] name. `F` describes its open file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HandedLock<F> {
     name: LockName,
     file: Option<F>,
+    /// The mode in which the file is locked, if it is.
     pub(super) locked: Option<Mode>,
     holders: Vec<WrittenClaim>,
     waiters: Vec<WrittenWaiter>,
 }
 
+/// The written form of a [`Claim`]: what a session holds, or waits for.
 #[derive(Debug, Serialize, Deserialize)]
 struct WrittenClaim {
     session: SessionId,
     mode: Mode,
+    /// The moment at which the hold or the wait began, on this host's monotonic clock.
     since_ms: u64,
-    /// How long its request waited: the previous process may not say.
+    /// How long its request waited. Earlier releases do not write it.
     #[serde(default, skip_serializing_if = "is_zero")]
     waited_ms: u64,
     /// How many slots it holds or wants; 0 unless the mode has slots.
@@ -34,26 +37,32 @@ struct WrittenClaim {
     reserved: bool,
 }
 
+/// Returns whether a field has its default value, 0 or `false`, and is therefore not written.
 fn is_zero<N: Default + PartialEq>(number: &N) -> bool {
     *number == N::default()
 }
 
+/// The written form of a [`HandedWaiter`].
 #[derive(Debug, Serialize, Deserialize)]
 struct WrittenWaiter {
-    seen: WrittenClaim,
+    #[serde(rename = "seen")]
+    claim: WrittenClaim,
     request: RequestId,
+    /// Whether it queues; otherwise it is refused as soon as it cannot be granted.
     waits: bool,
+    /// Whether the grant should carry a fence.
     fence: bool,
 }
 
 impl<F> HandedLock<F> {
-    /// The sessions that hold it.
+    /// Returns the sessions that hold the lock.
     pub(super) fn holders(&self) -> impl Iterator<Item = SessionId> {
         self.holders.iter().map(|holder| holder.session)
     }
 }
 
 impl<F> From<Handed<F>> for HandedLock<F> {
+    /// Converts a name of the engine, with its holders and waiters, to its written form.
     fn from(handed: Handed<F>) -> Self {
         let Handed { name, file, locked, holders, waiters } = handed;
         let holders = holders.into_iter().map(WrittenClaim::from).collect();
@@ -63,6 +72,7 @@ impl<F> From<Handed<F>> for HandedLock<F> {
 }
 
 impl<F> From<HandedLock<F>> for Handed<F> {
+    /// Converts a written name, with its holders and waiters, back to the engine's form.
     fn from(lock: HandedLock<F>) -> Self {
         let HandedLock { name, file, locked, holders, waiters } = lock;
         let holders = holders.into_iter().map(Claim::from).collect();
@@ -72,6 +82,7 @@ impl<F> From<HandedLock<F>> for Handed<F> {
 }
 
 impl From<Claim> for WrittenClaim {
+    /// Converts a claim to its written form, which has the extent as two fields: `mode` and `take`.
     fn from(claim: Claim) -> Self {
         let Claim { session, extent, since_ms, waited_ms, slots, fence, priority, reserved } = claim;
         Self {
@@ -89,6 +100,7 @@ impl From<Claim> for WrittenClaim {
 }
 
 impl From<WrittenClaim> for Claim {
+    /// Converts a written claim back to the engine's form, joining `mode` and `take` to an extent.
     fn from(written: WrittenClaim) -> Self {
         let WrittenClaim { session, mode, since_ms, waited_ms, take, slots, fence, priority, reserved } = written;
         Self { session, extent: Extent::new(mode, take), since_ms, waited_ms, slots, fence, priority, reserved }
@@ -96,16 +108,18 @@ impl From<WrittenClaim> for Claim {
 }
 
 impl From<HandedWaiter> for WrittenWaiter {
+    /// Converts a waiting request to its written form.
     fn from(waiter: HandedWaiter) -> Self {
         let HandedWaiter { claim, request, waits, fence } = waiter;
-        Self { seen: claim.into(), request, waits, fence }
+        Self { claim: claim.into(), request, waits, fence }
     }
 }
 
 impl From<WrittenWaiter> for HandedWaiter {
+    /// Converts a written waiting request back to the engine's form.
     fn from(written: WrittenWaiter) -> Self {
-        let WrittenWaiter { seen, request, waits, fence } = written;
-        Self { claim: seen.into(), request, waits, fence }
+        let WrittenWaiter { claim, request, waits, fence } = written;
+        Self { claim: claim.into(), request, waits, fence }
     }
 }
 

@@ -1,0 +1,212 @@
+//! The next process's side of a hand-over, in two steps. [`take`] copies and checks what is in the
+//! store, and may refuse it. [`take_over`] cannot fail: it empties the store and continues the
+//! sessions.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::give_up;
+use super::state::{State, UnusableError, VERSION, VERSION_ON_CEPH, Version, version_for};
+use crate::base::host::{descriptors_max, open_descriptors};
+use crate::base::omit::is_omitted;
+use crate::daemon::locks::Source;
+use crate::daemon::server::{Frozen, HandedConnection, Resumed, SessionThreads};
+use crate::daemon::shared::Shared;
+use crate::daemon::storage::network::lease::Lease;
+use crate::daemon::storage::{FileId, HandedFile, OpenFile};
+use crate::systemd::ids;
+use crate::systemd::store::{Contents, Store, StoreError};
+use distrilock_engine::{Handed, Input};
+use distrilock_protocol::name::LockName;
+
+/// What the previous process left, checked and found complete. No part of it is refused any more.
+#[derive(Debug)]
+pub(in crate::daemon::process) struct Taken {
+    /// Each connection with its socket.
+    connections: Vec<(HandedConnection, OwnedFd)>,
+    /// The unhandled input and unsent output of all connections, in their order.
+    connection_bytes: Vec<u8>,
+    locks: Vec<Handed<OpenFile>>,
+    next_session: u64,
+    /// The epoch of the previous process's lease, on a file server.
+    epoch: Option<u64>,
+    /// Reserves the free descriptor that [`Resumed::watch`] needs.
+    spare: Option<OwnedFd>,
+}
+
+/// Copies what the previous process left in the store, if anything.
+///
+/// If this process cannot continue those sessions, it ends them, and returns `None` only when their
+/// holders have had their time to stop.
+pub(in crate::daemon::process) fn take(shared: &Shared, store: &Store, directory_id: FileId) -> Option<Taken> {
+    match copy_from_store(shared, store, directory_id) {
+        Ok(taken) => taken,
+        Err(why) => {
+            give_up::end_sessions_and_wait(store, &shared.settings, &shared.telemetry, &why);
+            None
+        }
+    }
+}
+
+/// Copies and checks what is in the store, and adopts what the previous process knew of the file
+/// server. Returns `None` if the store is empty. The store keeps its contents, so an error or a
+/// crash here frees no lock.
+fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<Taken>, UnusableError> {
+    let bytes = match store.contents().map_err(StoreError::from)? {
+        Contents::Nothing => return Ok(None),
+        Contents::HungUp { .. } => return Err(UnusableError::GivenUp),
+        Contents::Left { bytes, .. } if bytes.is_empty() => return Err(StoreError::Cut.into()),
+        Contents::Left { bytes, .. } => bytes,
+    };
+    let (state, connection_bytes) = parse_state(shared, &bytes, directory_id)?;
+    let State { next_session, hand_overs, contact, stop_ms, connections, locks, board, .. } = state;
+    let locks: Vec<Handed<HandedFile>> = locks.into_iter().map(Handed::from).collect();
+    let descriptor_count = connections.len() + locks.iter().filter(|lock| lock.file.is_some()).count();
+    // I2: the engine would abort on a name that is held without a locked file.
+    if !locks.iter().all(Handed::is_sound) {
+        return Err(UnusableError::Mismatch);
+    }
+    if !can_open_descriptors(descriptor_count) {
+        return Err(StoreError::Descriptors.into());
+    }
+
+    let descriptors = store.copy()?;
+    if is_omitted("take-over") {
+        store.clear();
+    }
+    if let Some(board) = board {
+        shared.locks.storage.files.remove_board(&board);
+    }
+    if descriptors.len() != descriptor_count {
+        return Err(UnusableError::Mismatch);
+    }
+    // Without a spare, a socket may stay unwatched later. Its session then ends with a lock delay.
+    let spare = descriptors.first().and_then(|descriptor| descriptor.try_clone().ok());
+    // The sockets come first, and then the lock files.
+    let mut descriptors = descriptors.into_iter();
+    let connections = connections.into_iter().zip(descriptors.by_ref()).collect();
+    let locks = attach_lock_files(shared, locks, &mut descriptors)?;
+
+    if let (Some(contact), Some(lease)) = (contact, shared.locks.storage.lease()) {
+        lease.take_over(contact);
+    }
+    // The sessions keep the time to stop that the previous process has promised them.
+    if let (Some(stop_ms), Some(network)) = (stop_ms, shared.locks.storage.files.network()) {
+        network.promise_stop_time(Duration::from_millis(stop_ms));
+    }
+    let epoch = contact.map(|contact| contact.epoch);
+    shared.set_hand_overs(hand_overs.saturating_add(1));
+    Ok(Some(Taken { connections, connection_bytes: connection_bytes.to_vec(), locks, next_session, epoch, spare }))
+}
+
+/// Parses the bytes from the store, and checks that this process can continue the state: its
+/// version, its length and its lock directory have to match. Returns the state and the bytes of its
+/// connections.
+fn parse_state<'a>(shared: &Shared, bytes: &'a [u8], directory_id: FileId) -> Result<(State, &'a [u8]), UnusableError> {
+    let parts = State::split(bytes).ok_or(UnusableError::Mismatch)?;
+    // The version is read alone, since the rest may have another shape in another version.
+    let Version { version } = serde_json::from_slice(parts.json)?;
+    let expected = version_for(shared);
+    if expected == VERSION_ON_CEPH && version == VERSION {
+        return Err(UnusableError::Release);
+    }
+    if version != expected {
+        return Err(UnusableError::Version(version));
+    }
+    let state: State = serde_json::from_slice(parts.json)?;
+    let described_bytes = state.connections.iter().map(HandedConnection::bytes).fold(0, usize::saturating_add);
+    if described_bytes != parts.connection_bytes.len() {
+        return Err(UnusableError::Mismatch);
+    }
+    // Locks on files of another directory exclude nobody in this one.
+    if state.directory != directory_id {
+        return Err(UnusableError::Directory);
+    }
+    Ok((state, parts.connection_bytes))
+}
+
+/// Returns whether this process may open `count` more descriptors. This is computed in advance,
+/// because a failing attempt would use up the descriptors that its other threads need. A number
+/// that cannot be found out does not count against it.
+fn can_open_descriptors(count: usize) -> bool {
+    /// The memory file and the board are copied as well.
+    const EXTRA_DESCRIPTORS: usize = 2;
+    let limit = match descriptors_max() {
+        Some(limit) => usize::try_from(limit).unwrap_or(usize::MAX),
+        None => usize::MAX,
+    };
+    open_descriptors().unwrap_or(0) + count + EXTRA_DESCRIPTORS <= limit
+}
+
+/// Gives each lock that had an open file the next of the `descriptors`. Fails if a descriptor is
+/// missing, or belongs to another file than the state describes.
+fn attach_lock_files(
+    shared: &Shared,
+    locks: Vec<Handed<HandedFile>>,
+    descriptors: &mut impl Iterator<Item = OwnedFd>,
+) -> Result<Vec<Handed<OpenFile>>, UnusableError> {
+    let mut attached = Vec::new();
+    for lock in locks {
+        let name = lock.name.clone();
+        let locked = lock.locked;
+        let lock = lock.map_file(|description| {
+            let descriptor = descriptors.next().ok_or(UnusableError::Mismatch)?;
+            let file = shared.locks.storage.files.take_over(&name, description, locked, descriptor);
+            file.ok_or(UnusableError::Mismatch)
+        });
+        attached.push(lock.transpose()?);
+    }
+    Ok(attached)
+}
+
+/// Continues the sessions and locks where the previous process has stopped, and empties the store.
+pub(in crate::daemon::process) fn take_over(
+    shared: &Arc<Shared>,
+    threads: &Arc<SessionThreads>,
+    store: &Store,
+    taken: Taken,
+) {
+    let Taken { connections, connection_bytes, locks, next_session, epoch, spare } = taken;
+    // Reviving a session tells the keeper of its socket and its locks, so this precedes `clear`.
+    let mut remaining_bytes = &connection_bytes[..];
+    let mut frozen: Vec<Frozen> = Vec::with_capacity(connections.len());
+    for (mut connection, socket) in connections {
+        let mailbox = connection.open_mailbox(shared);
+        frozen.push(connection.revive(shared, mailbox, socket, &mut remaining_bytes));
+    }
+    // The roster has to show the lock delay that these holders need. A failure needs no handling
+    // here: the roster reports it, or is joined again.
+    let _ = shared.locks.storage.files.write_roster_delay();
+    // From here on, the keeper and the roster protect the holders. No lock or socket has been used
+    // yet, so until here the next process could still have continued from the store.
+    store.clear();
+
+    shared.locks.mailboxes.number_from(next_session);
+    let held: Vec<LockName> = locks.iter().filter(|lock| lock.locked.is_some()).map(|lock| lock.name.clone()).collect();
+    let sessions = frozen.len();
+    let locked = held.len();
+    tracing::info!(
+        MESSAGE_ID = ids::TAKE_OVER,
+        "took over {sessions} sessions and {locked} locks of the previous process"
+    );
+    // This frees the descriptor that watching the sockets needs.
+    drop(spare);
+    let resumed = Resumed::watch(threads, frozen);
+    // Every mailbox is open by now. The engine would take a holder without one for ended, and
+    // notices would not find it.
+    for lock in locks {
+        shared.locks.take_over(lock);
+    }
+    // Requests are handled only once the engine knows who holds what.
+    resumed.serve(threads);
+    // The previous process may not have had time to search for deadlocks.
+    shared.deadlocks.look();
+    // In a new epoch, the lease may have expired between the two processes. Each held lock is then
+    // probed at once, and not when its turn comes.
+    if shared.locks.storage.lease().map(Lease::epoch) != epoch {
+        for name in held {
+            shared.locks.submit(&name, Input::Probe(name.clone()), Source::Daemon);
+        }
+    }
+}

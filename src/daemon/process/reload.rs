@@ -1,0 +1,99 @@
+//! The reload on SIGHUP: the daemon reads its access rules and its certificate again.
+
+use std::sync::Arc;
+
+use tokio::signal::unix::Signal;
+use tokio::sync::oneshot;
+
+use crate::daemon::shared::Shared;
+use crate::daemon::telemetry::problem::Problem;
+use crate::systemd::ids;
+use crate::systemd::notify::Notifier;
+use crate::tls::Tls;
+
+/// Which access rules are in force after a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RulesInForce {
+    Old,
+    New,
+}
+
+/// Reloads each time SIGHUP arrives, and applies the result to the sessions. A terminal that closes
+/// sends the same signal, which does no harm.
+pub(super) async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, notifier: Arc<Notifier>) {
+    while hang_up.recv().await.is_some() {
+        notifier.reloading();
+        let rules = reload_in_thread(&shared).await;
+        shared.locks.identities_changed();
+        if rules == RulesInForce::New && shared.settings.revoke {
+            shared.locks.revoke_by_rules();
+        }
+        notifier.ready();
+    }
+}
+
+/// Runs [`reload`] in a thread of its own, so that the main thread can ping the watchdog meanwhile.
+/// Thousands of rules, or a directory server that has to be asked for users, can take long. The
+/// process does not wait for the thread when it ends.
+async fn reload_in_thread(shared: &Arc<Shared>) -> RulesInForce {
+    let (sender, receiver) = oneshot::channel();
+    let shared_for_thread = Arc::clone(shared);
+    let work = move || {
+        // The receiver is gone only if the daemon is ending.
+        let _ = sender.send(reload(&shared_for_thread));
+    };
+    match std::thread::Builder::new().name("reload".into()).spawn(work) {
+        Ok(_thread) => receiver.await.unwrap_or(RulesInForce::Old),
+        // The system has no thread to spare, so the main thread does the work.
+        Err(_) => reload(shared),
+    }
+}
+
+/// Reads the access rules again, and the certificate if the daemon has one.
+fn reload(shared: &Shared) -> RulesInForce {
+    let rules = reload_rules(shared);
+    if let Some(tls) = shared.tls.get() {
+        reload_certificate(shared, tls);
+    }
+    rules
+}
+
+/// Reads the access rules again. If they cannot be used, the old ones stay in force, and the error
+/// is logged and recorded as a problem of the daemon.
+fn reload_rules(shared: &Shared) -> RulesInForce {
+    let problems = &shared.telemetry.problems;
+    match shared.access.reload() {
+        Ok(has_new_rules) => {
+            problems.set(Problem::AccessRules, None);
+            if !has_new_rules {
+                return RulesInForce::Old;
+            }
+            for warning in shared.access.warnings() {
+                tracing::warn!("{warning}");
+            }
+            tracing::info!("the access rules were read anew");
+            RulesInForce::New
+        }
+        Err(error) => {
+            problems.set(Problem::AccessRules, Some(error.to_string()));
+            tracing::error!(MESSAGE_ID = ids::RELOAD_FAILED, "the old access rules stay in force: {error}");
+            RulesInForce::Old
+        }
+    }
+}
+
+/// Reads the certificate again. If it cannot be used, the old one stays in use, and the error is
+/// logged and recorded as a problem of the daemon.
+fn reload_certificate(shared: &Shared, tls: &Tls) {
+    let problems = &shared.telemetry.problems;
+    match tls.reload() {
+        Ok(()) => {
+            problems.set(Problem::TlsReload, None);
+            tls.log_validity(false);
+        }
+        Err(error) => {
+            problems.set(Problem::TlsReload, Some(error.to_string()));
+            tracing::error!(MESSAGE_ID = ids::CERTIFICATE_UNFIT, "the old certificate stays in use: {error}");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The resource limits of the process (setrlimit(2)): open descriptors and file sizes.
+
+use std::io;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc::SIGXFSZ;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::unistd::close;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::limits::{DESCRIPTORS_LOW, DESCRIPTORS_READY};
+use crate::systemd::ids;
+
+/// Makes a write beyond the limit of file sizes (RLIMIT_FSIZE) fail with EFBIG instead of killing
+/// the daemon. SIGXFSZ kills only a process that has no handler for it (setrlimit(2)).
+pub(super) fn survive_file_size_limit(runtime: &Runtime) -> io::Result<()> {
+    let _context = runtime.enter();
+    // tokio leaves its handler installed when the stream of signals is dropped.
+    let signals = signal(SignalKind::from_raw(SIGXFSZ))?;
+    drop(signals);
+    Ok(())
+}
+
+/// Raises the limit of open descriptors to the hard limit, and returns it.
+pub(super) fn raise_descriptor_limit() -> io::Result<u64> {
+    let (_soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
+    grow_descriptor_table(hard);
+    Ok(hard)
+}
+
+/// Grows the kernel's table of descriptors in advance, by opening a descriptor with a high number.
+///
+/// Otherwise, opening a file or accepting a connection would take some ten milliseconds each time
+/// the table has to grow: in a process with threads, the kernel waits until no CPU reads the old
+/// table (expand_fdtable in fs/file.c).
+fn grow_descriptor_table(descriptors_max: u64) {
+    let table_size = descriptors_max.min(DESCRIPTORS_READY);
+    let highest_number = i32::try_from(table_size).unwrap_or(i32::MAX) - 1;
+    // If this fails, the table grows when it has to.
+    if let Ok(duplicate) = fcntl(io::stderr(), FcntlArg::F_DUPFD_CLOEXEC(highest_number)) {
+        // Nothing was written through the duplicate, so an error loses nothing.
+        let _ = close(duplicate);
+    }
+}
+
+/// Logs a warning if the hard limit of open descriptors allows only few sessions.
+pub(super) fn warn_of_few_descriptors(hard: u64) {
+    if hard < DESCRIPTORS_LOW {
+        tracing::warn!(
+            MESSAGE_ID = ids::DESCRIPTOR_LIMIT_LOW,
+            LIMIT = hard,
+            "only {hard} file descriptors: a session with one lock takes two; raise LimitNOFILE= of the service, or ulimit -Hn"
+        );
+    }
+}
