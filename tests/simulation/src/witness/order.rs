@@ -28,7 +28,8 @@ impl Record {
         }
         // A busy machine delays each daemon's threads on top of that.
         let busy_us = if plan().preempt_one_in > 0 { 20 * MS } else { 0 };
-        10 * MS + busy_us
+        // Daemons compare arrivals in whole milliseconds.
+        10 * MS + MS + busy_us
     }
 
     /// The place of a request with its priority that comes at this time.
