@@ -57,6 +57,8 @@ pub(super) fn check_other_request(session: &Tap, request: &Value, asked_us: u64,
             node.may_lack_storage_since(asked_us)
                 || (request["op"] == "report" && node.another_may_hang_since(asked_us))
         }
+        // docs/reference/protocol.md, chapter 3: a release overtakes the questions about its lock.
+        Some("not_held") if request["op"] != "release" && session.is_releasing(&request["lock"]) => true,
         Some("lost" | "not_held") => session.has_lost || node.may_lose_locks_since(asked_us),
         Some("closing") => session.has_said_bye || session.revoked_for_us.is_some() || node.may_restart_since(asked_us),
         _ => false,

@@ -59,6 +59,12 @@ impl Tap {
         records(|all| all.iter().rfind(is_meant).expect("the job has announced it").id)
     }
 
+    /// Whether a release of this lock has reached the daemon, and has no answer yet.
+    pub(super) fn is_releasing(&self, lock: &Value) -> bool {
+        let mut releases = self.unanswered.values().filter(|(_, request)| request["op"] == "release");
+        releases.any(|(_, it)| it["lock"] == *lock || it["locks"].as_array().is_some_and(|all| all.contains(lock)))
+    }
+
     /// Changes the records of the session that its daemon may still have.
     fn update_remaining(&self, change: impl FnMut(&mut Record)) {
         let remains =
