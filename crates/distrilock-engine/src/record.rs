@@ -13,16 +13,18 @@
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{PoolUse, Taken};
-use distrilock_protocol::want::{Mode, Run};
+use distrilock_protocol::want::Mode;
 
 use crate::admission::Admission;
 use crate::claim::{Claim, View};
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
-use crate::limits::{FENCE_RETRY_MS, QUERIES_MAX, REFUSALS_MAX, TURN_MS, YIELD_MS};
-use crate::message::{Answer, Asker, FileOp, HoldEnd, Timer, WaitEnd};
+pub(crate) use crate::file::File;
+use crate::limits::{QUERIES_MAX, TURN_MS, YIELD_MS};
+use crate::message::{Answer, Asker, FileOp, HoldEnd, WaitEnd};
 use crate::pool::{Pool, places_of};
+pub(crate) use crate::query::{ProbePriority, Query, Question, Release};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
@@ -58,52 +60,6 @@ pub(crate) struct Record<F> {
     pub(crate) leftover: Leftover,
 }
 
-/// The file of a name.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum File<F> {
-    Closed,
-    /// Open, and not locked.
-    Idle(F),
-    Locked(F, Mode),
-    /// The file is with the operation, which also answers these queries.
-    InFlight {
-        op: FileOp,
-        queries: Vec<Query>,
-    },
-}
-
-impl<F> File<F> {
-    pub(crate) fn idle(file: Option<F>) -> Self {
-        file.map_or(Self::Closed, Self::Idle)
-    }
-
-    pub(crate) fn locked(file: Option<F>, mode: Mode) -> Self {
-        Self::Locked(file.expect("a locked file is open (I2)"), mode)
-    }
-
-    pub(crate) fn is_in_flight(&self) -> bool {
-        matches!(self, Self::InFlight { .. })
-    }
-
-    /// Begins an operation, and returns the file for it.
-    pub(crate) fn begin(&mut self, op: FileOp, queries: Vec<Query>) -> Option<F> {
-        match std::mem::replace(self, Self::InFlight { op, queries }) {
-            Self::Idle(file) | Self::Locked(file, _) => Some(file),
-            Self::Closed => None,
-            Self::InFlight { op: before, .. } => panic!("{op:?} begins while {before:?} is in flight (I4)"),
-        }
-    }
-
-    /// Ends an operation, and returns it with the queries that it answers. The caller puts the file
-    /// back.
-    pub(crate) fn end(&mut self) -> Option<(FileOp, Vec<Query>)> {
-        match std::mem::replace(self, Self::Closed) {
-            Self::InFlight { op, queries } => Some((op, queries)),
-            _ => None,
-        }
-    }
-}
-
 /// Holders are looked for by their session alone.
 impl Entry for Claim {
     type Class = ();
@@ -113,48 +69,6 @@ impl Entry for Claim {
     }
 
     fn class(&self) {}
-}
-
-/// A question about the name.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Query {
-    pub(crate) asker: Asker,
-    pub(crate) question: Question,
-}
-
-impl Query {
-    pub(crate) fn is_about_stamp(&self) -> bool {
-        matches!(self.question, Question::Stamp(_))
-    }
-}
-
-/// What goes first, if both a question about a stamp and others wait for a probe. They take turns,
-/// so that none of them waits forever.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum ProbePriority {
-    #[default]
-    Others,
-    Stamp,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Question {
-    /// Is the lock that I hold real?
-    Verify,
-    /// I acquire what I hold: is it real? And may I have a fence?
-    Already { fence: bool },
-    /// How old is the stamp of the name that I hold? Or: make it say this.
-    Stamp(Option<Run>),
-    /// Who holds it?
-    Peek,
-}
-
-/// A release without an answer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Release {
-    pub(crate) asker: Asker,
-    /// Whether the answer should say if the file was deleted.
-    pub(crate) looks: bool,
 }
 
 impl<F> Default for Record<F> {
@@ -449,76 +363,5 @@ impl<F> Record<F> {
     pub(crate) fn lose_in_silence(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
         self.stopping = self.holders.front().cloned().map(Box::new);
         self.lose(cx, reason);
-    }
-
-    /// Refuses the first requests, at most `count`, that `these` picks by their values and by
-    /// whether they have been tried.
-    pub(crate) fn refuse(
-        &mut self,
-        cx: &mut Context<'_, F>,
-        count: usize,
-        these: impl Fn(&Waiter, bool) -> bool,
-        answer: &Answer,
-    ) {
-        self.waiters.extract(count, |_| true, these, |waiter| cx.answer(waiter.asker(), answer.clone()));
-    }
-
-    /// Refuses requests whose tries failed because of the system. Of a crowd that waits,
-    /// only the first ones are refused: the others get another try, and each step stays short.
-    pub(crate) fn refuse_tried(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
-        let answer = Answer::Storage(fault.clone());
-        self.refuse_tries(cx, |_, tried| tried, &answer);
-        self.refuse(cx, REFUSALS_MAX, |_, tried| tried, &answer);
-    }
-
-    /// The same for those that want a fence, since none could be taken. If another process was
-    /// merely in the way, those that may wait keep their places.
-    pub(crate) fn refuse_fenced(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
-        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Storage(fault.clone()));
-        if !fault.is_fence_busy() {
-            return self.waiters.extract(REFUSALS_MAX, |class| class.fence, |_, _| true, refuse);
-        }
-        self.waiters.extract(usize::MAX, |class| class.fence && !class.waits, |_, _| true, refuse);
-        if self.waiters.has(|class| class.fence) && !std::mem::replace(&mut self.fence_is_busy, true) {
-            cx.arm(Timer::Fence(cx.name.clone()), FENCE_RETRY_MS);
-        }
-    }
-
-    /// Refuses the requests that do not wait, among those that `these` picks.
-    pub(crate) fn refuse_tries(
-        &mut self,
-        cx: &mut Context<'_, F>,
-        these: impl Fn(&Waiter, bool) -> bool,
-        answer: &Answer,
-    ) {
-        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
-        self.waiters.extract(usize::MAX, |class| !class.waits, these, refuse);
-    }
-
-    /// Refuses those among `these` that want the name in a mode, or with a number of slots, that
-    /// does not go with how it is held.
-    pub(crate) fn refuse_disagreeing(
-        &mut self,
-        cx: &mut Context<'_, F>,
-        held: Mode,
-        these: impl Fn(&Waiter, bool) -> bool,
-    ) {
-        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract(usize::MAX, |class| class.disagrees_with(held), these, refuse);
-    }
-
-    /// A look has shown how other processes have the name: requests whose mode or number does not
-    /// go with that do not wait behind the first one.
-    pub(crate) fn seen(&mut self, cx: &mut Context<'_, F>, held: Mode) {
-        // An exclusive holder says nothing of the number that the name has next.
-        self.elsewhere = Some(held).filter(|held| *held != Mode::Exclusive);
-        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract_looked(|class| class.disagrees_with(held), refuse);
-    }
-
-    /// Refuses the first waiter.
-    pub(crate) fn refuse_head(&mut self, cx: &mut Context<'_, F>, answer: Answer) {
-        let head = self.waiters.pop_front().expect("there is a first waiter");
-        cx.answer(head.asker(), answer);
     }
 }

@@ -1,0 +1,103 @@
+//! [`Answer`]: what the engine replies to a request.
+
+use distrilock_protocol::pool::Taken;
+use distrilock_protocol::want::Mode;
+
+use super::input::Withdrawal;
+use crate::claim::{Claim, View};
+use crate::fault::Fault;
+
+/// The engine's answer to a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// The session holds the lock.
+    Granted {
+        /// In which mode.
+        mode: Mode,
+        /// Whether it held it before it asked.
+        already: bool,
+        /// Which slots it has.
+        slots: Taken,
+        /// Its fence, if it asked for one.
+        fence: Option<u64>,
+    },
+    /// Another session holds the name or waits for it; if one holds it, its claim.
+    BusyHere(Option<Claim>),
+    /// Another process holds the name.
+    BusyElsewhere,
+    /// As many requests wait for the name, or questions about it, as may.
+    QueueFull,
+    /// The session holds the lock in another mode, or holds another number of its slots.
+    Mismatch,
+    /// The pool cannot grant the request even if nobody holds any of it; the text says why.
+    Misfit(Box<str>),
+    /// The name is held in a mode, or with a number of slots, that does not go with the request.
+    Disagrees {
+        /// How it is held.
+        held: Mode,
+        /// How the request wanted it.
+        asked: Mode,
+    },
+    /// The request would wait for sessions that wait for its own; the text says which.
+    Deadlock(Box<str>),
+    /// The wait was cancelled.
+    Cancelled,
+    /// The wait took too long.
+    TimedOut,
+    /// The daemon stops.
+    Closing,
+    /// The session does not hold the lock any more.
+    Released {
+        /// Whether somebody had removed the lock file while it was held.
+        file_gone: bool,
+    },
+    /// The session does not hold the lock.
+    NotHeld {
+        /// Whether another session of this daemon does.
+        by_another: bool,
+    },
+    /// The session's lock is real.
+    Real,
+    /// The same, for a lock with slots or a fence.
+    RealWith {
+        /// Which slots it has.
+        slots: Taken,
+        /// The fence of its grant.
+        fence: Option<u64>,
+    },
+    /// The session's lock is real, and the stamp of its name is this old in milliseconds, if there
+    /// is one.
+    Stamped(Option<u64>),
+    /// The session's lock was not real, and is not held any more.
+    Lost(&'static str),
+    /// Who holds the name.
+    Peeked(View),
+    /// The system failed the operation.
+    Storage(Fault),
+}
+
+impl Answer {
+    /// The answer to an acquire of a session that now holds the lock, or did `already`.
+    pub(crate) fn granted(holder: &Claim, already: bool) -> Self {
+        Self::Granted { mode: holder.mode(), already, slots: holder.slots.clone(), fence: holder.fence }
+    }
+
+    /// The answer to a verify of a session whose lock is real.
+    pub(crate) fn real(holder: &Claim) -> Self {
+        match (holder.slots.count(), holder.fence) {
+            (0, None) => Self::Real,
+            (_, fence) => Self::RealWith { slots: holder.slots.clone(), fence },
+        }
+    }
+}
+
+impl From<Withdrawal> for Answer {
+    fn from(why: Withdrawal) -> Self {
+        match why {
+            Withdrawal::Cancelled => Self::Cancelled,
+            Withdrawal::TimedOut => Self::TimedOut,
+            Withdrawal::Deadlock(cycle) => Self::Deadlock(cycle),
+            Withdrawal::Closing => Self::Closing,
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! [`Effect`]: everything that the engine can ask its caller to do.
+
+use distrilock_protocol::ids::{RequestId, SessionId};
+use distrilock_protocol::name::LockName;
+
+use super::answer::Answer;
+use super::file_op::FileOp;
+use super::input::Withdrawal;
+use super::queue_head::QueueHead;
+use super::timer::Timer;
+use crate::claim::Claim;
+
+/// What the engine wants done.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Effect<F> {
+    /// Carry out a file operation; it completes with [`Input::Done`].
+    File {
+        /// The name.
+        name: LockName,
+        /// The operation.
+        op: FileOp,
+        /// The name's open file, if there is one.
+        file: Option<F>,
+    },
+    /// Answer a request.
+    Answer {
+        /// The name that it was about.
+        name: LockName,
+        /// The session that asked.
+        session: SessionId,
+        /// Its request.
+        request: RequestId,
+        /// The answer.
+        answer: Answer,
+    },
+    /// Tell a session that it has lost a lock.
+    Lost {
+        /// The name.
+        name: LockName,
+        /// The session that held it.
+        session: SessionId,
+        /// Why.
+        reason: &'static str,
+    },
+    /// Tell a session that a lock it holds is in doubt, or is no longer in doubt.
+    Doubt {
+        /// The name.
+        name: LockName,
+        /// The session that holds it.
+        session: SessionId,
+        /// How many milliseconds it is certain for; `None`: the doubt is over.
+        valid_ms: Option<u64>,
+    },
+    /// Something for counts and for the history of a name, which nobody has to answer.
+    Past {
+        /// The name.
+        name: LockName,
+        /// Who held how much of the lock, or wanted it.
+        claim: Claim,
+        /// What happened.
+        past: Past,
+    },
+    /// A try has shown that another process holds a name that sessions wait for: other daemons have
+    /// to know of the waiter, to wake this one.
+    Contended(LockName),
+    /// Another request is the first that waits for a name, or none does: other daemons may be told
+    /// ([`Config::tells_heads`](crate::Config)).
+    QueueHead(LockName, Option<QueueHead>),
+    /// Another request is the first in this queue of a pool, or none is.
+    MemberHead(LockName, u32, Option<QueueHead>),
+    /// Send [`Input::Elapsed`] after this many milliseconds.
+    Arm(Timer, u64),
+}
+
+/// Something that happened to a session and a name, and how long it took
+/// ([`Config::tells_past`](crate::Config)).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Past {
+    /// The session was granted the lock.
+    Granted {
+        /// How long it had waited.
+        waited_ms: u64,
+    },
+    /// The session holds the lock no longer.
+    Ended {
+        /// How long it held the lock.
+        held_ms: u64,
+        /// How long it had waited for it.
+        waited_ms: u64,
+        /// How that ended.
+        end: HoldEnd,
+    },
+    /// The session waits no longer, without a grant.
+    GaveUp {
+        /// How long it waited.
+        waited_ms: u64,
+        /// Why it ended.
+        why: WaitEnd,
+    },
+}
+
+impl Past {
+    /// A session was granted a lock.
+    pub(crate) fn granted(holder: &Claim) -> Self {
+        Self::Granted { waited_ms: holder.waited_ms }
+    }
+
+    /// A session holds a lock no longer.
+    pub(crate) fn ended(holder: &Claim, now_ms: u64, end: HoldEnd) -> Self {
+        Self::Ended { held_ms: now_ms.saturating_sub(holder.since_ms), waited_ms: holder.waited_ms, end }
+    }
+}
+
+/// How a session came not to hold a lock any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum HoldEnd {
+    /// It released the lock.
+    Released,
+    /// The session ended.
+    SessionEnded,
+    /// The lock is lost, for this reason.
+    Lost(&'static str),
+}
+
+/// How a wait ended without a grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum WaitEnd {
+    /// Its time ran out.
+    TimedOut,
+    /// Its session cancelled it.
+    Cancelled,
+    /// It was part of a deadlock.
+    Deadlock,
+    /// Its session ended.
+    SessionEnded,
+    /// The daemon grants nothing new to its session.
+    Closing,
+}
+
+impl From<&Withdrawal> for WaitEnd {
+    fn from(why: &Withdrawal) -> Self {
+        match why {
+            Withdrawal::Cancelled => Self::Cancelled,
+            Withdrawal::TimedOut => Self::TimedOut,
+            Withdrawal::Deadlock(_) => Self::Deadlock,
+            Withdrawal::Closing => Self::Closing,
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! [`Input`]: everything that the engine can be told.
+
+use std::sync::Arc;
+
+use distrilock_protocol::ids::{RequestId, SessionId};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::pool::Labels;
+use distrilock_protocol::want::{Run, Want};
+
+use super::file_op::Outcome;
+use super::queue_head::RemoteWaiter;
+use super::timer::Timer;
+use crate::admission::{Admission, Pass};
+use crate::asker::Asker;
+use crate::fault::Fault;
+use crate::pool::Pools;
+
+/// A request about a name: who asks, and about which name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Asked {
+    /// The name.
+    pub name: LockName,
+    /// The session.
+    pub session: SessionId,
+    /// Its request.
+    pub request: RequestId,
+}
+
+impl Asked {
+    pub(crate) fn asker(&self) -> Asker {
+        Asker { session: self.session, request: self.request }
+    }
+}
+
+/// What the engine takes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Input<F> {
+    /// A session wants a name.
+    Acquire {
+        /// Who, and which name.
+        asked: Asked,
+        /// How much of it.
+        want: Want,
+        /// Whether the request queues if it cannot be granted at once.
+        wait: bool,
+    },
+    /// A session wants certain members of a pool, or a name that has reservations.
+    AcquireWith {
+        /// Who, and which name.
+        asked: Asked,
+        /// How much of it.
+        want: Want,
+        /// Whether the request queues if it cannot be granted at once.
+        wait: bool,
+        /// The request's `where`.
+        labels: Labels,
+        /// What the reservations allow it.
+        pass: Option<Box<Pass>>,
+    },
+    /// What the reservations of a name allow a session's request from now on.
+    Pass(LockName, SessionId, Pass),
+    /// The take in flight has found that other processes hold these places.
+    HeldElsewhere(LockName, Vec<u32>),
+    /// Another daemon says that it has released a member that belongs to this queue.
+    MemberHint(LockName, u32),
+    /// The pools that the settings have from now on.
+    Pools(Arc<Pools>),
+    /// A session gives a name back.
+    Release(Asked),
+    /// A session gives a name back, and wants to know whether somebody deleted the file in the
+    /// meantime.
+    ReleaseAndLook(Asked),
+    /// A session asks whether its lock is real.
+    Verify(Asked),
+    /// The request that has reserved a name for a session is granted: its hold begins now.
+    Confirm {
+        /// The name.
+        name: LockName,
+        /// The session.
+        session: SessionId,
+    },
+    /// A session asks for the stamp of a name that it holds, or writes it.
+    Stamp {
+        /// Who, and which name.
+        asked: Asked,
+        /// What the stamp is to say; `None`: only read it.
+        run: Option<Run>,
+    },
+    /// A session asks who holds a name.
+    Peek(Asked),
+    /// A waiting request ends without a grant; no effect if it does not wait (any more).
+    Withdraw {
+        /// The waiting request.
+        asked: Asked,
+        /// Why it ends.
+        why: Withdrawal,
+    },
+    /// A waiting request counts as one that came at this time, since it replaces one that did; no
+    /// effect if it came earlier, or does not wait (any more).
+    Advance {
+        /// The waiting request.
+        asked: Asked,
+        /// The time, as [`Input::Now`] says it.
+        since_ms: u64,
+    },
+    /// A waiting request joins the hold of an enclosing session, and so goes before all others; no
+    /// effect if it does not wait (any more).
+    Promote(Asked),
+    /// A session has ended: everything it holds, waits for or asks about this name goes,
+    /// unanswered.
+    Leave {
+        /// The name.
+        name: LockName,
+        /// The session that ended.
+        session: SessionId,
+    },
+    /// The file operation of a name is complete.
+    Done {
+        /// The name.
+        name: LockName,
+        /// The file, if it is still open.
+        file: Option<F>,
+        /// What came of it.
+        outcome: Outcome,
+        /// Whether the closed file may be left behind: then this daemon has to delete it, unless
+        /// somebody wants the name first.
+        leaves_file: bool,
+    },
+    /// The file operation of a name does not come back in time: every request that waits for it is
+    /// refused with this fault. The operation is still under way, and completes some day.
+    Stalled {
+        /// The name.
+        name: LockName,
+        /// The answer to the requests that wait for it.
+        fault: Fault,
+    },
+    /// Find out whether the lock on a name is real, although nobody asks; no effect if nobody holds
+    /// it.
+    Probe(LockName),
+    /// The storage is silent: tell every holder that its lock is certain for only this many more
+    /// milliseconds.
+    Suspect(u64),
+    /// The storage answers again: tell every holder that its lock is held.
+    Trust,
+    /// The storage was silent for too long: every lock counts as lost. If the storage turns out to
+    /// have kept one, it is not given up before its holders have had the time to stop.
+    Silence {
+        /// Why the locks are lost, for their holders.
+        reason: &'static str,
+        /// How long it may take until all of them have stopped, in milliseconds.
+        stop_ms: u64,
+    },
+    /// A timer that was armed has run out. A late or repeated one is a no-op.
+    Elapsed(Timer),
+    /// Another daemon says that it has released a name. That is not believed: if somebody waits for
+    /// the name, it is tried.
+    Hint(LockName),
+    /// Who waits for a name at other daemons, if anybody does: those here that came later defer.
+    /// No effect unless requests here want the name.
+    RemoteWaiter(LockName, Option<RemoteWaiter>),
+    /// Who waits at other daemons in these queues of a pool.
+    RemoteMembers(LockName, Vec<(u32, Option<RemoteWaiter>)>),
+    /// What the settings of a name allow; no effect if nothing else is known of the name.
+    Admission(LockName, Admission),
+    /// Another daemon is gone: the names that are tried rarely are tried now.
+    HintAll,
+    /// The name's holder is a daemon that is going to send a wake-up. Until the next hint, the name
+    /// is tried only every [`FALLBACK_MS`](crate::limits::FALLBACK_MS).
+    ExpectHint(LockName),
+    /// What the clock shows, in milliseconds; copied into [`Claim`]s.
+    Now(u64),
+    /// Descriptors are short: the file that has been idle longest goes.
+    Shed,
+    /// The daemon stops: waiting requests are refused, nothing is granted any more, idle files go,
+    /// and the others go as soon as they are released.
+    Drain,
+}
+
+impl<F> Input<F> {
+    /// A session wants a name; of a pool, members with these labels.
+    #[must_use]
+    pub fn acquire(asked: Asked, want: Want, wait: bool, labels: Labels) -> Self {
+        if labels.is_empty() {
+            Self::Acquire { asked, want, wait }
+        } else {
+            Self::AcquireWith { asked, want, wait, labels, pass: None }
+        }
+    }
+}
+
+/// Why a waiting request ends without a grant.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Withdrawal {
+    /// Its session asked for it.
+    Cancelled,
+    /// Its time ran out.
+    TimedOut,
+    /// It waits for sessions that wait for its own; the text says which.
+    Deadlock(Box<str>),
+    /// The daemon grants nothing new to its session.
+    Closing,
+}

@@ -1,0 +1,17 @@
+//! What goes into the engine and what comes out of it.
+
+mod answer;
+mod effect;
+mod file_op;
+mod input;
+mod queue_head;
+mod timer;
+
+pub use answer::Answer;
+pub use effect::{Effect, HoldEnd, Past, WaitEnd};
+pub use file_op::{FileOp, Outcome};
+pub use input::{Asked, Input, Withdrawal};
+pub use queue_head::{QueueHead, Ranks, RemoteWaiter};
+pub use timer::Timer;
+
+pub(crate) use crate::asker::Asker;

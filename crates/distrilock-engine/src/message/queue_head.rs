@@ -1,0 +1,47 @@
+//! What daemons tell each other about their first waiters, to keep one order (decision 33).
+
+/// How far ahead the requests of a queue are, by their [`rank`](distrilock_protocol::want::rank).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Ranks {
+    /// The first one.
+    pub first: i64,
+    /// The first one that does not want the name shared.
+    pub unshared: Option<i64>,
+}
+
+impl Ranks {
+    /// The first one that a later request has to wait for: shared ones enter together.
+    #[must_use]
+    pub fn in_the_way(self, shares: bool) -> Option<i64> {
+        if shares { self.unshared } else { Some(self.first) }
+    }
+
+    /// Those of both queues together.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self { first: self.first.min(other.first), unshared: self.unshared.into_iter().chain(other.unshared).min() }
+    }
+}
+
+/// The first request that waits for a name at this daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct QueueHead {
+    /// How far ahead it is, and those behind it.
+    pub ranks: Ranks,
+    /// Whether it wants the name shared.
+    pub shares: bool,
+    /// When it came.
+    pub since_ms: u64,
+}
+
+/// The first request that waits for a name at other daemons, as far as they have said so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct RemoteWaiter {
+    /// How far ahead it is, and those behind it, on this daemon's clock.
+    pub ranks: Ranks,
+    /// By how much waiters here may overtake it right after one whose turn it was: passing a name
+    /// to another daemon costs more than a short hold.
+    pub slack_ms: u16,
+    /// When this counts no longer.
+    pub until_ms: u64,
+}
