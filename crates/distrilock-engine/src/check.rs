@@ -8,6 +8,7 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::{Extent, Mode};
 
 use crate::claim::Claim;
+use crate::contention::ContendedNames;
 use crate::message::FileOp;
 use crate::pool::PLACES;
 use crate::record::{File, Record};
@@ -16,12 +17,14 @@ use crate::state::Quantum;
 /// Up to this length, everything is checked; beyond it, only every so often.
 const SMALL: usize = 16;
 
+/// Returns whether the costly checks run for a list of this length: always for a short one, and
+/// only at every 256th length for a long one.
 fn is_checked(length: usize) -> bool {
     length <= SMALL || length.is_multiple_of(SMALL * SMALL)
 }
 
-/// Checks a record; `will_try` says whether a timer is going to try the name.
-pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now_ms: u64) {
+/// Asserts the invariants of one settled name. `contended_names` says whether a timer will try it.
+pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &ContendedNames, now_ms: u64) {
     check_holders(name, record);
     let in_flight = record.file.is_in_flight();
     if is_checked(record.waiters.len()) {
@@ -32,14 +35,16 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
     assert!(in_flight || record.releases.is_empty(), "I9: {name} at rest with an unanswered release");
     assert!(in_flight || record.queries.is_empty(), "I6: {name} at rest with an unanswered query");
     if !in_flight && !record.waiters.is_empty() {
-        let defers = record.awaits_fence()
-            || record.is_paused()
+        // I7: something must be in the way of the waiters, and something must be going to end that.
+        let defers = record.head_awaits_fence()
+            || record.head_is_paused()
             || record.place.as_ref().zip(record.waiters.front()).is_some_and(|(place, head)| place.will_end(head));
         let yields = record.turn == Quantum::Yielding || defers;
-        let contended = record.contention.is_contended() && will_try;
+        let contended = record.contention.is_contended() && contended_names.will_try(name);
         let kept = !record.holders.is_empty() || record.stopping.is_some();
         let has_nothing = || record.head_wants_pool() && !has_plan(record, now_ms);
         assert!(kept || contended || yields || has_nothing(), "I7: {name} waits for nothing");
+        // I6: a request that does not wait may stay only until a timer has found its answer.
         let disturbed = contended && record.contention.is_disturbed();
         let revises = record.waiters.pool.as_ref().is_some_and(|pool| !pool.unchecked.is_empty());
         let pool_yields = record.turn == Quantum::Yielding && record.waiters.pool.is_some();
@@ -47,6 +52,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
             disturbed || revises || pool_yields || !record.waiters.has(|class| !class.waits),
             "I6: {name} at rest with an unanswered try"
         );
+        // I7: holders are no reason to wait for a request that could join them.
         let shares = |holder: &Claim| holder.extent == Extent::Shared;
         let head = record.waiters.front().map(|head| head.extent);
         let joins = head == Some(Extent::Shared) && record.holders.front().is_none_or(shares);
@@ -55,11 +61,12 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, will_try: bool, now
         let may_take = record.stopping.is_none() && record.holders.front().is_some_and(|it| it.mode() == Mode::POOL);
         assert!(!may_take || contended || yields || !has_plan(record, now_ms), "I7: {name} has a share for a waiter");
     }
-    assert!(!record.is_void(), "I10: {name} has a record that says nothing");
-    assert!(!record.idles() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
+    assert!(!record.is_empty(), "I10: {name} has a record that says nothing");
+    assert!(!record.is_idle() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
 }
 
-/// Whether a take could grant something, by a look at every request.
+/// Returns whether a take could grant something from the pool. It plans on a copy of the queue with
+/// every request woken, so it also finds one that the engine has forgotten to wake.
 fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
     let Some((pool, gate)) = record.waiters.pool.as_ref().zip(record.gate(now_ms)) else { return false };
     match &pool.members {
@@ -72,6 +79,8 @@ fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
     }
 }
 
+/// Asserts that the holders may coexist (I1), and that the file is locked in their mode or is with
+/// an operation that keeps that lock (I2).
 fn check_holders<F>(name: &LockName, record: &Record<F>) {
     if is_checked(record.holders.len()) {
         record.holders.check();

@@ -12,6 +12,7 @@ use crate::limits::{
     NETWORK_RETRY_MS_MIN, NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
 };
 use crate::message::Timer;
+use crate::state::Contention;
 
 /// The time between two tries for a name that another process holds: bounded for each name, and for
 /// all of a shard together.
@@ -56,12 +57,13 @@ impl Pace {
         members: BLOCK_MEMBERS,
     };
 
-    /// When to try this many names again.
+    /// Returns the delay before the next try, in milliseconds, if this many names are polled. It
+    /// grows with their number, which bounds the tries per second.
     fn after_ms(self, names: usize) -> u64 {
         (self.us_per_name * names as u64).div_ceil(1000).clamp(self.min_ms, self.max_ms)
     }
 
-    /// The same for calm names.
+    /// Returns the slower pace at which calm names are polled.
     fn calm(self) -> Self {
         Self { min_ms: self.calm_min_ms, us_per_name: self.calm_us_per_name, ..self }
     }
@@ -85,15 +87,20 @@ pub(crate) struct ContendedNames {
 }
 
 impl ContendedNames {
-    /// A name is contended, as the last try has shown: another process holds it, or is `disturbed`
-    /// by one that deletes its file.
-    pub(crate) fn add<F>(&mut self, cx: &mut Context<'_, F>, disturbed: bool, pace: Pace) {
+    /// Schedules another try at the usual rate for a name whose last try met another process (I7).
+    /// A name that is scheduled as calm stays there, unless that process was deleting the file.
+    pub(crate) fn add_polled<F>(&mut self, cx: &mut Context<'_, F>, contention: Contention, pace: Pace) {
+        let disturbed = contention.is_disturbed();
         let was_listed = self.expecting.remove(cx.name);
-        // A process that deletes a file sends no wake-up.
+        // A process that deletes a file sends no wake-up, so it has to be polled at the usual rate.
         if disturbed {
             self.calm.remove(cx.name);
         }
-        if self.calm.contains(cx.name) || !self.polled.insert(cx.name.clone()) {
+        if self.calm.contains(cx.name) {
+            return;
+        }
+        let is_new = self.polled.insert(cx.name.clone());
+        if !is_new {
             return;
         }
         if !self.retry_armed {
@@ -104,14 +111,19 @@ impl ContendedNames {
             cx.arm(Timer::Retry, pace.after_ms(names));
         }
         if !disturbed && !was_listed {
-            cx.contended();
+            cx.report_contended();
         }
     }
 
-    /// A name has been contended for long.
+    /// Schedules another try at the slow rate for a name that has been contended for a long time
+    /// (I7). A name that is already scheduled at the usual rate stays there.
     pub(crate) fn add_calm<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
         let was_listed = self.expecting.remove(cx.name);
-        if self.polled.contains(cx.name) || !self.calm.insert(cx.name.clone()) {
+        if self.polled.contains(cx.name) {
+            return;
+        }
+        let is_new = self.calm.insert(cx.name.clone());
+        if !is_new {
             return;
         }
         self.calmed += 1;
@@ -120,27 +132,28 @@ impl ContendedNames {
             cx.arm(Timer::Recheck, pace.calm().after_ms(std::mem::take(&mut self.calmed)));
         }
         if !was_listed {
-            cx.contended();
+            cx.report_contended();
         }
     }
 
-    /// A name's holder is going to send a wake-up.
+    /// Schedules a rare try for a name whose holder will send a wake-up, in case that is lost (I7).
     pub(crate) fn add_expecting<F>(&mut self, cx: &mut Context<'_, F>) {
         if self.expecting.contains(cx.name) {
             return;
         }
         let was_listed = self.polled.remove(cx.name) || self.calm.remove(cx.name);
         self.expecting.insert(cx.name.clone());
-        if !std::mem::replace(&mut self.fallback_armed, true) {
+        if !self.fallback_armed {
+            self.fallback_armed = true;
             // All shards try at the same moment: waking a thread costs more than a try.
             cx.arm(Timer::Fallback, FALLBACK_MS - cx.now_ms % FALLBACK_MS);
         }
         if !was_listed {
-            cx.contended();
+            cx.report_contended();
         }
     }
 
-    /// A name is not contended.
+    /// Takes a name that is no longer contended out of whichever list it is in.
     pub(crate) fn remove(&mut self, name: &LockName) {
         for list in [&mut self.polled, &mut self.calm, &mut self.expecting] {
             if !list.is_empty() {
@@ -149,32 +162,35 @@ impl ContendedNames {
         }
     }
 
-    /// The retry timer has run out: returns the names to try.
-    pub(crate) fn retry(&mut self) -> BTreeSet<LockName> {
+    /// Handles [`Timer::Retry`]: empties its list, and returns the names for the caller to try.
+    /// Those that are refused again come back, and arm the timer anew.
+    pub(crate) fn take_polled(&mut self) -> BTreeSet<LockName> {
         self.retry_armed = false;
         let names = std::mem::take(&mut self.polled);
         self.swept = names.len();
         names
     }
 
-    /// The recheck timer has run out: returns the names to try.
-    pub(crate) fn recheck(&mut self) -> BTreeSet<LockName> {
+    /// Handles [`Timer::Recheck`]: empties its list, and returns the names for the caller to try.
+    /// Those that are refused again come back, and arm the timer anew.
+    pub(crate) fn take_calm(&mut self) -> BTreeSet<LockName> {
         self.recheck_armed = false;
         std::mem::take(&mut self.calm)
     }
 
-    /// The fallback timer has run out: returns the names to try.
-    pub(crate) fn fallback(&mut self) -> BTreeSet<LockName> {
+    /// Handles [`Timer::Fallback`]: empties its list, and returns the names for the caller to try.
+    /// Those that are refused again come back, and arm the timer anew.
+    pub(crate) fn take_expecting(&mut self) -> BTreeSet<LockName> {
         self.fallback_armed = false;
         std::mem::take(&mut self.expecting)
     }
 
-    /// Returns the names that are tried rarely.
+    /// Returns the names that are calm or expect a wake-up, and leaves them in their lists.
     pub(crate) fn rarely_tried(&self) -> Vec<LockName> {
         self.calm.iter().chain(&self.expecting).cloned().collect()
     }
 
-    /// Whether a timer is going to try the name.
+    /// Returns whether the name is in a list whose timer is armed, so that it will be tried (I7).
     pub(crate) fn will_try(&self, name: &LockName) -> bool {
         (self.retry_armed && self.polled.contains(name))
             || (self.recheck_armed && self.calm.contains(name))

@@ -11,7 +11,7 @@ use crate::waiter::Waiter;
 #[derive(Debug)]
 pub(crate) struct Context<'a, F> {
     pub(crate) name: &'a LockName,
-    /// What the clock is known to show; copied into claims, and subtracted for what is past alone.
+    /// The monotonic moment of the last `Input::Now`.
     pub(crate) now_ms: u64,
     pub(crate) tells_past: bool,
     pub(crate) effects: &'a mut Vec<Effect<F>>,
@@ -24,49 +24,56 @@ impl<F> Context<'_, F> {
         self.effects.push(Effect::Answer { name: self.name.clone(), session, request, answer });
     }
 
-    /// Sends an operation on the name's file on its way.
-    pub(crate) fn operate(&mut self, op: FileOp, file: Option<F>) {
+    /// Asks the caller to run an operation on the name's file. The open file goes with it (I4).
+    pub(crate) fn start_operation(&mut self, op: FileOp, file: Option<F>) {
         self.effects.push(Effect::File { name: self.name.clone(), op, file });
     }
 
-    pub(crate) fn lost(&mut self, session: SessionId, reason: &'static str) {
+    /// Notifies a session that it has lost the lock.
+    pub(crate) fn notify_lost(&mut self, session: SessionId, reason: &'static str) {
         self.effects.push(Effect::Lost { name: self.name.clone(), session, reason });
     }
 
-    /// A session was granted the name. A reservation has no past.
-    pub(crate) fn was_granted(&mut self, holder: &Claim) {
+    /// Reports a grant for the history. A reservation is reported only once it is confirmed.
+    pub(crate) fn report_grant(&mut self, holder: &Claim) {
         if !holder.reserved {
-            self.tell(|| holder.clone(), Past::granted(holder));
+            self.report(|| holder.clone(), Past::granted(holder));
         }
     }
 
-    /// A session holds the name no longer.
-    pub(crate) fn hold_ended(&mut self, holder: &Claim, end: HoldEnd) {
+    /// Reports the end of a hold for the history. A mere reservation is not reported.
+    pub(crate) fn report_hold_ended(&mut self, holder: &Claim, end: HoldEnd) {
         if !holder.reserved {
-            self.tell(|| holder.clone(), Past::ended(holder, self.now_ms, end));
+            self.report(|| holder.clone(), Past::ended(holder, self.now_ms, end));
         }
     }
 
-    /// A request waits no longer, without a grant.
-    pub(crate) fn gave_up(&mut self, waiter: &Waiter, why: WaitEnd) {
+    /// Reports for the history that a request has stopped waiting without a grant.
+    pub(crate) fn report_gave_up(&mut self, waiter: &Waiter, why: WaitEnd) {
         let waited_ms = self.now_ms.saturating_sub(waiter.since_ms);
-        self.tell(|| waiter.claim(), Past::GaveUp { waited_ms, why });
+        self.report(|| waiter.claim(), Past::GaveUp { waited_ms, why });
     }
 
-    fn tell(&mut self, claim: impl FnOnce() -> Claim, past: Past) {
+    /// Queues an [`Effect::Past`] if the engine is configured to. Only then is the claim built.
+    fn report(&mut self, claim: impl FnOnce() -> Claim, past: Past) {
         if self.tells_past {
             self.effects.push(Effect::Past { name: self.name.clone(), claim: claim(), past });
         }
     }
 
-    pub(crate) fn doubt(&mut self, session: SessionId, valid_ms: Option<u64>) {
+    /// Notifies a holder that its lock is certain for only `valid_ms` more milliseconds or, with
+    /// `None`, that the doubt is over.
+    pub(crate) fn notify_doubt(&mut self, session: SessionId, valid_ms: Option<u64>) {
         self.effects.push(Effect::Doubt { name: self.name.clone(), session, valid_ms });
     }
 
-    pub(crate) fn contended(&mut self) {
+    /// Reports that sessions here wait for another process, so that other daemons can wake this
+    /// one.
+    pub(crate) fn report_contended(&mut self) {
         self.effects.push(Effect::Contended(self.name.clone()));
     }
 
+    /// Asks the caller to send `Input::Elapsed` for this timer after the duration `after_ms`.
     pub(crate) fn arm(&mut self, timer: Timer, after_ms: u64) {
         self.effects.push(Effect::Arm(timer, after_ms));
     }

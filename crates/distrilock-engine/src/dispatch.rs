@@ -3,72 +3,84 @@
 use distrilock_protocol::pool::Labels;
 
 use crate::admission::Pass;
+use crate::done::Completion;
 use crate::engine::Engine;
 use crate::message::{Effect, Input};
-use crate::record::Question;
+use crate::query::{Question, ReleaseKind};
+use crate::requests::Acquire;
 
 impl<F> Engine<F> {
-    /// Takes one input and appends its effects, to be carried out in their order.
+    /// Handles one input, and appends its effects to `effects`. The caller has to run them in that
+    /// order.
     pub fn input(&mut self, input: Input<F>, effects: &mut Vec<Effect<F>>) {
         match input {
+            // Requests of sessions.
             Input::Acquire { asked, want, wait } => {
-                self.acquire(
-                    &mut self.about(&asked.name, effects),
-                    asked.asker(),
-                    want,
-                    wait,
-                    Labels::new(),
-                    Pass::default(),
-                );
+                let request =
+                    Acquire { asker: asked.asker(), want, wait, labels: Labels::new(), pass: Pass::default() };
+                self.acquire(&mut self.about(&asked.name, effects), request);
             }
             Input::AcquireWith { asked, want, wait, labels, pass } => {
-                let pass = pass.map(|pass| *pass).unwrap_or_default();
-                self.acquire(&mut self.about(&asked.name, effects), asked.asker(), want, wait, labels, pass);
-            }
-            Input::Pass(name, session, pass) => self.pass(&mut self.about(&name, effects), session, pass),
-            Input::HeldElsewhere(name, places) => self.held_elsewhere(&name, &places),
-            Input::MemberHint(name, queue) => self.member_hint(&mut self.about(&name, effects), queue),
-            Input::RemoteMembers(name, waiters) => self.remote_members(&mut self.about(&name, effects), &waiters),
-            Input::Pools(pools) => self.set_pools(&pools, effects),
-            Input::Release(asked) => self.release(&mut self.about(&asked.name, effects), asked.asker(), false),
-            Input::ReleaseAndLook(asked) => self.release(&mut self.about(&asked.name, effects), asked.asker(), true),
-            Input::Verify(asked) => {
-                self.question(&mut self.about(&asked.name, effects), asked.asker(), Question::Verify);
-            }
-            Input::Stamp { asked, run } => {
-                self.question(&mut self.about(&asked.name, effects), asked.asker(), Question::Stamp(run));
-            }
-            Input::Peek(asked) => self.peek(&mut self.about(&asked.name, effects), asked.asker()),
-            Input::Withdraw { asked, why } => {
-                self.withdraw(&mut self.about(&asked.name, effects), asked.asker(), why);
+                let pass = match pass {
+                    Some(pass) => *pass,
+                    None => Pass::default(),
+                };
+                let request = Acquire { asker: asked.asker(), want, wait, labels, pass };
+                self.acquire(&mut self.about(&asked.name, effects), request);
             }
             Input::Confirm { name, session } => self.confirm(&mut self.about(&name, effects), session),
+            Input::Release(asked) => {
+                self.release(&mut self.about(&asked.name, effects), asked.asker(), ReleaseKind::Plain);
+            }
+            Input::ReleaseAndLook(asked) => {
+                self.release(&mut self.about(&asked.name, effects), asked.asker(), ReleaseKind::CheckFile);
+            }
+            Input::Verify(asked) => {
+                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), Question::Verify);
+            }
+            Input::Stamp { asked, run } => {
+                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), Question::Stamp(run));
+            }
+            Input::Peek(asked) => self.peek(&mut self.about(&asked.name, effects), asked.asker()),
+            Input::Withdraw { asked, why } => self.withdraw(&mut self.about(&asked.name, effects), asked.asker(), why),
             Input::Advance { asked, since_ms } => {
                 self.advance(&mut self.about(&asked.name, effects), asked.asker(), since_ms);
             }
             Input::Promote(asked) => self.promote(&mut self.about(&asked.name, effects), asked.asker()),
+            Input::Pass(name, session, pass) => self.update_pass(&mut self.about(&name, effects), session, pass),
             Input::Leave { name, session } => self.leave(&mut self.about(&name, effects), session),
+
+            // The storage.
             Input::Done { name, file, outcome, leaves_file } => {
-                self.done(&mut self.about(&name, effects), file, &outcome, leaves_file);
+                let completion = Completion { file, outcome: &outcome, leaves_file };
+                self.complete_operation(&mut self.about(&name, effects), completion);
             }
-            Input::Stalled { name, fault } => self.stalled(&mut self.about(&name, effects), &fault),
+            Input::HeldElsewhere(name, places) => self.held_elsewhere(&name, &places),
+            Input::Stalled { name, fault } => self.refuse_stalled(&mut self.about(&name, effects), &fault),
             Input::Probe(name) => self.probe(&mut self.about(&name, effects)),
-            Input::Suspect(valid_ms) => self.doubt(Some(valid_ms), effects),
-            Input::Trust => self.doubt(None, effects),
-            Input::Silence { reason, stop_ms } => self.silence(reason, stop_ms, effects),
-            Input::Elapsed(timer) => self.elapsed(&timer, effects),
-            Input::Hint(name) => self.hint(&mut self.about(&name, effects)),
-            Input::RemoteWaiter(name, remote_waiter) => {
-                self.remote_waiter(&mut self.about(&name, effects), remote_waiter)
-            }
-            Input::Admission(name, admission) => self.admission(&mut self.about(&name, effects), admission),
+            Input::Suspect(valid_ms) => self.notify_doubt(Some(valid_ms), effects),
+            Input::Trust => self.notify_doubt(None, effects),
+            Input::Silence { reason, stop_ms } => self.lose_all_locks(reason, stop_ms, effects),
+
+            // Other daemons.
+            Input::Hint(name) => self.wake_up(&mut self.about(&name, effects)),
             Input::HintAll => {
                 for name in self.lists.contended.rarely_tried() {
-                    self.hint(&mut self.about(&name, effects));
+                    self.wake_up(&mut self.about(&name, effects));
                 }
             }
-            Input::ExpectHint(name) => self.expect_hint(&mut self.about(&name, effects)),
+            Input::ExpectHint(name) => self.expect_wake_up(&mut self.about(&name, effects)),
+            Input::MemberHint(name, queue) => self.member_hint(&mut self.about(&name, effects), queue),
+            Input::RemoteWaiter(name, waiter) => self.set_remote_waiter(&mut self.about(&name, effects), waiter),
+            Input::RemoteMembers(name, waiters) => self.remote_members(&mut self.about(&name, effects), &waiters),
+
+            // The settings of names.
+            Input::Pools(pools) => self.set_pools(&pools, effects),
+            Input::Admission(name, admission) => self.set_admission(&mut self.about(&name, effects), admission),
+
+            // The daemon itself.
             Input::Now(now_ms) => self.now_ms = now_ms,
+            Input::Elapsed(timer) => self.timer_expired(&timer, effects),
             Input::Shed => self.retire_oldest(effects),
             Input::Drain => self.drain(effects),
         }

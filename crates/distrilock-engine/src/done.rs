@@ -1,207 +1,294 @@
-//! What a completed file operation changes: who is granted the lock, who is refused, and in which
-//! state the file is.
+//! What a completed file operation changes: who is granted the lock, who is refused, and which
+//! state the file is in. Apart from `fast_path`, every new holder is added here (I3).
+//!
+//! The *head* is the first request in the queue. The queue may have changed while the operation was
+//! in flight, so each grant checks again that the outcome fits the present head.
 
 use distrilock_protocol::pool::Taken;
 use distrilock_protocol::want::{Extent, Mode};
 
-use crate::claim::Claim;
+use crate::claim::{Claim, View};
 use crate::context::Context;
 use crate::fault::{Cause, Fault};
+use crate::file::{EndedOperation, File};
 use crate::limits::{GRANTS_MAX, REFUSALS_MAX};
 use crate::message::{Answer, FileOp, Outcome};
-use crate::record::{File, Query, Question, Record};
+use crate::query::{Query, Question};
+use crate::record::Record;
 use crate::state::{Contention, Leftover};
 use crate::waiter::Waiter;
 
+/// What [`Input::Done`](crate::Input::Done) reports of a file operation.
+pub(crate) struct Completion<'a, F> {
+    /// The file, if it is still open.
+    pub(crate) file: Option<F>,
+    pub(crate) outcome: &'a Outcome,
+    /// Whether the closed file may still be in the directory, so that this daemon has to delete it.
+    pub(crate) leaves_file: bool,
+}
+
 impl<F> Record<F> {
-    /// The operation in flight is complete; it may have left the file behind.
-    pub(crate) fn done(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome, leaves_file: bool) {
+    /// Ends the operation in flight: puts the file back into the record, and grants, refuses or
+    /// answers the requests that the operation was for. It panics if no operation is in flight, or
+    /// if the outcome is impossible for it.
+    pub(crate) fn complete_operation(&mut self, cx: &mut Context<'_, F>, completion: Completion<'_, F>) {
+        let Completion { file, outcome, leaves_file } = completion;
         let name = cx.name;
-        let (op, queries) =
-            self.file.end().unwrap_or_else(|| panic!("{name}: {outcome:?} completes no operation (I4)"));
+        let Some(EndedOperation { op, queries }) = self.file.end() else {
+            panic!("{name}: {outcome:?} completes no operation (I4)");
+        };
         match op {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => {
-                self.tried(cx, file, op, mode, outcome);
+                self.complete_try(cx, file, op, mode, outcome);
             }
             FileOp::TakeFromPool { joins, .. } => self.took_of_pool(cx, file, joins, outcome),
-            FileOp::Take { of, joins, .. } => self.took(cx, file, of, joins, outcome),
-            FileOp::Give { of, .. } => self.gave(cx, file, of, outcome),
+            FileOp::Take { of, .. } => self.complete_take(cx, file, op, of, outcome),
+            FileOp::Give { of, .. } => self.complete_give(cx, file, of, outcome),
             FileOp::Probe(mode) | FileOp::ProbeFence(mode) | FileOp::Stamp(mode, ..) => {
+                // Even a lost lock counts as locked here. Settling the name then finds it without
+                // holders, and unlocks the file or tries it afresh.
                 self.file = File::locked(file, mode);
-                self.probed(cx, op, mode, outcome, queries);
+                self.complete_probe(cx, op, mode, outcome, queries);
             }
             FileOp::Peek => {
                 self.file = File::idle(file);
-                self.peeked(cx, outcome, queries);
+                self.complete_peek(cx, outcome, queries);
             }
             FileOp::Look => {
                 self.file = File::idle(file);
-                let Outcome::Seen(seen) = outcome else { panic!("{name}: {outcome:?} is no outcome of a look") };
-                seen.iter().for_each(|held| self.seen(cx, *held));
+                let Outcome::Seen(held) = outcome else { panic!("{name}: {outcome:?} is no outcome of a look") };
+                if let Some(held) = *held {
+                    self.refuse_after_mode_check(cx, held);
+                }
             }
-            FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => self.unlocked(cx, file, outcome),
+            FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => self.complete_unlock(cx, file, outcome),
         }
+
+        // A peek does not count as a use of the file: it neither cancels a deletion that is owed,
+        // nor makes the file linger longer.
+        let used_file = op != FileOp::Peek;
         if leaves_file {
-            self.leftover.left();
-        } else if op != FileOp::Peek {
+            self.leftover.mark_left();
+        } else if used_file {
             self.leftover = Leftover::Nothing;
         }
-        // A peek does not use the file; neither a peek nor a probe says anything of a deletion that
-        // tries have met.
-        if op != FileOp::Peek {
-            self.linger.used();
+        if used_file {
+            self.linger.reset_age();
         }
-        let only_looks =
+        // These operations say nothing about a deletion that earlier tries have run into.
+        let only_inspects =
             matches!(op, FileOp::Peek | FileOp::Look | FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..));
-        if !only_looks && *outcome != Outcome::Disturbed {
-            self.contention.undisturbed();
+        if !only_inspects && *outcome != Outcome::Disturbed {
+            self.contention.clear_disturbance();
         }
     }
 
-    fn tried(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, mode: Mode, outcome: &Outcome) {
-        let fenced = matches!(op, FileOp::TryFence(_));
-        let locked = matches!(outcome, Outcome::Locked | Outcome::Fenced(_));
-        self.file = if locked { File::locked(file, mode) } else { File::idle(file) };
-        self.answer_releases(cx, false);
+    /// Completes `op`, a try to lock the whole file in `mode`. If it got the lock, waiters are
+    /// granted it. Otherwise the outcome decides which of them are refused and which keep waiting.
+    fn complete_try(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, mode: Mode, outcome: &Outcome) {
+        let takes_fence = matches!(op, FileOp::TryFence(_));
+        let is_locked = matches!(outcome, Outcome::Locked | Outcome::Fenced(_));
+        self.file = if is_locked { File::locked(file, mode) } else { File::idle(file) };
+        // If this try was to pass the lock on, the previous hold is over whatever the outcome (I9).
+        self.answer_releases_unchecked(cx);
         match outcome {
-            Outcome::Locked if !fenced => self.enter(cx, mode, None),
-            Outcome::Fenced(fence) if fenced => self.enter_with_fence(cx, mode, fence),
+            Outcome::Locked if !takes_fence => self.grant_to_waiters(cx, mode, None),
+            Outcome::Fenced(fence) if takes_fence => self.grant_after_fence(cx, mode, fence),
+            // Requests that arrived during the try are not refused: the outcome may be older than
+            // they are.
             Outcome::Disagrees(held) => {
                 self.contention = Contention::Clear;
-                self.refuse_disagreeing(cx, *held, |_, tried| tried);
+                self.refuse_disagreeing(cx, *held, |_waiter, was_tried| was_tried);
             }
             Outcome::Refused => {
                 self.contention = Contention::Refused;
-                self.refuse_tries(cx, |_, tried| tried, &Answer::BusyElsewhere);
+                self.refuse_tries(cx, |_waiter, was_tried| was_tried, &Answer::BusyElsewhere);
             }
             Outcome::Disturbed => self.disturbed(cx),
-            Outcome::Failed(fault) => self.refuse_tried(cx, fault),
+            Outcome::Failed(fault) => self.refuse_after_failed_try(cx, fault),
             outcome => panic!("{}: {outcome:?} is no outcome of {op:?}", cx.name),
         }
     }
 
-    /// A try met a process that does something brief with the file, and holds nothing.
+    /// Records that a try was blocked by a process that holds nothing and does something brief with
+    /// the file, such as deleting it. The try is repeated later.
+    ///
+    /// If this has gone on for too long, requests that do not wait are refused with a fault of the
+    /// storage. To answer that the name is held would be false.
     pub(crate) fn disturbed(&mut self, cx: &mut Context<'_, F>) {
-        if self.contention.disturbed(cx.now_ms) {
-            let stalled = Fault { cause: Cause::StalledDeletion, path: cx.name.as_str().into() };
-            self.refuse_tries(cx, |_, _| true, &Answer::Storage(stalled));
+        let has_lasted_too_long = self.contention.count_disturbance(cx.now_ms);
+        if has_lasted_too_long {
+            let fault = Fault { cause: Cause::StalledDeletion, path: cx.name.as_str().into() };
+            self.refuse_all_tries(cx, &Answer::Storage(fault));
         }
     }
 
-    /// The file is locked in this mode, as was just shown (I3): grants to the first waiter and to
-    /// its shared neighbours, up to one that wants a fence when there is none (any more). Of a
-    /// crowd, only the first ones enter: the others join them after a probe, as late ones do, and
-    /// each step stays short.
-    fn enter(&mut self, cx: &mut Context<'_, F>, mode: Mode, mut fence: Option<u64>) {
-        let mut left = GRANTS_MAX;
-        while let Some(head) = self.waiters.front()
-            && left > 0
-            && !self.defers(cx.now_ms)
-            && head.mode() == mode
-            && (mode == Mode::Shared || self.holders.is_empty())
-            && (!head.fence || fence.is_some() && self.head_may_have_fence(mode))
-        {
-            left -= 1;
-            let fence = if head.fence { fence.take() } else { None };
-            self.grant(cx, Taken::default(), fence);
+    /// Grants the lock to the head and, if it is shared, to the shared waiters right behind it. The
+    /// caller's operation has just shown that the file is locked in `mode` (I3). `fence` is the
+    /// fence that it took, if any, and goes to the first waiter that wants one.
+    ///
+    /// It stops at the first waiter that cannot be granted, so that nobody passes that one (I5). It
+    /// also stops after [`GRANTS_MAX`] grants, which keeps each step of the engine short. The rest
+    /// join after a probe, like requests that arrive later.
+    fn grant_to_waiters(&mut self, cx: &mut Context<'_, F>, mode: Mode, mut fence: Option<u64>) {
+        for _ in 0..GRANTS_MAX {
+            let Some(head) = self.waiters.front() else { return };
+            if self.defers(cx.now_ms) {
+                return;
+            }
+            // I2: a holder has the mode in which the file is locked.
+            if head.mode() != mode {
+                return;
+            }
+            // I1: only a shared lock can have a second holder.
+            if mode != Mode::Shared && !self.holders.is_empty() {
+                return;
+            }
+            let mut fence_of_grant = None;
+            if head.fence {
+                if fence.is_none() || !self.head_may_have_fence(mode) {
+                    return;
+                }
+                // No two grants may carry the same fence.
+                fence_of_grant = fence.take();
+            }
+            self.grant_to_head(cx, Taken::default(), fence_of_grant);
         }
     }
 
-    /// The file is locked in this mode, as was just shown (I3), and a fence was taken, or could not
-    /// be. Only those who wanted a fence hear of a failure.
-    fn enter_with_fence(&mut self, cx: &mut Context<'_, F>, mode: Mode, fence: &Result<u64, Fault>) {
-        if let Err(fault) = fence {
-            self.refuse_fenced(cx, fault);
+    /// Grants the lock after an operation that has shown the file to be locked in `mode` (I3), and
+    /// has also tried to take a fence. If that failed, only requests that want a fence are refused,
+    /// and the others can still be granted.
+    fn grant_after_fence(&mut self, cx: &mut Context<'_, F>, mode: Mode, fence: &Result<u64, Fault>) {
+        match fence {
+            Ok(fence) => self.grant_to_waiters(cx, mode, Some(*fence)),
+            Err(fault) => {
+                self.refuse_fenced(cx, fault);
+                self.grant_to_waiters(cx, mode, None);
+            }
         }
-        self.enter(cx, mode, fence.as_ref().ok().copied());
     }
 
-    /// Whether the first waiter may have the fence that the completed operation took. If the lock
-    /// is shared, other daemons may have granted higher ones since, so a request that came during
-    /// the operation needs a new one.
+    /// Returns whether the head may have the fence that the completed operation took. While the
+    /// lock is shared, other daemons may have granted higher fences since. So a request that
+    /// arrived during the operation needs a new one.
     fn head_may_have_fence(&self, mode: Mode) -> bool {
         mode == Mode::Exclusive || self.waiters.is_first_tried()
     }
 
-    /// Grants to the first waiter.
-    fn grant(&mut self, cx: &mut Context<'_, F>, slots: Taken, fence: Option<u64>) {
+    /// Takes the head out of the queue, and makes it a holder with these slots and this fence.
+    fn grant_to_head(&mut self, cx: &mut Context<'_, F>, slots: Taken, fence: Option<u64>) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         self.grant_to(cx, &head, slots, fence);
     }
 
-    /// Grants to a waiter that has left the queue.
-    pub(crate) fn grant_to(&mut self, cx: &mut Context<'_, F>, head: &Waiter, slots: Taken, fence: Option<u64>) {
-        let asker = head.asker();
-        if let Some(place) = &mut self.place {
-            place.enters(head, cx.now_ms);
+    /// Makes a waiter a holder with these slots and this fence, and answers its request. The caller
+    /// has taken it out of the queue, and has just seen an operation lock or confirm what it gets
+    /// (I3).
+    pub(crate) fn grant_to(&mut self, cx: &mut Context<'_, F>, waiter: &Waiter, slots: Taken, fence: Option<u64>) {
+        debug_assert!(
+            matches!(self.file, File::Locked(_, mode) if mode == waiter.mode()),
+            "I2: a grant needs a file that is locked in its mode"
+        );
+        if let Some(order) = &mut self.place {
+            order.record_grant(waiter, cx.now_ms);
         }
-        let waited_ms = cx.now_ms.saturating_sub(head.since_ms);
-        let holder = Claim { since_ms: cx.now_ms, waited_ms, slots, fence, ..head.claim() };
-        cx.answer(asker, Answer::granted(&holder, false));
-        cx.was_granted(&holder);
+        let waited_ms = cx.now_ms.saturating_sub(waiter.since_ms);
+        let holder = Claim { since_ms: cx.now_ms, waited_ms, slots, fence, ..waiter.claim() };
+        cx.answer(waiter.asker(), Answer::granted(&holder));
+        cx.report_grant(&holder);
         self.holders.push_back(holder);
     }
 
-    fn unlocked(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome) {
+    /// Completes an operation that unlocked the file, and may have deleted it. The lock is free, so
+    /// the releases are answered (I9).
+    fn complete_unlock(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome) {
         let Outcome::Unlocked { file_gone } = outcome else { panic!("{}: {outcome:?} unlocks nothing", cx.name) };
         self.file = File::idle(file);
         self.answer_releases(cx, *file_gone);
-        if !self.give_way(cx) {
-            self.turn.unlocked();
+        let yields = self.yield_if_turn_is_over(cx);
+        if !yields {
+            self.turn.file_unlocked();
         }
     }
 }
 
 /// Slots.
 impl<F> Record<F> {
-    /// A take is complete, which was for the first waiter alone.
-    fn took(&mut self, cx: &mut Context<'_, F>, file: Option<F>, of: u16, joins: bool, outcome: &Outcome) {
+    /// Completes `op`, a take of some of the name's `of` slots. It was for the head alone, so its
+    /// outcome grants or refuses at most that one request.
+    fn complete_take(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, of: u16, outcome: &Outcome) {
         let mode = Mode::Slots(of);
-        let locked = joins || matches!(outcome, Outcome::Taken { .. });
-        self.file = if locked { File::locked(file, mode) } else { File::idle(file) };
-        if !joins {
-            self.answer_releases(cx, false);
+        // A take that joins holders keeps their slots locked, whatever its outcome.
+        let joins_holders = op.joins();
+        let is_locked = joins_holders || matches!(outcome, Outcome::Taken { .. });
+        self.file = if is_locked { File::locked(file, mode) } else { File::idle(file) };
+        // Any other take has first unlocked what the previous holders had (I9).
+        if !joins_holders {
+            self.answer_releases_unchecked(cx);
         }
         if *outcome == Outcome::Disturbed {
-            return self.disturbed(cx);
+            self.disturbed(cx);
+            return;
         }
         self.contention = Contention::Clear;
-        let head = self.waiters.front().filter(|_| self.waiters.is_first_tried());
-        let refused = match outcome {
-            Outcome::Taken { slots, fence } => return self.took_slots(cx, of, slots, fence.as_ref()),
-            Outcome::Lost(reason) if joins => return self.lose(cx, reason),
+        match outcome {
+            Outcome::Taken { slots, fence } => self.grant_or_free_slots(cx, of, slots, fence.as_ref()),
+            Outcome::Lost(reason) if joins_holders => self.lose(cx, reason),
             Outcome::Refused => {
-                if head.is_some_and(|head| head.waits) {
+                let Some(head) = self.waiters.front_if_tried() else { return };
+                if head.waits {
                     self.contention = Contention::Refused;
+                } else {
+                    self.refuse_head(cx, Answer::BusyElsewhere);
                 }
-                head.filter(|head| !head.waits).map(|_| Answer::BusyElsewhere)
             }
             Outcome::Disagrees(held) => {
-                head.filter(|head| head.mode() == mode).map(|_| Answer::Disagrees { held: *held, asked: mode })
+                let Some(head) = self.waiters.front_if_tried() else { return };
+                if head.mode() == mode {
+                    self.refuse_head(cx, Answer::Disagrees { held: *held, asked: mode });
+                }
             }
-            Outcome::Failed(fault) => head.map(|_| Answer::Storage(fault.clone())),
+            Outcome::Failed(fault) => {
+                if self.waiters.is_first_tried() {
+                    self.refuse_head(cx, Answer::Storage(fault.clone()));
+                }
+            }
             outcome => panic!("{}: {outcome:?} is no outcome of a take", cx.name),
-        };
-        if let Some(answer) = refused {
-            self.refuse_head(cx, answer);
         }
     }
 
-    fn took_slots(&mut self, cx: &mut Context<'_, F>, of: u16, slots: &Taken, fence: Option<&Result<u64, Fault>>) {
-        let fits = |head: &&Waiter| match head.extent {
-            Extent::Slots { of: wanted, take } => wanted == of && usize::from(take) == slots.len(),
-            Extent::Shared | Extent::Pool(_) | Extent::Exclusive => false,
+    /// Grants the slots that a take has just locked to the head (I3). If the head may not have
+    /// them, it marks them to be unlocked again. `fence` is `None` if the take was not asked for a
+    /// fence.
+    fn grant_or_free_slots(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        of: u16,
+        slots: &Taken,
+        fence: Option<&Result<u64, Fault>>,
+    ) {
+        // The holders that this take was to join have lost their slots, and may still be working.
+        if self.stopping.is_some() {
+            self.free(slots);
+            return;
+        }
+        if self.defers(cx.now_ms) {
+            self.free(slots);
+            return;
+        }
+        let Some(head) = self.head_for_slots(of, slots) else {
+            // The waiter that they were for has left, or another one has become the head.
+            self.free(slots);
+            return;
         };
-        // A request that came during the take needs its own: the fence is older than it, and its
-        // session's release of this name may still have to be answered.
-        let head = self.waiters.front().filter(|_| self.waiters.is_first_tried());
-        match (head.filter(fits).map(|head| head.fence), fence) {
-            // Those whom it was to join have lost their slots, and may be about to stop.
-            _ if self.stopping.is_some() => self.free(slots),
-            _ if self.defers(cx.now_ms) => self.free(slots),
-            (Some(false), _) => self.grant(cx, slots.clone(), None),
-            (Some(true), Some(Ok(fence))) => self.grant(cx, slots.clone(), Some(*fence)),
-            (Some(true), Some(Err(fault))) => {
+        if !head.fence {
+            self.grant_to_head(cx, slots.clone(), None);
+            return;
+        }
+        match fence {
+            Some(Ok(fence)) => self.grant_to_head(cx, slots.clone(), Some(*fence)),
+            Some(Err(fault)) => {
                 self.free(slots);
                 if fault.is_fence_busy() {
                     self.refuse_fenced(cx, fault);
@@ -209,118 +296,169 @@ impl<F> Record<F> {
                     self.refuse_head(cx, Answer::Storage(fault.clone()));
                 }
             }
-            // The waiter they were for has left, or another one is first now.
-            (Some(true), None) | (None, _) => self.free(slots),
+            // The head wants a fence, and this take has none for it.
+            None => self.free(slots),
         }
     }
 
-    /// Slots are free: the releases are answered (I9), and waiters try at once, unless it is the
-    /// turn of other daemons.
-    fn gave(&mut self, cx: &mut Context<'_, F>, file: Option<F>, of: u16, outcome: &Outcome) {
-        let given = matches!(outcome, Outcome::Given | Outcome::Failed(_));
-        assert!(given, "{}: {outcome:?} is no outcome of a give", cx.name);
+    /// Returns the head if the completed take was made for it, and it wants exactly as many of the
+    /// `of` slots as were taken.
+    ///
+    /// A request that arrived during the take needs its own. The fence is older than that request,
+    /// and its session's release of this name may still have to be answered.
+    fn head_for_slots(&self, of: u16, slots: &Taken) -> Option<&Waiter> {
+        let head = self.waiters.front_if_tried()?;
+        let Extent::Slots { of: wanted_of, take } = head.extent else { return None };
+        let fits = wanted_of == of && usize::from(take) == slots.len();
+        if fits { Some(head) } else { None }
+    }
+
+    /// Completes the unlocking of one range of slots, while the file keeps others. Waiters may then
+    /// try at once, unless it is the turn of other daemons.
+    fn complete_give(&mut self, cx: &mut Context<'_, F>, file: Option<F>, of: u16, outcome: &Outcome) {
+        // A failure is treated like a success. The slots then stay locked although no session has
+        // them, which can keep other processes waiting but cannot give a slot two holders.
+        let is_possible = matches!(outcome, Outcome::Given | Outcome::Failed(_));
+        assert!(is_possible, "{}: {outcome:?} is no outcome of a give", cx.name);
         self.file = File::locked(file, Mode::Slots(of));
         self.contention = Contention::Clear;
+        // I9: the releases are answered only after the last freed range.
         if self.freed.is_empty() {
-            self.answer_releases(cx, false);
+            self.answer_releases_unchecked(cx);
         }
-        self.give_way(cx);
+        self.yield_if_turn_is_over(cx);
     }
 }
 
-/// Probes, which may obtain a fence or a stamp, and peeks.
+/// Probes, which may also take a fence or use the stamp, and peeks.
 impl<F> Record<F> {
-    /// A probe of a held lock is complete.
-    fn probed(&mut self, cx: &mut Context<'_, F>, op: FileOp, mode: Mode, outcome: &Outcome, queries: Vec<Query>) {
-        let fits = match outcome {
+    /// Completes `op`, a probe of a lock that is held in `mode`, and answers its `queries`. If the
+    /// lock is lost, all holds end. If it is real and shared, shared waiters join the holders.
+    fn complete_probe(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        op: FileOp,
+        mode: Mode,
+        outcome: &Outcome,
+        queries: Vec<Query>,
+    ) {
+        let is_possible = match outcome {
             Outcome::Real => matches!(op, FileOp::Probe(_)),
             Outcome::Fenced(_) => matches!(op, FileOp::ProbeFence(_)),
             Outcome::Stamped(_) => matches!(op, FileOp::Stamp(..)),
-            outcome => matches!(outcome, Outcome::Lost(_) | Outcome::Failed(_)),
+            Outcome::Lost(_) | Outcome::Failed(_) => true,
+            _ => false,
         };
-        assert!(fits, "{}: {outcome:?} is no outcome of {op:?}", cx.name);
-        let fence = self.answer_probe(cx, outcome, queries);
+        assert!(is_possible, "{}: {outcome:?} is no outcome of {op:?}", cx.name);
+        let unused_fence = self.answer_probed_queries(cx, outcome, queries);
         match outcome {
             Outcome::Lost(reason) => self.lose(cx, reason),
-            Outcome::Failed(fault) => {
-                // Those behind the first ones ask for another probe.
-                let mut left = REFUSALS_MAX;
-                while left > 0 && self.waiters.front().is_some_and(|head| head.extent == Extent::Shared) {
-                    left -= 1;
-                    self.refuse_head(cx, Answer::Storage(fault.clone()));
+            // A failed probe does not show that the lock is lost, so the holders keep it.
+            Outcome::Failed(fault) => self.refuse_shared_at_front(cx, fault),
+            _ => {
+                // If the holders have gone during the probe, there is nobody to join. Settling the
+                // name then decides: it may be the turn of other daemons, or the former holders may
+                // still be stopping.
+                let can_be_joined = mode == Mode::Shared && !self.holders.is_empty();
+                if !can_be_joined {
+                    return;
+                }
+                match unused_fence {
+                    Some(fence) => self.grant_after_fence(cx, mode, &fence),
+                    None => self.grant_to_waiters(cx, mode, None),
                 }
             }
-            _ if mode == Mode::Shared && !self.holders.is_empty() => match fence {
-                Some(fence) => self.enter_with_fence(cx, mode, &fence),
-                None => self.enter(cx, mode, None),
-            },
-            _ => {}
         }
     }
 
-    /// Answers those who asked for a probe. Returns the fence that the probe obtained, unless one
-    /// of them has it now.
-    fn answer_probe(
+    /// Refuses the shared waiters at the front of the queue after a probe has failed. It refuses at
+    /// most [`REFUSALS_MAX`], to keep the step short. Those behind them ask for another probe.
+    fn refuse_shared_at_front(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
+        for _ in 0..REFUSALS_MAX {
+            let Some(head) = self.waiters.front() else { return };
+            if head.extent != Extent::Shared {
+                return;
+            }
+            self.refuse_head(cx, Answer::Storage(fault.clone()));
+        }
+    }
+
+    /// Answers the `queries` for which a probe was made. If the probe tried to take a fence, this
+    /// returns the fence or the fault for the waiters, unless a holder has received the fence.
+    fn answer_probed_queries(
         &mut self,
         cx: &mut Context<'_, F>,
         outcome: &Outcome,
         queries: Vec<Query>,
     ) -> Option<Result<u64, Fault>> {
-        let mut obtained = match outcome {
+        let mut unused_fence = match outcome {
             Outcome::Fenced(fence) => Some(fence.clone()),
             _ => None,
         };
         for query in queries {
             let session = query.asker.session;
             let answer = match (outcome, query.question) {
-                (_, Question::Peek) => Answer::Peeked(self.view(false)),
+                (_, Question::Peek) => Answer::Peeked(self.view()),
                 (Outcome::Lost(reason), _) => Answer::Lost(reason),
                 (Outcome::Failed(fault), _) => Answer::Storage(fault.clone()),
+                // From here on, the probe has shown that the lock is real.
                 (Outcome::Stamped(Ok(age_ms)), Question::Stamp(_)) => Answer::Stamped(*age_ms),
                 (Outcome::Stamped(Err(fault)), Question::Stamp(_)) => Answer::Storage(fault.clone()),
                 (outcome, Question::Stamp(_)) => panic!("{}: {outcome:?} answers no question about a stamp", cx.name),
-                (_, Question::Verify) => {
-                    self.held_by(session).map_or(Answer::NotHeld { by_another: false }, Answer::real)
-                }
-                (_, Question::Already { fence }) => {
+                (_, Question::Verify) => match self.held_by(session) {
+                    Some(holder) => Answer::real(holder),
+                    None => Answer::NotHeld { by_another: false },
+                },
+                (_, Question::Already { fence: wants_fence }) => {
                     let holder = self.holders.of_mut(session);
                     let holder = holder.expect("a release answers the questions of its session");
-                    match &obtained {
-                        _ if !fence || holder.fence.is_some() => Answer::granted(holder, true),
-                        Some(Ok(number)) => {
-                            holder.fence = Some(*number);
-                            obtained = None;
-                            Answer::granted(holder, true)
-                        }
-                        Some(Err(fault)) => Answer::Storage(fault.clone()),
-                        // Another session has the fence: the next probe obtains another one.
-                        None => {
-                            self.queries.push(query);
-                            continue;
-                        }
+                    if !wants_fence || holder.fence.is_some() {
+                        Answer::granted_again(holder)
+                    } else if let Some(answer) = give_fence_to_holder(holder, &mut unused_fence) {
+                        answer
+                    } else {
+                        // Another session has received the fence. The next probe takes another.
+                        self.queries.push(query);
+                        continue;
                     }
                 }
             };
             cx.answer(query.asker, answer);
         }
-        obtained
+        unused_fence
     }
 
-    /// A peek at a file that this daemon does not lock is complete.
-    fn peeked(&self, cx: &mut Context<'_, F>, outcome: &Outcome, queries: Vec<Query>) {
-        let locked = match outcome {
-            Outcome::Peeked { locked } => Ok(*locked),
-            Outcome::Failed(fault) => Err(fault),
+    /// Completes a peek at a file on which this daemon has no lock. It tells each of the `queries`
+    /// whether another process holds the name, or why that is unknown.
+    fn complete_peek(&self, cx: &mut Context<'_, F>, outcome: &Outcome, queries: Vec<Query>) {
+        match outcome {
+            Outcome::Peeked { locked } => {
+                for query in queries {
+                    cx.answer(query.asker, Answer::Peeked(View { contender: *locked, ..self.view() }));
+                }
+            }
+            Outcome::Failed(fault) => {
+                for query in queries {
+                    cx.answer(query.asker, Answer::Storage(fault.clone()));
+                }
+            }
             outcome => panic!("{}: {outcome:?} is no outcome of a peek", cx.name),
-        };
-        for query in queries {
-            cx.answer(
-                query.asker,
-                match locked {
-                    Ok(locked) => Answer::Peeked(self.view(locked)),
-                    Err(fault) => Answer::Storage(fault.clone()),
-                },
-            );
         }
+    }
+}
+
+/// Gives the fence that a probe took to a holder that has acquired its lock again to get one, and
+/// returns the answer to that acquire. Returns `None` if no fence is left for it.
+fn give_fence_to_holder(holder: &mut Claim, unused_fence: &mut Option<Result<u64, Fault>>) -> Option<Answer> {
+    match unused_fence {
+        Some(Ok(fence)) => {
+            holder.fence = Some(*fence);
+            // No two grants may carry the same fence.
+            *unused_fence = None;
+            Some(Answer::granted_again(holder))
+        }
+        // The fault stays, since it applies to every request that wants a fence.
+        Some(Err(fault)) => Some(Answer::Storage(fault.clone())),
+        None => None,
     }
 }

@@ -1,4 +1,8 @@
-//! [`Engine`]: takes inputs, changes the facts that they are about, and settles the name.
+//! [`Engine`]: the names of one shard, and how a name is settled after each input.
+//!
+//! To *settle* a name is to answer every request that can be answered, to begin the next file
+//! operation if there is one, and to update the shard's lists and timers. One of those lists is the
+//! linger queue, so this file also decides when a released file is closed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,28 +12,31 @@ use distrilock_protocol::name::LockName;
 use crate::check;
 use crate::contention::{ContendedNames, Pace};
 use crate::context::Context;
-use crate::limits::{LINGER_TICKS, RETIRED_PER_TICK_MAX};
+use crate::file::Retention;
+use crate::limits::{DELETE_MS, DELETE_MS_AT_ONCE, LINGER_TICKS, RETIRED_PER_TICK_MAX};
 use crate::message::{Answer, Effect, FileOp, Timer};
 use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
 use crate::record::Record;
 use crate::state::{Contention, Leftover};
 
-/// What an engine is told once.
+/// The configuration of an engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// How long a released file is kept open for the next acquire, in milliseconds; 0: not at all.
+    /// How long a released file stays open for the next acquire, in milliseconds. With 0, it is
+    /// closed at once.
     pub linger_ms: u64,
-    /// How many released files are kept at most.
+    /// The most released files that stay open.
     pub linger_files_max: usize,
-    /// If as many are kept: whether one more takes the place of the oldest, or goes at once. Where
-    /// opening a file again is cheap, going through the queue would cost more than it saves.
+    /// What happens to a released file when that many are open. If true, it evicts the oldest one.
+    /// If false, it is closed at once: where opening a file again is cheap, going through the queue
+    /// would cost more than it saves.
     pub linger_evicts: bool,
-    /// How often a name is tried that another process holds.
+    /// How often a name is tried while another process holds it.
     pub pace: Pace,
-    /// Whether the engine tells how long each lock was held and waited for ([`Effect::Past`]).
+    /// Whether the engine reports how long each lock was held and waited for ([`Effect::Past`]).
     pub tells_past: bool,
-    /// Whether it tells who is first in each queue ([`Effect::QueueHead`]).
+    /// Whether the engine reports who is first in each queue ([`Effect::QueueHead`]).
     pub tells_heads: bool,
 }
 
@@ -37,45 +44,49 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Engine<F> {
     pub(crate) config: Config,
-    /// Boxed: on average, half of the places in a tree's nodes are empty.
+    /// The records are boxed because, on average, half of the room in a tree's nodes is unused.
     pub(crate) records: BTreeMap<LockName, Box<Record<F>>>,
     pub(crate) lists: Lists,
-    /// `None` until the settings are known: requests for pools wait for them.
+    /// `None` until the settings are known. Requests for pools wait until then.
     pub(crate) pools: Option<Arc<Pools>>,
-    /// What the clock is known to show; copied into claims for those who look, and subtracted for
-    /// [`Effect::Past`] alone.
+    /// The monotonic moment of the last [`Input::Now`](crate::Input::Now).
     pub(crate) now_ms: u64,
-    /// When those who have lost their locks in a silence will have stopped.
-    pub(crate) stopped_ms: u64,
-    /// The daemon stops.
+    /// The monotonic moment by which all holders that lost their locks to a silent storage will
+    /// have stopped.
+    pub(crate) stopped_at_ms: u64,
+    /// Whether the daemon is stopping, so that nothing new is granted.
     pub(crate) closing: bool,
 }
 
-/// What names stand in, besides the records.
+/// The shard's lists of names. They are apart from the records, so that a function can change one
+/// record and the lists at the same time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Lists {
-    /// Names whose file was idle at some time since they joined the queue, oldest first. A name
-    /// leaves it when it retires, or when its turn comes and it is not idle.
-    pub(crate) lingering: VecDeque<LockName>,
-    pub(crate) linger_armed: bool,
+    /// The linger queue, oldest first. A name joins it when its file becomes idle, and may be used
+    /// again while it is queued. It leaves when its file retires, or when the engine comes to it
+    /// and finds it in use.
+    lingering: VecDeque<LockName>,
+    /// Whether [`Timer::Linger`] is armed.
+    linger_armed: bool,
     pub(crate) contended: ContendedNames,
-    /// For pools that nobody here uses at the moment: whose turn it is among their members.
+    /// For each pool that no session here is using: whose turn it is among its members.
     pub(crate) idle_pools: BTreeMap<LockName, MemberStates>,
 }
 
-/// What is left to do for a name that has come to rest.
+/// What remains to be done after a record has been settled. These steps need all records, so they
+/// cannot be taken while one record is borrowed.
 #[must_use]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rest {
-    Done,
-    /// The record says nothing any more.
-    Drop,
-    /// Too many files linger.
-    Shed,
+pub(crate) enum FollowUp {
+    Nothing,
+    /// The record is empty, and has to be removed (I10).
+    RemoveRecord,
+    /// The linger queue is over its limit, so its oldest file has to retire.
+    RetireOldest,
 }
 
 impl<F> Engine<F> {
-    /// An engine without any name.
+    /// Creates an engine without any names.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -84,72 +95,143 @@ impl<F> Engine<F> {
             lists: Lists::default(),
             pools: None,
             now_ms: 0,
-            stopped_ms: 0,
+            stopped_at_ms: 0,
             closing: false,
         }
     }
 
-    /// What a decision about a name is given.
+    /// Returns the context for decisions about `name`. They append their effects to `effects`.
     pub(crate) fn about<'a>(&self, name: &'a LockName, effects: &'a mut Vec<Effect<F>>) -> Context<'a, F> {
         Context { name, now_ms: self.now_ms, tells_past: self.config.tells_past, effects }
     }
 
-    pub(crate) fn record(&mut self, name: &LockName) -> &mut Record<F> {
+    /// Returns the record of a name, and creates it if there is none. The caller has to settle the
+    /// name afterwards, which removes a record that has stayed empty (I10).
+    pub(crate) fn record_or_new(&mut self, name: &LockName) -> &mut Record<F> {
         self.records.entry(name.clone()).or_default()
     }
 }
 
+/// Settling a name.
 impl<F> Engine<F> {
-    /// Idle files grow a tick older; those that are past the linger retire, but not all at once: a
-    /// name waits for the end of its deletion.
-    pub(crate) fn linger(&mut self, effects: &mut Vec<Effect<F>>) {
+    /// Settles a name: answers what can be answered, and begins the next file operation if there is
+    /// one. Every input that changes a name ends with this step. On the slow path, nothing else
+    /// begins an operation on a name that somebody wants.
+    pub(crate) fn settle(&mut self, cx: &mut Context<'_, F>) {
+        self.settle_with_fallback(cx, None);
+    }
+
+    /// Settles a name, and begins the operation `fallback` if the name needs no other. A caller may
+    /// pass a fallback only if no operation is in flight (I4).
+    pub(crate) fn settle_with_fallback(&mut self, cx: &mut Context<'_, F>, fallback: Option<FileOp>) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let follow_up = self.lists.settle(&self.config, cx, record, fallback);
+        self.finish_settling(cx, follow_up);
+    }
+
+    /// Takes the last step of settling a name, once its record is no longer borrowed, and checks
+    /// the name's invariants.
+    pub(crate) fn finish_settling(&mut self, cx: &mut Context<'_, F>, follow_up: FollowUp) {
+        match follow_up {
+            FollowUp::Nothing => {}
+            FollowUp::RemoveRecord => {
+                self.records.remove(cx.name);
+            }
+            FollowUp::RetireOldest => self.retire_oldest(cx.effects),
+        }
+        self.check(cx.name);
+    }
+
+    /// Checks the invariants of one name in debug builds. In release builds it does nothing.
+    pub(crate) fn check(&self, name: &LockName) {
+        if cfg!(debug_assertions)
+            && let Some(record) = self.records.get(name)
+        {
+            check::record(name, record, &self.lists.contended, self.now_ms);
+        }
+    }
+
+    /// Checks the invariants of every name.
+    ///
+    /// # Panics
+    /// If an invariant does not hold. The message has its number.
+    pub fn check_all(&self) {
+        for (name, record) in &self.records {
+            check::record(name, record, &self.lists.contended, self.now_ms);
+        }
+        for name in self.lists.contended.names() {
+            let is_contended = self.records.get(name).is_some_and(|record| record.contention.is_contended());
+            assert!(is_contended, "I7: {name} in a contended list");
+        }
+    }
+}
+
+/// Closing files that nobody uses.
+impl<F> Engine<F> {
+    /// Handles a tick of the linger timer: every file in the linger queue grows older, and those
+    /// that have been idle for the whole linger time retire (they are deleted and closed).
+    ///
+    /// Only a limited number retire in one tick, because a request for a name has to wait until the
+    /// deletion of its file has ended.
+    pub(crate) fn age_lingering_files(&mut self, effects: &mut Vec<Effect<F>>) {
         self.lists.linger_armed = false;
         let mut retired = 0;
+        // Names that stay go to the back again, so this visits each name once and keeps the order.
         for _ in 0..self.lists.lingering.len() {
             let name = self.lists.lingering.pop_front().expect("as many as were counted");
             let Some(record) = self.records.get_mut(&name) else { continue };
-            let stays = record.linger.tick() || retired == RETIRED_PER_TICK_MAX;
-            if stays && record.idles() {
+            let is_young = record.linger.tick();
+            let may_stay = is_young || retired == RETIRED_PER_TICK_MAX;
+            if may_stay && record.is_idle() {
                 self.lists.lingering.push_back(name);
                 continue;
             }
-            retired += usize::from(self.retire(&mut self.about(&name, effects)));
+            if self.retire_if_idle(&mut self.about(&name, effects)) {
+                retired += 1;
+            }
         }
-        self.lists.arm_linger(&self.config, effects);
+        self.lists.arm_linger_timer(&self.config, effects);
     }
 
-    /// Retires the file that has been idle longest.
+    /// Retires the oldest idle file of the linger queue, if there is one. Names before it that are
+    /// in use again only leave the queue.
     pub(crate) fn retire_oldest(&mut self, effects: &mut Vec<Effect<F>>) {
         while let Some(name) = self.lists.lingering.pop_front() {
-            if self.records.contains_key(&name) && self.retire(&mut self.about(&name, effects)) {
+            if !self.records.contains_key(&name) {
+                continue;
+            }
+            let has_retired = self.retire_if_idle(&mut self.about(&name, effects));
+            if has_retired {
                 return;
             }
         }
     }
 
-    /// A name has left the linger queue. Retires its file, unless it is in use again; returns
-    /// whether it does.
-    pub(crate) fn retire(&mut self, cx: &mut Context<'_, F>) -> bool {
+    /// Begins to delete and close the file of a name that the caller has just taken out of the
+    /// linger queue, unless the name is in use again. Returns whether the file retires.
+    fn retire_if_idle(&mut self, cx: &mut Context<'_, F>) -> bool {
         let record = self.records.get_mut(cx.name).expect("a name in the linger queue has a record");
         record.linger.unlist();
-        let idles = record.idles();
-        if idles {
-            record.begin(cx, FileOp::Retire);
+        let is_idle = record.is_idle();
+        if is_idle {
+            record.begin_operation(cx, FileOp::Retire);
         }
-        let rest = self.lists.rest(&self.config, cx, record);
-        self.follow(cx, rest);
-        idles
+        let follow_up = self.lists.update(&self.config, cx, record);
+        self.finish_settling(cx, follow_up);
+        is_idle
     }
 
-    /// Whether files were left behind that this daemon still has to delete.
+    /// Returns whether this daemon has left files behind that it still has to delete.
     #[must_use]
     pub fn owes_deletions(&self) -> bool {
         self.records.values().any(|record| record.leftover != Leftover::Nothing)
     }
 
-    /// Nothing is granted any more, and no file is kept.
+    /// Prepares for the daemon's stop: refuses all waiters and all later acquires, and deletes the
+    /// files that nobody holds. Holders keep their locks, and their files retire on release.
     pub(crate) fn drain(&mut self, effects: &mut Vec<Effect<F>>) {
         self.closing = true;
+        // Without a linger time, settling a name retires its idle file.
         self.config.linger_ms = 0;
         for name in std::mem::take(&mut self.lists.lingering) {
             if let Some(record) = self.records.get_mut(&name) {
@@ -159,131 +241,122 @@ impl<F> Engine<F> {
         let names: Vec<LockName> = self.records.keys().cloned().collect();
         for name in names {
             let cx = &mut self.about(&name, effects);
-            let record = self.record(&name);
-            record.refuse(cx, usize::MAX, |_, _| true, &Answer::Closing);
-            record.leftover.due();
+            let record = self.record_or_new(&name);
+            record.refuse_all(cx, &Answer::Closing);
+            // There is no time to wait for the timer of a file that was left behind.
+            record.leftover.make_due();
             self.settle(cx);
         }
     }
 }
 
-/// Rest.
-impl<F> Engine<F> {
-    /// Brings one name to rest: answers what can be answered and begins the next file operation, if
-    /// there is one. Every input ends here, and nothing else begins an operation on a name that
-    /// somebody wants.
-    pub(crate) fn settle(&mut self, cx: &mut Context<'_, F>) {
-        self.settle_or(cx, None);
-    }
-
-    /// The same, and begins the given operation if there is no other.
-    pub(crate) fn settle_or(&mut self, cx: &mut Context<'_, F>, otherwise: Option<FileOp>) {
-        let Some(record) = self.records.get_mut(cx.name) else { return };
-        let rest = self.lists.settle(&self.config, cx, record, otherwise);
-        self.follow(cx, rest);
-    }
-
-    /// Does what is left to do for a name that has come to rest.
-    pub(crate) fn follow(&mut self, cx: &mut Context<'_, F>, rest: Rest) {
-        match rest {
-            Rest::Done => {}
-            Rest::Drop => drop(self.records.remove(cx.name)),
-            Rest::Shed => self.retire_oldest(cx.effects),
-        }
-        self.check(cx.name);
-    }
-
-    /// Checks the invariants of one name, in debug builds.
-    pub(crate) fn check(&self, name: &LockName) {
-        if cfg!(debug_assertions)
-            && let Some(record) = self.records.get(name)
-        {
-            check::record(name, record, self.lists.contended.will_try(name), self.now_ms);
-        }
-    }
-
-    /// Checks the invariants of every name.
-    ///
-    /// # Panics
-    /// If one does not hold; the message has its number.
-    pub fn check_all(&self) {
-        for (name, record) in &self.records {
-            check::record(name, record, self.lists.contended.will_try(name), self.now_ms);
-        }
-        for name in self.lists.contended.names() {
-            let contended = self.records.get(name).is_some_and(|record| record.contention.is_contended());
-            assert!(contended, "I7: {name} in a contended list");
-        }
-    }
-}
-
 impl Lists {
-    /// Whether this record's file stays open when it is released.
-    pub(crate) fn lingers<F>(&self, config: &Config, record: &Record<F>) -> bool {
-        config.linger_ms > 0
-            && (config.linger_evicts || record.linger.is_listed() || self.lingering.len() < config.linger_files_max)
+    /// Decides whether the file of `record` stays open once it is released. It does if files linger
+    /// at all, and the linger queue has room for it or can make room.
+    pub(crate) fn retention<F>(&self, config: &Config, record: &Record<F>) -> Retention {
+        if config.linger_ms == 0 {
+            return Retention::Retire;
+        }
+        let has_room = record.linger.is_listed() || self.lingering.len() < config.linger_files_max;
+        if has_room || config.linger_evicts { Retention::KeepOpen } else { Retention::Retire }
     }
 
-    /// Settles a name that has this record: the record is looked up only once for each input.
+    /// Settles a name whose record the caller has already found, which saves a second lookup. If
+    /// the name needs no file operation, it begins `fallback`, if there is one. The caller has to
+    /// pass the result to [`Engine::finish_settling`].
     pub(crate) fn settle<F>(
         &mut self,
         config: &Config,
         cx: &mut Context<'_, F>,
         record: &mut Record<F>,
-        otherwise: Option<FileOp>,
-    ) -> Rest {
-        if let Some(op) = record.next(cx, self.lingers(config, record)).or(otherwise) {
-            record.begin(cx, op);
+        fallback: Option<FileOp>,
+    ) -> FollowUp {
+        let retention = self.retention(config, record);
+        let needed = record.next_operation(cx, retention);
+        if let Some(op) = needed.or(fallback) {
+            record.begin_operation(cx, op);
         }
-        self.rest(config, cx, record)
+        self.update(config, cx, record)
     }
 
-    /// Keeps the lists of contended and of idle names, and their timers.
-    pub(crate) fn rest<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> Rest {
+    /// Brings the shard's lists and their timers up to date with a record, and reports its first
+    /// waiter for other daemons. Returns what the caller still has to do.
+    fn update<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> FollowUp {
+        // This comes before the queue's state is dropped below: other daemons must also learn that
+        // nobody waits here any more.
         if config.tells_heads {
-            record.tell_head(cx);
-            record.tell_pool_heads(cx, false);
+            record.publish_head(cx);
+            // A large pool collects its changes until its own timer expires.
+            let pool_timer_is_due = false;
+            record.tell_pool_heads(cx, pool_timer_is_due);
         }
         if record.waiters.is_empty() {
-            record.turn.nobody_waits();
-            record.place = None;
-            let idle = record.waiters.pool.take_if(|pool| pool.held().is_empty() && !record.file.is_in_flight());
-            if let Some(queue) = idle.and_then(|pool| pool.members) {
-                self.idle_pools.insert(cx.name.clone(), queue.states);
-            }
-            record.contention.due();
+            self.drop_queue_state(cx.name, record);
         }
-        let is_refused = record.contention == Contention::Refused;
-        if is_refused && record.place.as_ref().is_some_and(|place| place.expects_hint) {
+        self.update_contended(config, cx, record);
+
+        // If a file was left behind and nobody wants the name, schedule the next deletion.
+        if record.is_closed_and_unused() {
+            let first_delay_ms = if config.linger_ms > 0 { DELETE_MS } else { DELETE_MS_AT_ONCE };
+            if let Some(delay_ms) = record.leftover.schedule(first_delay_ms) {
+                cx.arm(Timer::Delete(cx.name.clone()), delay_ms);
+            }
+        }
+
+        // I10: an idle file is in the linger queue, and an empty record is removed.
+        if record.is_idle() && !record.linger.is_listed() {
+            record.linger.list();
+            self.lingering.push_back(cx.name.clone());
+            self.arm_linger_timer(config, cx.effects);
+            if self.lingering.len() > config.linger_files_max {
+                return FollowUp::RetireOldest;
+            }
+        } else if record.is_empty() {
+            return FollowUp::RemoveRecord;
+        }
+        FollowUp::Nothing
+    }
+
+    /// Drops the state that a name needs only while requests wait for it. The last one has left.
+    fn drop_queue_state<F>(&mut self, name: &LockName, record: &mut Record<F>) {
+        record.turn.stop_yielding();
+        record.place = None;
+        // Holders need the pool's state for the index of their places, and a take in flight needs
+        // it for its plan.
+        let is_in_flight = record.file.is_in_flight();
+        let unused_pool = record.waiters.pool.take_if(|pool| pool.held().is_empty() && !is_in_flight);
+        if let Some(pool) = unused_pool
+            && let Some(member_queue) = pool.members
+        {
+            self.idle_pools.insert(name.clone(), member_queue.states);
+        }
+        // The next request may try at once.
+        record.contention.due();
+    }
+
+    /// Puts a contended name into the list whose timer will try it again (I7), or takes a name that
+    /// is not contended out of those lists.
+    fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
+        let is_held_elsewhere = record.contention == Contention::Refused;
+        let expects_wake_up = record.place.as_ref().is_some_and(|order| order.expects_wake_up);
+        if is_held_elsewhere && expects_wake_up {
             self.contended.add_expecting(cx);
-        } else if is_refused && record.is_calm(config.pace, cx.now_ms) {
+        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now_ms) {
             self.contended.add_calm(cx, config.pace);
         } else if record.contention.is_contended() {
-            self.contended.add(cx, record.contention.is_disturbed(), config.pace);
+            self.contended.add_polled(cx, record.contention, config.pace);
         } else {
             self.contended.remove(cx.name);
         }
-        if record.is_abandoned()
-            && let Some(after_ms) = record.leftover.wait(config.linger_ms > 0)
-        {
-            cx.arm(Timer::Delete(cx.name.clone()), after_ms);
-        }
-        if record.idles() && !record.linger.is_listed() {
-            record.linger.list();
-            self.lingering.push_back(cx.name.clone());
-            self.arm_linger(config, cx.effects);
-            if self.lingering.len() > config.linger_files_max { Rest::Shed } else { Rest::Done }
-        } else if record.is_void() {
-            Rest::Drop
-        } else {
-            Rest::Done
-        }
     }
 
-    pub(crate) fn arm_linger<F>(&mut self, config: &Config, effects: &mut Vec<Effect<F>>) {
-        if !self.linger_armed && !self.lingering.is_empty() && config.linger_ms > 0 {
+    /// Arms the linger timer for its next tick, if files linger and it is not armed already.
+    fn arm_linger_timer<F>(&mut self, config: &Config, effects: &mut Vec<Effect<F>>) {
+        let files_linger = config.linger_ms > 0 && !self.lingering.is_empty();
+        if files_linger && !self.linger_armed {
             self.linger_armed = true;
-            effects.push(Effect::Arm(Timer::Linger, config.linger_ms.div_ceil(LINGER_TICKS.into())));
+            let tick_ms = config.linger_ms.div_ceil(u64::from(LINGER_TICKS));
+            effects.push(Effect::Arm(Timer::Linger, tick_ms));
         }
     }
 }

@@ -1,29 +1,31 @@
 //! A fast path for what happens most often: a session acquires a name whose file is open and which
-//! nobody wants, and releases it again. Neither queues an effect. The caller makes the file calls
-//! at once, and unless they succeed, nothing has changed.
+//! nobody else wants, and releases it again. Neither step queues an effect. The caller makes the
+//! file calls at once, and if they fail, nothing has changed.
 //!
 //! Creating or deleting a file can wait for the disk. For a new name, the engine therefore only
-//! marks the operation as in flight (I4), and the caller carries it out without the shard's mutex.
+//! marks the operation as in flight (I4), and the caller runs it without the shard's mutex.
 //!
-//! Everything else takes the slow path through [`Engine::input`]. The model checks that both ways
-//! end in the same state, wherever both can be taken.
+//! Everything else takes the slow path through [`Engine::input`]. The model checks that both paths
+//! end in the same state wherever both can be taken.
 
 use std::collections::btree_map::Entry;
 
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::want::Mode;
+use distrilock_protocol::want::{Mode, Want};
 
 use crate::admission::Admission;
 use crate::claim::Claim;
 use crate::engine::Engine;
+use crate::file::{File, Retention};
 use crate::message::{FileOp, HoldEnd, Past};
-use crate::record::{File, Record};
+use crate::record::Record;
 use crate::state::Leftover;
 
-const TRY: FileOp = FileOp::Try(Mode::Exclusive);
+/// The operation with which the fast path locks a new name.
+const EXCLUSIVE_TRY: FileOp = FileOp::Try(Mode::Exclusive);
 
-/// A file was locked exclusively on the fast path.
+/// The caller's report that it has locked a file exclusively on the fast path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Locked {
     /// The fence that was taken under the lock, if the session wants one.
@@ -31,9 +33,11 @@ pub struct Locked {
 }
 
 impl<F> Engine<F> {
-    /// Grants a name to a session exclusively, if its file is open, nobody wants it, and `lock`
-    /// succeeds: it has locked the file, and has then seen that the name means this file (I3).
-    /// Returns `None` if the session has to take the slow path.
+    /// Grants a name to a session exclusively in one step, if its file is open and nobody else
+    /// wants it. Returns `None` if the session has to take the slow path.
+    ///
+    /// `lock` is called with the open file. It may return `Some` only if it has locked the file,
+    /// and has then seen that the name still refers to this file (I3).
     pub fn grant_at_once(
         &mut self,
         name: &LockName,
@@ -41,18 +45,23 @@ impl<F> Engine<F> {
         now_ms: u64,
         lock: impl FnOnce(&mut F) -> Option<Locked>,
     ) -> Option<(Past, Locked)> {
-        let record = self
-            .records
-            .get_mut(name)
-            .filter(|record| record.admission == Admission::Open && record.idles() && !self.closing)?;
-        let locked = record.file.set(Some(Mode::Exclusive), lock)?;
-        let past = record.grant_at_once(session, locked.fence, now_ms);
+        let record = self.records.get_mut(name)?;
+        if self.closing || !record.allows_fast_grant() {
+            return None;
+        }
+        let File::Idle(file) = &mut record.file else { return None };
+        // The record changes only after the file is locked, so a failure leaves nothing to undo.
+        let locked = lock(file)?;
+        record.file.mark_locked_exclusively();
+        let past = record.add_exclusive_holder(session, locked.fence, now_ms);
         self.check(name);
         Some((past, locked))
     }
 
-    /// Releases a name that a session holds exclusively, if nobody else wants it, its file is to
-    /// stay open, and `unlock` succeeds. Returns `None` if the session has to take the slow path.
+    /// Releases a session's exclusive lock in one step, if nobody else wants the name and its file
+    /// is to stay open. Returns `None` if the session has to take the slow path.
+    ///
+    /// `unlock` is called with the open file, and returns whether it has unlocked it.
     pub fn release_at_once(
         &mut self,
         name: &LockName,
@@ -60,27 +69,48 @@ impl<F> Engine<F> {
         now_ms: u64,
         unlock: impl FnOnce(&mut F) -> bool,
     ) -> Option<Past> {
-        let stays_open = |record: &Record<F>| self.config.linger_ms > 0 && record.linger.is_listed();
-        let record =
-            self.records.get_mut(name).filter(|record| stays_open(record) && record.is_only_held_by(session))?;
-        record.file.set(None, |file| unlock(file).then_some(()))?;
+        let record = self.records.get_mut(name)?;
+        // An idle file has to be in the linger queue (I10). Joining it may need a timer, and this
+        // path has no effects, so the name has to be in the queue already.
+        let stays_open = self.config.linger_ms > 0 && record.linger.is_listed();
+        if !stays_open || !record.is_only_used_by(session) {
+            return None;
+        }
+        let File::Locked(file, _) = &mut record.file else { return None };
+        // The record changes only after the file is unlocked, so a failure leaves nothing to undo.
+        let is_unlocked = unlock(file);
+        if !is_unlocked {
+            return None;
+        }
+        record.file.mark_unlocked();
         let holder = record.holders.pop_front().expect("the session holds it");
-        record.turn.unlocked();
-        record.used_at_once();
+        record.turn.file_unlocked();
+        record.record_fast_use();
         self.check(name);
         Some(Past::ended(&holder, now_ms, HoldEnd::Released))
     }
 
-    /// Begins an exclusive try for a name that has no record. The caller has to carry it out, and
-    /// to complete it with [`Engine::grant_new`] or [`Input::Done`](crate::Input::Done).
+    /// Begins an exclusive try for a name that has no record, and returns that operation. Returns
+    /// `None` if the name has a record or the daemon is stopping.
+    ///
+    /// The caller has to run the operation, and to complete it with [`Engine::grant_new`] or
+    /// [`Input::Done`](crate::Input::Done). Until then, no other one begins for the name (I4).
     pub fn begin_new(&mut self, name: &LockName) -> Option<FileOp> {
-        let (false, Entry::Vacant(entry)) = (self.closing, self.records.entry(name.clone())) else { return None };
-        entry.insert(Box::default()).file.begin(TRY, Vec::new());
-        Some(TRY)
+        if self.closing {
+            return None;
+        }
+        let Entry::Vacant(entry) = self.records.entry(name.clone()) else { return None };
+        let record = entry.insert(Box::default());
+        // A new record has no open file to pass to the operation.
+        record.file.begin(EXCLUSIVE_TRY, Vec::new());
+        Some(EXCLUSIVE_TRY)
     }
 
-    /// Grants a name whose `file` the try of [`Engine::begin_new`] has locked (I3), and takes the
-    /// file. Returns `None`, and leaves the try in flight, if anything has come in between.
+    /// Completes the try of [`Engine::begin_new`], which has locked `file` (I3): grants the name to
+    /// the session, and takes the file.
+    ///
+    /// Returns `None` if another request, a change of the settings or the daemon's stop has come in
+    /// between. The try is then still in flight, and the caller still has the file.
     pub fn grant_new(
         &mut self,
         name: &LockName,
@@ -89,70 +119,76 @@ impl<F> Engine<F> {
         file: &mut Option<F>,
     ) -> Option<Past> {
         let record = self.records.get_mut(name).expect("a name with an operation in flight has a record (I10)");
-        assert!(matches!(record.file, File::InFlight { op: TRY, .. }), "{name} is not being tried (I4)");
-        if record.admission != Admission::Open || !record.is_unused() || self.closing {
+        assert!(matches!(record.file, File::InFlight { op: EXCLUSIVE_TRY, .. }), "{name} is not being tried (I4)");
+        if self.closing || !record.allows_fast_grant() {
             return None;
         }
-        (record.file, record.leftover) = (File::locked(file.take(), Mode::Exclusive), Leftover::Nothing);
-        let past = record.grant_at_once(session, None, now_ms);
+        record.file = File::locked(file.take(), Mode::Exclusive);
+        record.leftover = Leftover::Nothing;
+        let past = record.add_exclusive_holder(session, None, now_ms);
         self.check(name);
         Some(past)
     }
 
-    /// Ends a session's exclusive hold of a name that nobody else wants. Returns the hold, and the
-    /// operation that unlocks its file. The caller has to carry that out before it answers (I9),
-    /// and to complete it with [`Input::Done`](crate::Input::Done).
+    /// Ends a session's exclusive hold of a name that nobody else wants, and begins to unlock its
+    /// file. Returns how the hold ended, the former holder's claim, the operation, and the open
+    /// file. Returns `None` if the session has to take the slow path.
+    ///
+    /// The caller has to run the operation before it answers the release (I9), and to complete it
+    /// with [`Input::Done`](crate::Input::Done).
     pub fn begin_release(
         &mut self,
         name: &LockName,
         session: SessionId,
         now_ms: u64,
     ) -> Option<(Past, Claim, FileOp, Option<F>)> {
-        let record = self.records.get_mut(name).filter(|record| record.is_only_held_by(session))?;
+        let record = self.records.get_mut(name)?;
+        if !record.is_only_used_by(session) {
+            return None;
+        }
         let holder = record.holders.pop_front().expect("the session holds it");
-        let op = if self.lists.lingers(&self.config, record) { FileOp::Unlock } else { FileOp::Retire };
-        Some((Past::ended(&holder, now_ms, HoldEnd::Released), holder, op, record.file.begin(op, Vec::new())))
+        let op = match self.lists.retention(&self.config, record) {
+            Retention::KeepOpen => FileOp::Unlock,
+            Retention::Retire => FileOp::Retire,
+        };
+        let past = Past::ended(&holder, now_ms, HoldEnd::Released);
+        let file = record.file.begin(op, Vec::new());
+        Some((past, holder, op, file))
     }
 }
 
 impl<F> Record<F> {
-    fn grant_at_once(&mut self, session: SessionId, fence: Option<u64>, now_ms: u64) -> Past {
-        let holder = Claim { fence, ..Claim::new(session, Mode::Exclusive.into(), now_ms) };
+    /// Returns whether a grant may bypass the queue. The name must have no settings to check the
+    /// request against, no holder (I1), no waiter that would be passed (I5), and no open request.
+    fn allows_fast_grant(&self) -> bool {
+        self.admission == Admission::Open && self.is_unused()
+    }
+
+    /// Makes a session the exclusive holder of a name whose file the fast path has just locked.
+    /// Returns the event that the slow path would have reported as an effect.
+    fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now_ms: u64) -> Past {
+        debug_assert!(self.holders.is_empty(), "I1: an exclusive holder is the only one");
+        debug_assert!(matches!(self.file, File::Locked(_, Mode::Exclusive)), "I2: a holder has a locked file");
+        let holder = Claim { fence, ..Claim::new(session, Want::from(Mode::Exclusive), now_ms) };
         let past = Past::granted(&holder);
         self.holders.push_back(holder);
-        self.used_at_once();
+        self.record_fast_use();
         past
     }
 
-    /// The session holds the name exclusively, and nobody else wants it.
-    fn is_only_held_by(&self, session: SessionId) -> bool {
+    /// Returns whether the session holds the name exclusively, no operation is in flight, and no
+    /// request waits for the name or asks about it. Its release then concerns nobody else.
+    fn is_only_used_by(&self, session: SessionId) -> bool {
         matches!(self.file, File::Locked(_, Mode::Exclusive))
             && self.holders.front().is_some_and(|holder| holder.session == session)
             && self.waiters.is_empty()
             && self.queries.is_empty()
     }
 
-    /// The file was used, and nobody was in the way.
-    fn used_at_once(&mut self) {
-        self.linger.used();
-        self.contention.undisturbed();
-    }
-}
-
-impl<F> File<F> {
-    /// Locks an open file in this mode, or unlocks it, if `set` succeeds.
-    fn set<T>(&mut self, mode: Option<Mode>, set: impl FnOnce(&mut F) -> Option<T>) -> Option<T> {
-        let result = match self {
-            Self::Idle(file) | Self::Locked(file, _) => set(file),
-            Self::Closed | Self::InFlight { .. } => None,
-        };
-        if result.is_some() {
-            *self = match (std::mem::replace(self, Self::Closed), mode) {
-                (Self::Idle(file) | Self::Locked(file, _), Some(mode)) => Self::Locked(file, mode),
-                (Self::Idle(file) | Self::Locked(file, _), None) => Self::Idle(file),
-                (other, _) => other,
-            };
-        }
-        result
+    /// Records what the slow path records after a successful operation: the file has just been
+    /// used, and no process that deletes it was in the way.
+    fn record_fast_use(&mut self) {
+        self.linger.reset_age();
+        self.contention.clear_disturbance();
     }
 }

@@ -1,29 +1,61 @@
 //! [`File`]: the state of a name's lock file.
+//!
+//! On the slow path, every transition goes through `InFlight`. The open file leaves with the
+//! operation and returns with its completion, so at most one operation is in flight (I4).
+//!
+//! ```text
+//!   Closed ──┐                  ┌──▶ Closed        the file is closed, and may be deleted
+//!   Idle ────┼──▶ InFlight(op) ─┼──▶ Idle          it is open, and not locked
+//!   Locked ──┘                  └──▶ Locked(mode)  a try or a take got the lock, or the file kept it
+//! ```
 
 use distrilock_protocol::want::Mode;
 
 use crate::message::FileOp;
 use crate::query::Query;
 
-/// The file of a name.
+/// The lock file of a name. `F` is the open file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum File<F> {
     Closed,
-    /// Open, and not locked.
+    /// The file is open, and not locked.
     Idle(F),
+    /// The file is open, and locked in this mode.
     Locked(F, Mode),
-    /// The file is with the operation, which also answers these queries.
+    /// An operation has the file. Its outcome also answers these queries.
     InFlight {
         op: FileOp,
         queries: Vec<Query>,
     },
 }
 
+/// What happens to a lock file once nobody holds or wants its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retention {
+    /// It stays open in the linger queue, for the next acquire.
+    KeepOpen,
+    /// It is deleted and closed at once.
+    Retire,
+}
+
+/// An operation that is no longer in flight.
+pub(crate) struct EndedOperation {
+    pub(crate) op: FileOp,
+    /// The queries that its outcome answers.
+    pub(crate) queries: Vec<Query>,
+}
+
 impl<F> File<F> {
+    /// Returns the state of a file without a lock: `Idle` if it is open, and otherwise `Closed`.
     pub(crate) fn idle(file: Option<F>) -> Self {
-        file.map_or(Self::Closed, Self::Idle)
+        match file {
+            Some(file) => Self::Idle(file),
+            None => Self::Closed,
+        }
     }
 
+    /// Returns the state of a file that is locked in `mode`. It panics if there is no open file,
+    /// since a lock cannot outlast its file (I2).
     pub(crate) fn locked(file: Option<F>, mode: Mode) -> Self {
         Self::Locked(file.expect("a locked file is open (I2)"), mode)
     }
@@ -32,7 +64,8 @@ impl<F> File<F> {
         matches!(self, Self::InFlight { .. })
     }
 
-    /// Begins an operation, and returns the file for it.
+    /// Marks `op` as in flight, and returns the open file, if any, for the operation to use. It
+    /// panics if another operation is in flight (I4).
     pub(crate) fn begin(&mut self, op: FileOp, queries: Vec<Query>) -> Option<F> {
         match std::mem::replace(self, Self::InFlight { op, queries }) {
             Self::Idle(file) | Self::Locked(file, _) => Some(file),
@@ -41,12 +74,34 @@ impl<F> File<F> {
         }
     }
 
-    /// Ends an operation, and returns it with the queries that it answers. The caller puts the file
-    /// back.
-    pub(crate) fn end(&mut self) -> Option<(FileOp, Vec<Query>)> {
+    /// Ends the operation in flight and returns it. This leaves the state `Closed`, and the caller
+    /// has to put the file back. `None` means that nothing was in flight, which is a bug (I4).
+    pub(crate) fn end(&mut self) -> Option<EndedOperation> {
         match std::mem::replace(self, Self::Closed) {
-            Self::InFlight { op, queries } => Some((op, queries)),
-            _ => None,
+            Self::InFlight { op, queries } => Some(EndedOperation { op, queries }),
+            Self::Closed | Self::Idle(_) | Self::Locked(..) => None,
+        }
+    }
+
+    /// Records that the fast path has locked this open file exclusively.
+    pub(crate) fn mark_locked_exclusively(&mut self) {
+        let file = self.take_open();
+        *self = Self::Locked(file, Mode::Exclusive);
+    }
+
+    /// Records that the fast path has unlocked this open file.
+    pub(crate) fn mark_unlocked(&mut self) {
+        let file = self.take_open();
+        *self = Self::Idle(file);
+    }
+
+    /// Moves the open file out, so that the caller can put it into another state.
+    fn take_open(&mut self) -> F {
+        match std::mem::replace(self, Self::Closed) {
+            Self::Idle(file) | Self::Locked(file, _) => file,
+            Self::Closed | Self::InFlight { .. } => {
+                panic!("I4: the fast path uses only a file that is open and at rest")
+            }
         }
     }
 }

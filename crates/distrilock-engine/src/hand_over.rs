@@ -2,8 +2,6 @@
 //! rest: with no file operation in flight there is no open question (I6, I9). The next process arms
 //! its timers anew.
 
-use std::collections::BTreeMap;
-
 use distrilock_protocol::ids::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Taken;
@@ -52,14 +50,15 @@ impl<F> Handed<F> {
         Handed { name, file: file.map(map), locked, holders, waiters }
     }
 
-    /// Whether it makes sense: a name that is held has its file locked in the same mode (I2). A
-    /// lock without a holder was lost in a silence: the next process gives it up.
+    /// Returns whether the handed-over state is consistent: a name that is held has its file open
+    /// and locked in the holders' mode (I2). A lock without a holder is allowed. It was lost to a
+    /// silent storage, and the next process gives it up.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        let modes_agree = self.holders.iter().all(|holder| Some(holder.mode()) == self.locked);
-        modes_agree
-            && (self.locked.is_none() || self.file.is_some())
-            && (self.locked.is_some() || self.holders.is_empty())
+        match self.locked {
+            Some(mode) => self.file.is_some() && self.holders.iter().all(|holder| holder.mode() == mode),
+            None => self.holders.is_empty(),
+        }
     }
 }
 
@@ -86,27 +85,18 @@ impl<F> Engine<F> {
         self.records.get(name).is_some_and(|record| record.file.is_in_flight())
     }
 
-    /// Takes out what the next process needs. Names with an operation in flight stay, since it may
-    /// still be completed; the engine is not used for anything else after that.
+    /// Takes out all names that the next process needs. Names with an operation in flight stay,
+    /// since it may still complete. The engine is not used for anything else afterwards.
     pub fn hand_over(&mut self) -> Vec<Handed<F>> {
-        let in_flight = |(_, record): &(LockName, Box<Record<F>>)| record.file.is_in_flight();
-        let (busy, records) = std::mem::take(&mut self.records).into_iter().partition::<BTreeMap<_, _>, _>(in_flight);
-        self.records = busy;
-        let handed = |(name, record): (LockName, Box<Record<F>>)| {
-            let record = *record;
-            let unused = record.is_unused();
-            let (file, locked) = match record.file {
-                File::InFlight { .. } => unreachable!("they stay"),
-                File::Closed if unused && record.leftover == Leftover::Nothing => return None,
-                File::Closed => (None, None),
-                File::Idle(file) => (Some(file), None),
-                File::Locked(file, mode) => (Some(file), Some(mode)),
-            };
-            let Record { mut holders, waiters, .. } = record;
-            let waiters = waiters.into_vec().into_iter().map(Waiter::hand_over).collect();
-            Some(Handed { name, file, locked, holders: holders.take(), waiters })
-        };
-        records.into_iter().filter_map(handed).collect()
+        let mut handed = Vec::new();
+        for (name, record) in std::mem::take(&mut self.records) {
+            if record.file.is_in_flight() {
+                self.records.insert(name, record);
+            } else if let Some(one) = record.into_handed(name) {
+                handed.push(one);
+            }
+        }
+        handed
     }
 
     /// Takes a name over from the previous process. Sessions for which `lives` is false have ended
@@ -117,11 +107,12 @@ impl<F> Engine<F> {
     pub fn take_over(&mut self, handed: Handed<F>, lives: impl Fn(SessionId) -> bool, effects: &mut Vec<Effect<F>>) {
         assert!(handed.is_sound(), "{} is held without a locked file (I2)", handed.name);
         let Handed { name, file, locked, holders, mut waiters } = handed;
-        // They come again as they came before.
+        // They join the queue in the order of their arrival, as they did in the previous process.
         waiters.sort_by_key(|waiter| waiter.claim.since_ms);
         let mut leftover = Leftover::Nothing;
+        // A name with nothing else is handed over only because its file still has to be deleted.
         if file.is_none() && holders.is_empty() && waiters.is_empty() {
-            leftover.left();
+            leftover.mark_left();
         }
         let sessions = holders.iter().chain(waiters.iter().map(|waiter| &waiter.claim)).map(|claim| claim.session);
         let dead: Vec<SessionId> = sessions.filter(|session| !lives(*session)).collect();
@@ -129,9 +120,11 @@ impl<F> Engine<F> {
             Some(mode) => File::locked(file, mode),
             None => File::idle(file),
         };
-        let (holders, waiters) = (holders.into_iter().collect(), waiters.into_iter().map(Waiter::taken_over).collect());
+        let holders = holders.into_iter().collect();
+        let waiters = waiters.into_iter().map(Waiter::taken_over).collect();
         let mut record = Record { file, holders, waiters, leftover, ..Record::default() };
         let held = record.places_held();
+        // The kernel does not report a file's own locks, so the pool must know what is held (I1).
         if !held.is_empty() {
             record.waiters.pool.get_or_insert_default().hold(&held);
         }
@@ -145,7 +138,30 @@ impl<F> Engine<F> {
     }
 }
 
+impl<F> Record<F> {
+    /// Converts a record without an operation in flight into what the next process gets. Returns
+    /// `None` if it has no open file, no sessions and no file to delete.
+    fn into_handed(mut self, name: LockName) -> Option<Handed<F>> {
+        if self.is_closed_and_unused() && self.leftover == Leftover::Nothing {
+            return None;
+        }
+        let mut locked = None;
+        let file = match self.file {
+            File::InFlight { .. } => unreachable!("they stay"),
+            File::Closed => None,
+            File::Idle(file) => Some(file),
+            File::Locked(file, mode) => {
+                locked = Some(mode);
+                Some(file)
+            }
+        };
+        let waiters = self.waiters.into_vec().into_iter().map(Waiter::hand_over).collect();
+        Some(Handed { name, file, locked, holders: self.holders.take_all(), waiters })
+    }
+}
+
 impl Waiter {
+    /// Converts the request for the next process. A deferred try goes as the try that it is.
     fn hand_over(self) -> HandedWaiter {
         HandedWaiter {
             claim: self.claim(),
@@ -155,6 +171,8 @@ impl Waiter {
         }
     }
 
+    /// Rebuilds a request that the previous process has handed over. What follows from the settings
+    /// of its name is not handed over, and starts from its default.
     fn taken_over(handed: HandedWaiter) -> Self {
         let HandedWaiter { claim, request, waits, fence } = handed;
         let Claim { session, extent, since_ms, priority, reserved: reserves, slots, .. } = claim;

@@ -1,4 +1,9 @@
-//! Read-only questions about the engine's names.
+//! What the engine knows about its names, for listings, metrics and monitors. These functions only
+//! read the records, and never ask the file system.
+//!
+//! The caller holds the shard's mutex, so most functions that go through all names work in pages.
+//! They start after the name `after`, or at the first name if that is `None`. They return the name
+//! after which to continue, or `None` at the end.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -13,17 +18,120 @@ use crate::deadlock::{Holder, Queue};
 use crate::engine::Engine;
 use crate::record::Record;
 
-/// What is known of names, for those who look: the file system is not asked.
+/// Questions about one name.
 impl<F> Engine<F> {
-    /// The totals over the first names after `after`, at most `most` of them, and the name after
-    /// which to continue if there may be more.
+    /// Returns whether sessions of this daemon wait for the name. Requests that only try it do not
+    /// count.
+    #[must_use]
+    pub fn is_wanted(&self, name: &LockName) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        record.waiters.has(|class| class.waits)
+    }
+
+    /// Returns whether nothing about the name is urgent: every request for it is willing to wait,
+    /// and the first one has been next for a long time.
+    #[must_use]
+    pub fn is_calm(&self, name: &LockName) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        !record.has_tries() && record.is_calm(self.config.pace, self.now_ms)
+    }
+
+    /// Returns whether a session of this daemon holds the name exclusively.
+    #[must_use]
+    pub fn holds_exclusively(&self, name: &LockName) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        // An exclusive holder is the only holder (I1).
+        record.holders.front().is_some_and(|holder| holder.mode() == Mode::Exclusive)
+    }
+
+    /// Returns whether sessions of this daemon hold the name.
+    #[must_use]
+    pub fn holds(&self, name: &LockName) -> bool {
+        self.records.get(name).is_some_and(|record| !record.holders.is_empty())
+    }
+
+    /// Returns the sessions of this daemon that hold the name.
+    #[must_use]
+    pub fn holders(&self, name: &LockName) -> Vec<SessionId> {
+        let Some(record) = self.records.get(name) else { return Vec::new() };
+        record.holders.iter().map(|holder| holder.session).collect()
+    }
+
+    /// Returns the sessions of this daemon whose acquire of the name has no answer yet.
+    #[must_use]
+    pub fn askers(&self, name: &LockName) -> Vec<SessionId> {
+        let Some(record) = self.records.get(name) else { return Vec::new() };
+        record.waiters.iter().map(|waiter| waiter.session).collect()
+    }
+
+    /// Returns what a session holds of a name, in the form that the search for deadlocks uses.
+    #[must_use]
+    pub fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
+        let record = self.records.get(name)?;
+        let claim = record.held_by(session)?;
+        Some(Holder::of(claim))
+    }
+
+    /// Returns the engine's own copy of the name, if it has a record for it.
+    #[must_use]
+    pub fn own_name(&self, name: &LockName) -> Option<&LockName> {
+        let (own_name, _) = self.records.get_key_value(name)?;
+        Some(own_name)
+    }
+
+    /// Returns the holders and waiters of a name, if it has a record. The file is not checked, so
+    /// the view shows a contender only if the last try met one.
+    #[must_use]
+    pub fn view(&self, name: &LockName) -> Option<View> {
+        let record = self.records.get(name)?;
+        Some(View { contender: record.contention.is_contended(), ..record.view() })
+    }
+}
+
+/// Questions about many names.
+impl<F> Engine<F> {
+    /// Iterates over the records whose names sort after `after`, or over all if that is `None`.
+    fn records_after(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, &Record<F>)> {
+        let start = match after {
+            Some(name) => Bound::Excluded(name),
+            None => Bound::Unbounded,
+        };
+        let records = self.records.range::<LockName, _>((start, Bound::Unbounded));
+        records.map(|(name, record)| (name, record.as_ref()))
+    }
+
+    /// Iterates in order over the names after `after` that are held or waited for.
+    pub fn names(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
+        self.records_after(after)
+            .filter(|(_, record)| !record.holders.is_empty() || !record.waiters.is_empty())
+            .map(|(name, _)| name)
+    }
+
+    /// Iterates in order over the names after `after` that are held.
+    pub fn held(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
+        self.records_after(after).filter(|(_, record)| !record.holders.is_empty()).map(|(name, _)| name)
+    }
+
+    /// Iterates in order over all names after `after` that have a record, with their admissions.
+    pub fn admissions(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, Admission)> {
+        self.records_after(after).map(|(name, record)| (name, record.admission))
+    }
+
+    /// Counts the holders and waiters of up to `most` names after `after`. Returns the totals, and
+    /// the name after which to continue if there may be more.
     #[must_use]
     pub fn count(&self, after: Option<&LockName>, most: usize) -> (Totals, Option<LockName>) {
-        let (mut totals, mut counted) = (Totals::default(), 0);
-        for (name, Record { holders, waiters, .. }) in self.after(after) {
-            let oldest_ms = waiters.oldest().map(|first| first.since_ms);
-            let held_since_ms = holders.iter().find(|holder| !holder.reserved).map(|first| first.since_ms);
-            totals = totals.with(Totals { held: holders.len(), waiting: waiters.len(), oldest_ms, held_since_ms });
+        let mut totals = Totals::default();
+        let mut counted = 0;
+        for (name, record) in self.records_after(after) {
+            // Holders are ordered by `since_ms`, and a reservation is not a hold yet.
+            let longest_holder = record.holders.iter().find(|holder| !holder.reserved);
+            totals = totals.with(Totals {
+                held: record.holders.len(),
+                waiting: record.waiters.len(),
+                oldest_ms: record.waiters.oldest().map(|waiter| waiter.since_ms),
+                held_since_ms: longest_holder.map(|holder| holder.since_ms),
+            });
             counted += 1;
             if counted == most {
                 return (totals, Some(name.clone()));
@@ -32,61 +140,11 @@ impl<F> Engine<F> {
         (totals, None)
     }
 
-    /// Whether sessions of this daemon wait for the name.
-    #[must_use]
-    pub fn is_wanted(&self, name: &LockName) -> bool {
-        self.records.get(name).is_some_and(|record| record.waiters.has(|class| class.waits))
-    }
-
-    /// Whether all requests for the name wait, and the first one has been next for long.
-    #[must_use]
-    pub fn is_calm(&self, name: &LockName) -> bool {
-        let all_wait = |record: &Record<F>| !record.waiters.has(|class| !class.waits);
-        self.records.get(name).is_some_and(|record| all_wait(record) && record.is_calm(self.config.pace, self.now_ms))
-    }
-
-    /// Whether a session holds the name exclusively.
-    #[must_use]
-    pub fn holds_exclusively(&self, name: &LockName) -> bool {
-        let holder = self.records.get(name).and_then(|record| record.holders.front());
-        holder.is_some_and(|holder| holder.mode() == Mode::Exclusive)
-    }
-
-    /// Whether sessions of this daemon hold the name.
-    #[must_use]
-    pub fn holds(&self, name: &LockName) -> bool {
-        self.records.get(name).is_some_and(|record| !record.holders.is_empty())
-    }
-
-    /// The sessions of this daemon that hold the name.
-    #[must_use]
-    pub fn holders(&self, name: &LockName) -> Vec<SessionId> {
-        self.records.get(name).map_or_else(Vec::new, |record| record.holders.iter().map(|it| it.session).collect())
-    }
-
-    /// The sessions of this daemon that have asked for the name, and have no answer yet.
-    #[must_use]
-    pub fn askers(&self, name: &LockName) -> Vec<SessionId> {
-        self.records.get(name).map_or_else(Vec::new, |record| record.waiters.iter().map(|it| it.session).collect())
-    }
-
-    /// Names after `after`, in order, that are held or waited for.
-    pub fn names(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
-        self.after(after).filter(|(_, record)| !record.holders.is_empty() || !record.waiters.is_empty()).map(first)
-    }
-
-    /// All names after `after` of which anything is known, in order, with their admissions.
-    pub fn admissions(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, Admission)> {
-        self.after(after).map(|(name, record)| (name, record.admission))
-    }
-
-    /// Names after `after`, in order, that are held.
-    pub fn held(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
-        self.after(after).filter(|(_, record)| !record.holders.is_empty()).map(first)
-    }
-
-    /// Who has held which name since before a time, for names after `after`, and the name after
-    /// which to go on. Ends once it has looked at `count` names and holders.
+    /// Lists the holds that began before the monotonic moment `before_ms`, for the names after
+    /// `after`. Each entry has the name, the session, and the moment of the grant.
+    ///
+    /// It stops once it has visited `count` names and holders, and then also returns the name after
+    /// which to continue.
     #[must_use]
     pub fn held_before(
         &self,
@@ -94,24 +152,32 @@ impl<F> Engine<F> {
         count: usize,
         before_ms: u64,
     ) -> (Vec<(LockName, SessionId, u64)>, Option<LockName>) {
-        let (mut held, mut seen) = (Vec::new(), 0);
-        for (name, record) in self.after(after) {
-            seen += 1 + record.holders.len();
-            // They came one after the other.
-            let early = record.holders.iter().take_while(|holder| holder.since_ms < before_ms);
-            held.extend(
-                early.filter(|holder| !holder.reserved).map(|holder| (name.clone(), holder.session, holder.since_ms)),
-            );
-            if seen >= count {
-                return (held, Some(name.clone()));
+        let mut holds = Vec::new();
+        let mut visited = 0;
+        for (name, record) in self.records_after(after) {
+            visited += 1 + record.holders.len();
+            for holder in record.holders.iter() {
+                // Holders are ordered by `since_ms`, so the rest are too recent as well.
+                if holder.since_ms >= before_ms {
+                    break;
+                }
+                if !holder.reserved {
+                    holds.push((name.clone(), holder.session, holder.since_ms));
+                }
+            }
+            if visited >= count {
+                return (holds, Some(name.clone()));
             }
         }
-        (held, None)
+        (holds, None)
     }
 
-    /// The holders and waiters of the names after `after`, until about `count` were looked at, and
-    /// the name after which to go on. The flag says that it is a holder. Reservations are left out,
-    /// and of one name, all beyond `of_name_max` holders or waiters.
+    /// Lists the holders and waiters of the names after `after`. The flag of an entry is true for a
+    /// holder. Of each name it visits at most `of_name_max` holders and as many waiters, and it
+    /// leaves out holders that have only a reservation.
+    ///
+    /// It stops once the names and entries add up to about `count`, and then also returns the name
+    /// after which to continue.
     #[must_use]
     pub fn claims(
         &self,
@@ -119,54 +185,59 @@ impl<F> Engine<F> {
         count: usize,
         of_name_max: usize,
     ) -> (Vec<(LockName, Claim, bool)>, Option<LockName>) {
+        const HOLDS: bool = true;
+        const WAITS: bool = false;
         let mut claims = Vec::new();
-        for (seen, (name, record)) in self.after(after).enumerate() {
-            let holders = record.holders.iter().take(of_name_max).filter(|holder| !holder.reserved);
-            claims.extend(holders.map(|holder| (name.clone(), holder.clone(), true)));
-            claims.extend(record.waiters.iter().take(of_name_max).map(|waiter| (name.clone(), waiter.claim(), false)));
-            if seen + claims.len() >= count {
+        for (earlier_names, (name, record)) in self.records_after(after).enumerate() {
+            for holder in record.holders.iter().take(of_name_max) {
+                if !holder.reserved {
+                    claims.push((name.clone(), holder.clone(), HOLDS));
+                }
+            }
+            for waiter in record.waiters.iter().take(of_name_max) {
+                claims.push((name.clone(), waiter.claim(), WAITS));
+            }
+            if earlier_names + claims.len() >= count {
                 return (claims, Some(name.clone()));
             }
         }
         (claims, None)
     }
 
-    pub(crate) fn after(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, &Record<F>)> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.records.range::<LockName, _>((start, Bound::Unbounded)).map(|(name, record)| (name, &**record))
-    }
-
-    /// The queues of names after `after` that requests wait for, in order, and the name after which
-    /// to go on. Ends once it has looked at `count` names, holders and waiters: a queue is not
-    /// divided.
+    /// Copies the holders and waiters of each name after `after` that requests wait for, in order,
+    /// for the search for deadlocks.
+    ///
+    /// It stops once it has visited `count` names, holders and waiters, and then also returns the
+    /// name after which to continue. It never stops in the middle of a name's queue.
     #[must_use]
     pub fn queues(&self, after: Option<&LockName>, count: usize) -> (Vec<Queue>, Option<LockName>) {
-        let (mut queues, mut seen) = (Vec::new(), 0);
-        for (name, record) in self.after(after) {
-            seen += 1;
-            // Their number is known: a long queue is copied in one go.
+        let mut queues = Vec::new();
+        let mut visited = 0;
+        for (name, record) in self.records_after(after) {
+            visited += 1;
+            // With this capacity, even a long queue needs only one allocation.
             let mut waiters = Vec::with_capacity(record.waiters.len());
-            waiters.extend(record.waiters.iter().filter_map(|waiter| waiter.waiting(record.pool())));
+            for waiter in record.waiters.iter() {
+                if let Some(waiting) = waiter.waiting(record.pool()) {
+                    waiters.push(waiting);
+                }
+            }
             if !waiters.is_empty() {
                 let holders: Vec<Holder> = record.holders.iter().map(Holder::of).collect();
-                seen += holders.len() + waiters.len();
+                visited += holders.len() + waiters.len();
                 queues.push(Queue { name: name.clone(), holders, waiters });
             }
-            if seen >= count {
+            if visited >= count {
                 return (queues, Some(name.clone()));
             }
         }
         (queues, None)
     }
 
-    /// How a session holds a name, if it does.
-    #[must_use]
-    pub fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
-        self.records.get(name)?.held_by(session).map(Holder::of)
-    }
-
-    /// What these sessions hold of the names after `after`, and the name after which to go on. Ends
-    /// once it has looked at `count` names and holders.
+    /// Lists what these sessions hold of the names after `after`.
+    ///
+    /// It stops once it has visited `count` names and holders, and then also returns the name after
+    /// which to continue.
     #[must_use]
     pub fn holds_of(
         &self,
@@ -174,31 +245,19 @@ impl<F> Engine<F> {
         after: Option<&LockName>,
         count: usize,
     ) -> (Vec<(LockName, Holder)>, Option<LockName>) {
-        let (mut holds, mut seen) = (Vec::new(), 0);
-        for (name, record) in self.after(after) {
-            seen += 1 + record.holders.len();
-            let theirs = record.holders.iter().filter(|holder| sessions.contains(&holder.session));
-            holds.extend(theirs.map(|holder| (name.clone(), Holder::of(holder))));
-            if seen >= count {
+        let mut holds = Vec::new();
+        let mut visited = 0;
+        for (name, record) in self.records_after(after) {
+            visited += 1 + record.holders.len();
+            for holder in record.holders.iter() {
+                if sessions.contains(&holder.session) {
+                    holds.push((name.clone(), Holder::of(holder)));
+                }
+            }
+            if visited >= count {
                 return (holds, Some(name.clone()));
             }
         }
         (holds, None)
     }
-
-    /// The name as the engine has it, if anything is known of it.
-    #[must_use]
-    pub fn own_name(&self, name: &LockName) -> Option<&LockName> {
-        self.records.get_key_value(name).map(|(name, _)| name)
-    }
-
-    /// What is known of a name.
-    #[must_use]
-    pub fn view(&self, name: &LockName) -> Option<View> {
-        self.records.get(name).map(|record| record.view(record.contention.is_contended()))
-    }
-}
-
-fn first<'a, F>((name, _): (&'a LockName, &'a Record<F>)) -> &'a LockName {
-    name
 }

@@ -1,186 +1,278 @@
-//! What comes next for a name at rest: the requests that can be answered now, and the file
-//! operation that follows, if any.
+//! Decides what comes next for a name: which requests can be answered from the facts alone, and
+//! which file operation has to follow. Nothing here grants a lock, since a grant needs a completed
+//! operation (I3).
+//!
+//! The *head* is the first request in the queue.
 
 use distrilock_protocol::want::{Extent, Mode};
 
 use crate::context::Context;
+use crate::file::{File, Retention};
 use crate::message::{Answer, FileOp};
-use crate::record::{File, ProbePriority, Query, Question, Record};
+use crate::query::{ProbePriority, Query, Question, ReleaseKind};
+use crate::record::Record;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Quantum};
 use crate::waiter::Waiter;
 
+/// Whether sessions of this daemon hold slots through the file when a try begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OwnSlots {
+    /// Nobody holds anything, so the operation may drop any lock that the file still has.
+    None,
+    /// Sessions hold slots, so the operation has to keep them locked.
+    Held,
+}
+
+/// Whether the head can join the sessions that share the lock, and what it needs for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Joiner {
+    /// No waiter can join.
+    None,
+    /// The head joins after a probe.
+    Plain,
+    /// The head joins after a probe that also takes a fence.
+    Fenced,
+}
+
 impl Waiter {
-    /// The operation that may give it the lock.
-    fn first_try(&self, joins: bool) -> FileOp {
-        match self.extent {
-            Extent::Slots { of, take } => FileOp::Take { of, take, joins, fence: self.fence },
-            extent if self.fence => FileOp::TryFence(extent.mode()),
-            extent => FileOp::Try(extent.mode()),
+    /// Returns the file operation that tries to lock what this waiter wants, and takes a fence if
+    /// it wants one. Requests for pools use `Record::next_take` instead.
+    fn try_operation(&self, own_slots: OwnSlots) -> FileOp {
+        if let Extent::Slots { of, take } = self.extent {
+            let joins = own_slots == OwnSlots::Held;
+            FileOp::Take { of, take, joins, fence: self.fence }
+        } else if self.fence {
+            FileOp::TryFence(self.mode())
+        } else {
+            FileOp::Try(self.mode())
         }
     }
 }
 
 impl<F> Record<F> {
-    /// Answers what the facts answer, and returns the file operation that has to come next, if any.
-    pub(crate) fn next(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
-        self.answer_queries(cx);
+    /// Answers the requests that need no file operation, and returns the operation that has to come
+    /// next, if any. The caller has to begin it. `retention` says what happens to the file if
+    /// nobody wants it any more.
+    pub(crate) fn next_operation(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> Option<FileOp> {
+        self.answer_queries_from_record(cx);
         let admission = self.admission;
         if admission.is_paused() {
-            self.refuse_tries(cx, |waiter, _| admission.stops(waiter.priority, waiter.passes), &Answer::BusyHere(None));
+            // A request that does not wait cannot outlast a pause that applies to it.
+            let answer = Answer::BusyHere(None);
+            self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter.priority, waiter.passes), &answer);
         }
         if self.defers(cx.now_ms) {
-            // Nothing is polled meanwhile, and the try comes at once when it is over.
+            // The name is not polled while its head defers, and is tried at once when that ends.
             self.contention.due();
         }
         match self.file {
+            // I4: the name is settled again when this operation completes.
             File::InFlight { .. } => None,
+            // This comes before the next case: there are no holders, but the lock must not be
+            // released or passed on while the former ones may still be working.
             File::Locked(..) if self.stopping.is_some() => {
-                self.wait_for_stop(cx);
+                self.answer_while_stopping(cx);
                 None
             }
-            File::Locked(..) if self.holders.is_empty() => Some(self.next_when_free(cx, lingers)),
+            File::Locked(..) if self.holders.is_empty() => Some(self.next_when_released(cx, retention)),
             File::Locked(_, mode) => self.next_when_held(cx, mode),
-            File::Idle(_) | File::Closed => self.next_when_unlocked(cx, lingers),
+            File::Idle(_) | File::Closed => self.next_when_unlocked(cx, retention),
         }
     }
 
     /// Answers the queries that need no file operation: peeks at a name that is held here, and
-    /// questions about a lock that the asking session has released or lost in the meantime.
-    fn answer_queries(&mut self, cx: &mut Context<'_, F>) {
+    /// questions about a lock that the asking session does not hold, or holds no longer. The other
+    /// queries stay, in their order.
+    fn answer_queries_from_record(&mut self, cx: &mut Context<'_, F>) {
         if self.queries.is_empty() {
             return;
         }
-        let held = !self.holders.is_empty();
+        let has_holders = !self.holders.is_empty();
         for query in std::mem::take(&mut self.queries) {
-            let answer = match query.question {
-                Question::Peek if held || self.stopping.is_some() => Answer::Peeked(self.view(false)),
-                Question::Verify | Question::Already { .. } | Question::Stamp(_)
-                    if self.held_by(query.asker.session).is_none() =>
-                {
-                    Answer::NotHeld { by_another: held }
+            match query.question {
+                Question::Peek => {
+                    if has_holders || self.stopping.is_some() {
+                        cx.answer(query.asker, Answer::Peeked(self.view()));
+                    } else {
+                        self.queries.push(query);
+                    }
                 }
-                _ => {
-                    self.queries.push(query);
-                    continue;
+                Question::Verify | Question::Already { .. } | Question::Stamp(_) => {
+                    if self.held_by(query.asker.session).is_none() {
+                        cx.answer(query.asker, Answer::NotHeld { by_another: has_holders });
+                    } else {
+                        self.queries.push(query);
+                    }
                 }
-            };
-            cx.answer(query.asker, answer);
+            }
         }
     }
 
-    /// Sessions that have lost the lock may still be about to stop: it is not given up, and nobody
-    /// enters.
-    fn wait_for_stop(&mut self, cx: &mut Context<'_, F>) {
-        let holder = self.stopping.as_deref().cloned();
-        self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(holder));
-        self.answer_releases(cx, false);
+    /// Answers the requests that cannot wait until the sessions that have lost the lock have
+    /// stopped. No file operation begins before then, so none would answer them: requests that do
+    /// not wait are refused, and pending releases are confirmed.
+    fn answer_while_stopping(&mut self, cx: &mut Context<'_, F>) {
+        let former_holder = self.stopping.as_deref().cloned();
+        self.refuse_all_tries(cx, &Answer::BusyHere(former_holder));
+        self.answer_releases_unchecked(cx);
     }
 
-    /// Somebody holds the lock: a shared request in front may join, once a probe has shown that the
-    /// lock is real (I3).
+    /// Returns the next operation for a name that sessions of this daemon hold in `mode`, and
+    /// refuses the requests that can neither join them nor wait.
     fn next_when_held(&mut self, cx: &mut Context<'_, F>, mode: Mode) -> Option<FileOp> {
+        // A name is either shared or has one number of slots. Only exclusive goes with both.
         if mode != Mode::Exclusive {
-            self.refuse_disagreeing(cx, mode, |_, _| true);
+            self.refuse_disagreeing(cx, mode, |_waiter, _was_tried| true);
         }
+        // A pool with freed places goes on to the next case, which unlocks them first.
         if mode == Mode::POOL && self.freed.is_empty() {
-            return self.next_take(cx).or_else(|| self.next_probe(mode, None));
+            if let Some(take) = self.next_take(cx) {
+                return Some(take);
+            }
+            return self.next_probe(mode, Joiner::None);
         }
         if let Mode::Slots(of) = mode {
-            return self.next_with_slots(cx, of);
+            return self.next_when_slots_held(cx, of);
         }
-        if !self.head_joins(mode, cx.now_ms) {
-            self.refuse_tries_here(cx);
+        if self.joiner(mode, cx.now_ms) == Joiner::None {
+            self.refuse_tries_as_held_here(cx);
         }
-        let joins = self.waiters.front().filter(|_| self.head_joins(mode, cx.now_ms)).map(|head| head.fence);
-        self.next_probe(mode, joins)
+        // The refusals may have changed the head, so ask again.
+        let joiner = self.joiner(mode, cx.now_ms);
+        self.next_probe(mode, joiner)
     }
 
-    /// Whether there are requests that do not wait.
-    pub(crate) fn has_tries(&self) -> bool {
-        self.waiters.has(|class| !class.waits)
-    }
-
-    /// Refuses the requests that do not wait, since sessions of this daemon hold the name.
-    fn refuse_tries_here(&mut self, cx: &mut Context<'_, F>) {
+    /// Refuses the requests that do not wait, because sessions of this daemon hold the name. The
+    /// answer names the first holder.
+    fn refuse_tries_as_held_here(&mut self, cx: &mut Context<'_, F>) {
+        // The check avoids copying the holder's claim if there is nobody to refuse.
         if self.has_tries() {
             let holder = self.holders.front().cloned();
-            self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(holder));
+            self.refuse_all_tries(cx, &Answer::BusyHere(holder));
         }
     }
 
-    fn head_joins(&self, mode: Mode, now_ms: u64) -> bool {
-        mode == Mode::Shared
-            && self.waiters.front().is_some_and(|head| head.extent == Extent::Shared)
-            && !self.defers(now_ms)
+    /// Returns whether the head may join the sessions that hold the name in `mode`. Only a shared
+    /// request can join a shared lock, and only from the front of the queue (I5).
+    fn joiner(&self, mode: Mode, now_ms: u64) -> Joiner {
+        if mode != Mode::Shared {
+            return Joiner::None;
+        }
+        let Some(head) = self.waiters.front() else { return Joiner::None };
+        if head.extent != Extent::Shared || self.defers(now_ms) {
+            return Joiner::None;
+        }
+        if head.fence { Joiner::Fenced } else { Joiner::Plain }
     }
 
-    /// The probe that has to come next, if any: for queries, and for a waiter that `joins`, with a
-    /// fence or without.
-    fn next_probe(&self, mode: Mode, joins: Option<bool>) -> Option<FileOp> {
-        let without = |query: &Query| self.held_by(query.asker.session).is_some_and(|holder| holder.fence.is_none());
-        let asks = |query: &Query| query.question == Question::Already { fence: true } && without(query);
-        // One after the other, in the order of their arrival.
-        let stamp = self.queries.iter().find_map(|query| match query.question {
-            Question::Stamp(run) => Some(FileOp::Stamp(mode, query.asker.session, run)),
-            _ => None,
-        });
-        if stamp.is_some() && self.probe_turn == ProbePriority::Stamp {
+    /// Returns the probe that a held name needs next, if any. A probe checks that the lock is still
+    /// real. Holders' queries need one, and so does a waiter before it joins the holders (I3).
+    fn next_probe(&self, mode: Mode, joiner: Joiner) -> Option<FileOp> {
+        let stamp = self.next_stamp(mode);
+        if stamp.is_some() && self.probe_priority == ProbePriority::Stamp {
             return stamp;
         }
-        if joins == Some(true) || self.queries.iter().any(asks) {
+        // A probe that takes a fence also serves the requests that need none.
+        if joiner == Joiner::Fenced || self.queries.iter().any(|query| self.needs_new_fence(query)) {
             return Some(FileOp::ProbeFence(mode));
         }
-        if joins.is_some() || self.queries.iter().any(|query| !query.is_about_stamp()) {
+        if joiner == Joiner::Plain || self.queries.iter().any(|query| !query.is_about_stamp()) {
             return Some(FileOp::Probe(mode));
         }
         stamp
     }
 
-    /// Nobody holds the lock, but the file is still locked: pass it on or let it go.
-    fn next_when_free(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> FileOp {
-        // Any operation that can follow gives them back.
+    /// Returns the operation for the oldest query about the stamp, if there is one. Such queries
+    /// are served one at a time, in the order of their arrival.
+    fn next_stamp(&self, mode: Mode) -> Option<FileOp> {
+        for query in &self.queries {
+            if let Question::Stamp(run) = query.question {
+                return Some(FileOp::Stamp(mode, query.asker.session, run));
+            }
+        }
+        None
+    }
+
+    /// Returns whether the query is a holder's repeated acquire that asks for a fence, and the
+    /// holder has none yet.
+    fn needs_new_fence(&self, query: &Query) -> bool {
+        let Question::Already { fence: true } = query.question else { return false };
+        self.held_by(query.asker.session).is_some_and(|holder| holder.fence.is_none())
+    }
+
+    /// Returns the next operation for a name whose last holder has gone, but whose file is still
+    /// locked. It passes the lock on to the head if it may, and otherwise unlocks the file.
+    fn next_when_released(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> FileOp {
+        debug_assert!(self.holders.is_empty(), "I2: the lock of a holder is neither unlocked nor passed on");
+        debug_assert!(self.stopping.is_none(), "I1: the lock is kept while its former holders stop");
+        // Every operation that can follow unlocks the freed slots as well.
         self.freed = Spans::default();
         let Some(head) = self.waiters.front() else {
-            let looks = self.releases.iter().any(|release| release.looks);
-            return match (lingers, looks) {
-                (true, true) => FileOp::UnlockAndLook,
-                (true, false) => FileOp::Unlock,
-                (false, _) => FileOp::Retire,
-            };
+            return self.unlock_operation(retention);
         };
+        // Other processes get their chance before the waiters here.
         if self.turn == Quantum::Over || self.defers(cx.now_ms) {
             return FileOp::Unlock;
         }
-        let op = if self.head_wants_pool() { self.next_take(cx) } else { Some(head.first_try(false)) };
-        let Some(op) = op else { return FileOp::Unlock };
+        // The file is locked already, but a grant needs a fresh try all the same (I3).
+        let op = if self.head_wants_pool() {
+            let Some(take) = self.next_take(cx) else { return FileOp::Unlock };
+            take
+        } else {
+            head.try_operation(OwnSlots::None)
+        };
         self.begin_turn(cx);
         op
     }
 
-    /// Whether a request waits behind the first one that may want another mode, or another number
-    /// of slots, than other processes have the name with: it would wait in vain. What is known
-    /// already is not looked at again before the next try. How others share the name, or with how
-    /// many slots, a try for the first request shows only if that one shares it, or wants slots as
-    /// well, and does not defer.
-    fn should_look(&self, now_ms: u64) -> bool {
-        let defers = self.defers(now_ms);
-        let Some(head) = self.waiters.front().map(Waiter::mode) else { return false };
-        let may_disagree = |mode: Mode| match self.elsewhere {
-            Some(held) => held.disagrees_with(mode),
-            None => mode != Mode::Exclusive && (mode != head || defers),
-        };
-        (self.contention == Contention::Refused || defers)
-            && matches!(self.file, File::Idle(_))
-            && self.turn != Quantum::Yielding
-            && self.waiters.has_since_look(|class| may_disagree(class.mode))
+    /// Returns the operation that unlocks a file for which nobody waits.
+    fn unlock_operation(&self, retention: Retention) -> FileOp {
+        if retention == Retention::Retire {
+            return FileOp::Retire;
+        }
+        let must_check_file = self.releases.iter().any(|release| release.kind == ReleaseKind::CheckFile);
+        if must_check_file { FileOp::UnlockAndLook } else { FileOp::Unlock }
     }
 
-    fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, lingers: bool) -> Option<FileOp> {
-        if self.gives_way(cx.now_ms) && !self.head_wants_pool() {
-            self.refuse_tries(cx, |_, _| true, &Answer::BusyHere(None));
+    /// Returns whether to ask the file in which mode other processes hold the name
+    /// ([`FileOp::Look`]). A request whose mode or number of slots cannot go with theirs would wait
+    /// in vain, and should be refused.
+    ///
+    /// A failed try reveals such a disagreement only for the mode that it asked for, which is the
+    /// head's. So the file has to be asked for requests in other modes, and for all of them if the
+    /// head defers and makes no try. It is asked at most once for each request between two tries.
+    fn needs_mode_check(&self, now_ms: u64) -> bool {
+        let defers = self.defers(now_ms);
+        let Some(head) = self.waiters.front() else { return false };
+        let is_blocked = self.contention == Contention::Refused || defers;
+        let is_open = matches!(self.file, File::Idle(_));
+        if !is_blocked || !is_open || self.turn == Quantum::Yielding {
+            return false;
         }
-        if self.should_look(cx.now_ms) {
+        let mode_of_tries = if defers { None } else { Some(head.mode()) };
+        self.waiters.has_new_since_mode_check(|class| self.may_disagree(class.mode, mode_of_tries))
+    }
+
+    /// Returns whether a request in the mode `wanted` may disagree with how other processes hold
+    /// the name, without a try revealing it. `mode_of_tries` is `None` while no tries are made.
+    fn may_disagree(&self, wanted: Mode, mode_of_tries: Option<Mode>) -> bool {
+        match self.mode_elsewhere {
+            Some(held) => held.disagrees_with(wanted),
+            // An exclusive request can wait behind holders of any mode.
+            None => wanted != Mode::Exclusive && Some(wanted) != mode_of_tries,
+        }
+    }
+
+    /// Returns the next operation for a name on whose file this daemon has no lock. Operations for
+    /// waiters come first, then a peek for queries, and last the deletion of an unused file.
+    fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> Option<FileOp> {
+        // The file is not tried for the moment, so requests that do not wait cannot be granted. For
+        // a pool, `next_take` decides that.
+        if self.gives_way(cx.now_ms) && !self.head_wants_pool() {
+            self.refuse_all_tries(cx, &Answer::BusyHere(None));
+        }
+        if self.needs_mode_check(cx.now_ms) {
             return Some(FileOp::Look);
         }
         if self.head_wants_pool()
@@ -188,86 +280,127 @@ impl<F> Record<F> {
         {
             return Some(take);
         }
+        // `next_take` may have refused the head, so this is not an `else`.
         if let Some(head) = self.waiters.front()
             && !self.head_wants_pool()
             && !self.gives_way(cx.now_ms)
         {
             if let Extent::Slots { of, .. } = head.extent {
-                return self.next_for_slots(cx, of);
+                return self.next_when_slots_wanted(cx, of);
             }
-            let again = self.waiters.are_all_tried() && !self.waiters.has(|class| !class.waits);
-            if !self.contention.is_contended() || self.waiters.has_new_try() {
-                return Some(if again { FileOp::Retry(head.mode()) } else { head.first_try(false) });
+            if let Some(op) = self.next_try(head) {
+                return Some(op);
             }
         }
+        // Nobody holds the name here, so the only queries left are peeks.
         if !self.queries.is_empty() {
             return Some(FileOp::Peek);
         }
-        let goes = match self.file {
-            File::Idle(_) => !lingers,
-            _ => matches!(self.leftover, Leftover::Due(_)),
-        };
-        (self.waiters.is_empty() && goes).then_some(FileOp::Retire)
+        if self.waiters.is_empty() && self.is_due_to_retire(retention) {
+            return Some(FileOp::Retire);
+        }
+        None
+    }
+
+    /// Returns the try for a `head` that wants the whole name, shared or exclusively. Returns
+    /// `None` while the name is contended, since the try then waits for a timer or a wake-up.
+    fn next_try(&self, head: &Waiter) -> Option<FileOp> {
+        // A new request that does not wait needs its answer at once, so it does not wait for those.
+        if self.contention.is_contended() && !self.waiters.has_untried_try() {
+            return None;
+        }
+        // A refusal would answer nobody, so the cheaper operation is enough.
+        let is_only_polling = self.waiters.are_all_tried() && !self.has_tries();
+        if is_only_polling { Some(FileOp::Retry(head.mode())) } else { Some(head.try_operation(OwnSlots::None)) }
+    }
+
+    /// Returns whether an unlocked file that nobody wants is to be deleted at once: it is open and
+    /// may not linger, or it was left behind earlier and the next attempt is due.
+    fn is_due_to_retire(&self, retention: Retention) -> bool {
+        if matches!(self.file, File::Idle(_)) {
+            retention == Retention::Retire
+        } else {
+            matches!(self.leftover, Leftover::Due(_))
+        }
     }
 }
 
-/// Names with slots. Several sessions hold such a name, each with slots of its own, whose bytes the
-/// daemon locks one by one: each grant needs a file operation, and so does a release while others
-/// go on holding.
+/// Names with slots. Several sessions hold such a name, each with its own slots, and each slot is a
+/// locked byte of the file. So each grant needs a file operation, and so does each release.
 impl<F> Record<F> {
-    /// Sessions hold slots: give back what was released, then take more for the first waiter.
-    fn next_with_slots(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
+    /// Returns the next operation for a name of which sessions here hold some of the `of` slots. It
+    /// unlocks released slots first, then takes slots for the head, and last probes for queries.
+    fn next_when_slots_held(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         if !self.freed.is_empty() {
-            return Some(self.give(cx, of));
+            return Some(self.give_back_freed_slots(cx, of));
         }
-        let free = usize::from(of).saturating_sub(self.slots_held());
+        // Other processes may hold some of these. Only a take finds that out.
+        let not_held_here = usize::from(of).saturating_sub(self.slots_held());
         while let Some(head) = self.waiters.front() {
-            if head.mode() != Mode::Slots(of) || head.extent.slots() as usize > free {
+            let could_fit = head.mode() == Mode::Slots(of) && head.extent.slots() as usize <= not_held_here;
+            if !could_fit {
                 if head.waits {
+                    // I5: nobody passes it, even if they want fewer slots.
                     break;
                 }
-                self.refuse_head(cx, Answer::BusyHere(self.holders.front().cloned()));
+                let holder = self.holders.front().cloned();
+                self.refuse_head(cx, Answer::BusyHere(holder));
                 continue;
             }
-            if self.gives_way(cx.now_ms) && head.waits
-                || self.contention.is_contended() && self.waiters.is_first_tried()
-            {
+            let holds_back = head.waits && self.gives_way(cx.now_ms);
+            if holds_back || self.head_awaits_retry() {
                 break;
             }
-            return Some(head.first_try(true));
+            return Some(head.try_operation(OwnSlots::Held));
         }
         if self.has_tries() {
             let holder = self.holders.front().cloned();
-            self.refuse_tries_behind(cx, of, &Answer::BusyHere(holder));
+            self.refuse_tries_behind_head(cx, of, &Answer::BusyHere(holder));
         }
-        self.next_probe(Mode::Slots(of), None)
+        self.next_probe(Mode::Slots(of), Joiner::None)
     }
 
-    /// Nobody holds the name here, and the first waiter wants slots.
-    fn next_for_slots(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
+    /// Returns the next operation for a name that nobody holds here, and whose head wants some of
+    /// `of` slots. That is a take, unless the head has to wait for its next retry.
+    fn next_when_slots_wanted(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         let head = self.waiters.front().expect("there is a first waiter");
-        if !self.contention.is_contended() || !self.waiters.is_first_tried() {
-            return Some(head.first_try(false));
+        if !self.head_awaits_retry() {
+            return Some(head.try_operation(OwnSlots::None));
         }
-        self.refuse_tries_behind(cx, of, &Answer::BusyHere(None));
-        (!self.queries.is_empty()).then_some(FileOp::Peek)
+        self.refuse_tries_behind_head(cx, of, &Answer::BusyHere(None));
+        // Nobody holds the name here, so the only queries left are peeks.
+        if self.queries.is_empty() { None } else { Some(FileOp::Peek) }
     }
 
-    /// Refuses the requests that do not wait, except a first one that is going to be tried again.
-    /// While a process that holds nothing is in the way, nobody knows whether slots are free.
-    fn refuse_tries_behind(&mut self, cx: &mut Context<'_, F>, of: u16, answer: &Answer) {
+    /// Returns whether the last take was for the head and met another process, so that the next one
+    /// waits for a timer or a wake-up.
+    fn head_awaits_retry(&self) -> bool {
+        self.contention.is_contended() && self.waiters.is_first_tried()
+    }
+
+    /// Refuses the requests that do not wait, because no slots can be taken for them at the moment.
+    /// The head stays if it wants some of the `of` slots and is going to be tried again.
+    fn refuse_tries_behind_head(&mut self, cx: &mut Context<'_, F>, of: u16, answer: &Answer) {
+        // A process that holds nothing has blocked the last take. Nobody knows whether slots are
+        // free, so "busy" could be false.
         if self.contention.is_contended() && self.contention.is_disturbed() {
             return;
         }
-        let waits = self.contention.is_contended() && self.waiters.is_first_tried();
-        let again = |head: &&Waiter| head.mode() == Mode::Slots(of) && waits;
-        let kept = self.waiters.front().filter(again).map(Waiter::asker);
-        self.refuse_tries(cx, |waiter, _| Some(waiter.asker()) != kept, answer);
+        let mut spared = None;
+        if let Some(head) = self.waiters.front()
+            && head.mode() == Mode::Slots(of)
+            && self.head_awaits_retry()
+        {
+            spared = Some(head.asker());
+        }
+        self.refuse_tries(cx, |waiter, _was_tried| Some(waiter.asker()) != spared, answer);
     }
 
-    /// Gives back the first of the freed slots, and those that follow it without a gap.
-    fn give(&mut self, cx: &mut Context<'_, F>, of: u16) -> FileOp {
+    /// Returns the operation that unlocks the first contiguous range of freed slots, and removes
+    /// that range from `freed`. Each further range gets an operation of its own.
+    fn give_back_freed_slots(&mut self, cx: &mut Context<'_, F>, of: u16) -> FileOp {
         let span = self.freed.pop_first().expect("some slots were freed");
+        // Waiters here would take the slots straight back, so this counts as passing the lock on.
         if !self.waiters.is_empty() {
             self.begin_turn(cx);
         }

@@ -1,68 +1,82 @@
-//! The inputs about a storage that fails.
+//! What happens when a network file system fails: calls do not return, and locks are in doubt or
+//! lost although nobody has released them.
 
 use distrilock_protocol::name::LockName;
 
 use crate::context::Context;
 use crate::engine::Engine;
 use crate::fault::Fault;
+use crate::file::File;
 use crate::message::{Effect, FileOp, Timer};
-use crate::record::File;
 
-/// What a network file system adds: calls that do not come back, and locks that are in doubt or
-/// lost although nobody released them.
 impl<F> Engine<F> {
-    pub(crate) fn stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
+    /// Refuses the requests that depend on the name's file operation, because it has not returned
+    /// in time. The operation stays in flight.
+    pub(crate) fn refuse_stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        record.stalled(cx, fault);
+        record.refuse_stalled(cx, fault);
         self.settle(cx);
     }
 
+    /// Begins a probe of a held lock although no session has asked, since a file server can drop a
+    /// lock without notice. It does nothing if nobody holds the name or an operation is in flight.
     pub(crate) fn probe(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get(cx.name) else { return };
         if let File::Locked(_, mode) = record.file
             && !record.holders.is_empty()
         {
-            self.settle_or(cx, Some(FileOp::Probe(mode)));
+            self.settle_with_fallback(cx, Some(FileOp::Probe(mode)));
         }
     }
 
-    /// Tells every holder whether its lock is in doubt.
-    pub(crate) fn doubt(&self, valid_ms: Option<u64>, effects: &mut Vec<Effect<F>>) {
+    /// Notifies every holder of the shard that its lock is certain for only `valid_ms` more
+    /// milliseconds or, with `None`, that the doubt is over. A lock in doubt is still held.
+    pub(crate) fn notify_doubt(&self, valid_ms: Option<u64>, effects: &mut Vec<Effect<F>>) {
         for (name, record) in &self.records {
             let mut cx = self.about(name, effects);
-            record.holders.iter().for_each(|holder| cx.doubt(holder.session, valid_ms));
+            for holder in record.holders.iter() {
+                cx.notify_doubt(holder.session, valid_ms);
+            }
         }
     }
 
-    pub(crate) fn silence(&mut self, reason: &'static str, stop_ms: u64, effects: &mut Vec<Effect<F>>) {
+    /// Declares every lock of the shard lost, because the storage has been silent for too long.
+    ///
+    /// The former holders may go on working for the duration `stop_ms`. Their files therefore stay
+    /// locked, and nobody else is granted those names, until [`Timer::Stopped`] expires.
+    pub(crate) fn lose_all_locks(&mut self, reason: &'static str, stop_ms: u64, effects: &mut Vec<Effect<F>>) {
         let names: Vec<LockName> = self.held(None).cloned().collect();
         if !names.is_empty() {
-            self.stopped_ms = self.now_ms + stop_ms;
+            self.stopped_at_ms = self.now_ms + stop_ms;
             effects.push(Effect::Arm(Timer::Stopped, stop_ms));
         }
         for name in names {
             let cx = &mut self.about(&name, effects);
-            self.record(&name).lose_in_silence(cx, reason);
+            self.record_or_new(&name).lose_in_silence(cx, reason);
             self.settle(cx);
         }
     }
 
-    /// Whether sessions that have lost their locks in a silence may still be about to stop.
+    /// Returns whether sessions that lost their locks to a silent storage may still be working.
     #[must_use]
     pub fn waits_for_stop(&self) -> bool {
         self.records.values().any(|record| record.stopping.is_some())
     }
 
-    /// Those who have lost their locks in a silence have stopped: the locks are free.
-    pub(crate) fn stopped(&mut self, effects: &mut Vec<Effect<F>>) {
-        // The storage was silent once more, or the timer is early.
-        if self.now_ms < self.stopped_ms {
-            return effects.push(Effect::Arm(Timer::Stopped, self.stopped_ms - self.now_ms));
+    /// Handles [`Timer::Stopped`]: frees the names whose holders lost their locks to a silent
+    /// storage, once those holders have had their time to stop.
+    pub(crate) fn free_stopped_locks(&mut self, effects: &mut Vec<Effect<F>>) {
+        // The timer is early, or the storage has been silent again since it was armed. Some holder
+        // may still be working, so wait for the rest of the time.
+        if self.now_ms < self.stopped_at_ms {
+            let remaining_ms = self.stopped_at_ms - self.now_ms;
+            effects.push(Effect::Arm(Timer::Stopped, remaining_ms));
+            return;
         }
         let stopping = self.records.iter().filter(|(_, record)| record.stopping.is_some());
         let names: Vec<LockName> = stopping.map(|(name, _)| name.clone()).collect();
         for name in names {
-            self.record(&name).stopping = None;
+            self.record_or_new(&name).stopping = None;
             self.settle(&mut self.about(&name, effects));
         }
     }

@@ -1,10 +1,11 @@
-//! Requests that wait for a file operation, and not for the lock.
+//! Requests that wait for a file operation and not for the lock: questions about a name
+//! ([`Query`]), and releases that have no answer yet ([`Release`]).
 
 use distrilock_protocol::want::Run;
 
 use crate::asker::Asker;
 
-/// A question about the name.
+/// A session's question about a name, which has no answer yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Query {
     pub(crate) asker: Asker,
@@ -12,13 +13,29 @@ pub(crate) struct Query {
 }
 
 impl Query {
+    /// Returns whether the query reads or writes the name's stamp. Each such query needs a file
+    /// operation of its own, whereas one operation can answer all others together.
     pub(crate) fn is_about_stamp(&self) -> bool {
         matches!(self.question, Question::Stamp(_))
     }
 }
 
-/// What goes first, if both a question about a stamp and others wait for a probe. They take turns,
-/// so that none of them waits forever.
+/// What a [`Query`] asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Question {
+    /// A holder asks whether its lock is real.
+    Verify,
+    /// A holder acquires what it already holds. It is granted again if its lock is real, and gets a
+    /// fence if it asks for one and has none.
+    Already { fence: bool },
+    /// A holder writes this run into the name's stamp or, with `None`, only asks how old that is.
+    Stamp(Option<Run>),
+    /// Any session asks who holds the name.
+    Peek,
+}
+
+/// Which goes first if both a stamp and other requests wait for a probe. They take turns, so that
+/// neither waits forever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum ProbePriority {
     #[default]
@@ -26,22 +43,18 @@ pub(crate) enum ProbePriority {
     Stamp,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Question {
-    /// Is the lock that I hold real?
-    Verify,
-    /// I acquire what I hold: is it real? And may I have a fence?
-    Already { fence: bool },
-    /// How old is the stamp of the name that I hold? Or: make it say this.
-    Stamp(Option<Run>),
-    /// Who holds it?
-    Peek,
-}
-
-/// A release without an answer.
+/// A release that is answered once the lock is free or has been passed on (I9).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Release {
     pub(crate) asker: Asker,
-    /// Whether the answer should say if the file was deleted.
-    pub(crate) looks: bool,
+    pub(crate) kind: ReleaseKind,
+}
+
+/// What a release wants to know in its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum ReleaseKind {
+    /// It only wants to know that the lock is released.
+    Plain,
+    /// It also wants to know whether somebody deleted the lock file during the hold.
+    CheckFile,
 }

@@ -18,25 +18,29 @@ use crate::waiters::Waiters;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct QueueOrder {
     remote_waiter: Option<RemoteWaiter>,
-    /// When [`Timer::RemoteWaiter`] runs out, if it is armed.
+    /// The monotonic moment at which [`Timer::RemoteWaiter`] expires, if it is armed.
     armed_ms: Option<u64>,
-    /// Until when waiters here may follow one whose turn it was, within the remote waiter's slack.
+    /// The monotonic moment until which waiters here may use the remote waiter's slack.
     follow_until_ms: u64,
-    /// What was last said to be first here.
+    /// The first waiter here, as it was last reported for other daemons.
     told: Option<QueueHead>,
-    /// Since when that one has been the first of all.
+    /// The monotonic moment since which that waiter has been first among all daemons.
     first_since_ms: u64,
     /// Whether the name's holder is going to send a wake-up.
-    pub(crate) expects_hint: bool,
+    pub(crate) expects_wake_up: bool,
 }
 
 impl QueueOrder {
-    /// Whether the remote waiter came before this waiter by more than `slack_ms`. A request that
-    /// does not wait is only behind waiters here: what other daemons say may not be true any more.
+    /// Returns whether a remote waiter that is in this waiter's way ranks before it by more than
+    /// `slack_ms`. A request that does not wait is never behind one: what other daemons report may
+    /// be out of date, and must not cause a refusal.
     fn is_behind(&self, waiter: &Waiter, slack_ms: u16) -> bool {
-        let Some(remote_waiter) = self.remote_waiter.filter(|_| waiter.waits) else { return false };
-        let rank = remote_waiter.ranks.in_the_way(waiter.shares());
-        rank.is_some_and(|rank| rank.saturating_add(slack_ms.into()) < waiter.rank())
+        if !waiter.waits {
+            return false;
+        }
+        let Some(remote_waiter) = self.remote_waiter else { return false };
+        let Some(remote_rank) = remote_waiter.ranks.in_the_way(waiter.shares()) else { return false };
+        remote_rank.saturating_add(i64::from(slack_ms)) < waiter.rank()
     }
 
     /// Whether the first waiter leaves the name to the remote waiter.
@@ -44,15 +48,22 @@ impl QueueOrder {
         self.is_behind(head, self.slack_ms(now_ms))
     }
 
+    /// Returns by how much waiters here may overtake the remote waiter. They may do so only for a
+    /// short time after a grant that was in order, since moving a name to another daemon costs more
+    /// than a short hold.
     fn slack_ms(&self, now_ms: u64) -> u16 {
-        let follows = self.remote_waiter.filter(|_| now_ms < self.follow_until_ms);
-        follows.map_or(0, |remote_waiter| remote_waiter.slack_ms)
+        match self.remote_waiter {
+            Some(remote_waiter) if now_ms < self.follow_until_ms => remote_waiter.slack_ms,
+            _ => 0,
+        }
     }
 
-    /// The highest rank with which a waiter for members does not defer to a remote one that wants
-    /// the whole name.
+    /// Returns the highest rank at which a waiter for members of a pool need not defer to a remote
+    /// waiter that wants the whole name. Returns `None` if there is no such remote waiter.
     pub(crate) fn member_rank_max(&self, now_ms: u64) -> Option<i64> {
-        Some(self.remote_waiter?.ranks.unshared?.saturating_add(self.slack_ms(now_ms).into()))
+        let remote_waiter = self.remote_waiter?;
+        let remote_rank = remote_waiter.ranks.unshared?;
+        Some(remote_rank.saturating_add(i64::from(self.slack_ms(now_ms))))
     }
 
     /// Whether the first waiter may be deferring, and a timer is going to end that (I7).
@@ -60,15 +71,24 @@ impl QueueOrder {
         self.armed_ms.is_some() && self.is_behind(head, 0)
     }
 
-    /// The first waiter enters.
-    pub(crate) fn enters(&mut self, head: &Waiter, now_ms: u64) {
+    /// Records a grant to `head`. If it was its turn among all daemons, the waiters behind it may
+    /// use the remote waiter's slack for [`TURN_MS`]. A grant out of turn does not extend that
+    /// time.
+    pub(crate) fn record_grant(&mut self, head: &Waiter, now_ms: u64) {
         if self.remote_waiter.is_some() && !self.is_behind(head, 0) {
             self.follow_until_ms = now_ms + TURN_MS;
         }
     }
 
-    /// News of the other daemons. What has run out is no news.
-    pub(crate) fn learn<F>(&mut self, cx: &mut Context<'_, F>, head: &Waiter, remote_waiter: Option<RemoteWaiter>) {
+    /// Replaces what is known about the first waiter at other daemons, and arms the timer for its
+    /// expiry (I7). News that has already expired counts as no waiter.
+    pub(crate) fn set_remote_waiter<F>(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        head: &Waiter,
+        remote_waiter: Option<RemoteWaiter>,
+    ) {
+        // The head has been behind until this moment, so its time as the first starts over.
         if self.is_behind(head, 0) {
             self.first_since_ms = cx.now_ms;
         }
@@ -76,26 +96,41 @@ impl QueueOrder {
         self.arm(cx);
     }
 
-    /// The timer has run out; the word about the remote waiter may have been renewed meanwhile.
-    pub(crate) fn elapsed<F>(&mut self, cx: &mut Context<'_, F>) {
+    /// Handles [`Timer::RemoteWaiter`]: forgets the remote waiter if its news has expired, and arms
+    /// the timer again if the news has been renewed.
+    pub(crate) fn timer_expired<F>(&mut self, cx: &mut Context<'_, F>) {
         // Timers of earlier queues for the name run out as well, and must not be armed again.
-        self.armed_ms.take_if(|armed_ms| *armed_ms <= cx.now_ms);
-        self.remote_waiter.take_if(|remote_waiter| remote_waiter.until_ms <= cx.now_ms);
+        if let Some(armed_ms) = self.armed_ms
+            && armed_ms <= cx.now_ms
+        {
+            self.armed_ms = None;
+        }
+        if let Some(remote_waiter) = self.remote_waiter
+            && remote_waiter.until_ms <= cx.now_ms
+        {
+            self.remote_waiter = None;
+        }
         self.arm(cx);
     }
 
+    /// Arms the timer for just after the news of the remote waiter expires, unless it is armed.
     fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
-        if let Some(remote_waiter) = self.remote_waiter.filter(|_| self.armed_ms.is_none()) {
+        if self.armed_ms.is_none()
+            && let Some(remote_waiter) = self.remote_waiter
+        {
             self.armed_ms = Some(remote_waiter.until_ms);
             cx.arm(Timer::RemoteWaiter(cx.name.clone()), remote_waiter.until_ms - cx.now_ms + 1);
         }
     }
 
-    /// Says who is first here, if that has changed.
-    pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
+    /// Reports the first waiter here for other daemons, if it differs from the last report. A new
+    /// first waiter starts afresh: it is not calm, and expects no wake-up.
+    pub(crate) fn publish_head<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
         let head = head_of(waiters);
         if head != self.told {
-            (self.told, self.first_since_ms, self.expects_hint) = (head, cx.now_ms, false);
+            self.told = head;
+            self.first_since_ms = cx.now_ms;
+            self.expects_wake_up = false;
             cx.effects.push(Effect::QueueHead(cx.name.clone(), head));
         }
     }
@@ -106,17 +141,23 @@ impl QueueOrder {
     }
 }
 
+/// Describes the queue for other daemons: its first waiter, and the first one that does not share.
+/// Tries and parked requests do not count. This runs for every input, so it examines only the first
+/// [`READERS_LOOKED_AT_MAX`] requests.
 fn head_of(waiters: &Waiters) -> Option<QueueHead> {
     let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
     let first = waiting().next()?;
-    // Behind those that were looked at there may be anybody.
-    let unshared = waiting().find(|waiter| !waiter.shares());
-    let is_known = first.by_member && !waiters.has(|class| class.mode != Mode::POOL);
-    let unshared =
-        unshared.or_else(|| waiters.iter().nth(READERS_LOOKED_AT_MAX).filter(|it| !is_known && !it.is_parked));
-    Some(QueueHead {
-        ranks: Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) },
-        shares: first.shares(),
-        since_ms: first.since_ms,
-    })
+    let mut unshared = waiting().find(|waiter| !waiter.shares());
+    // Unless all requests are for members of a pool, assume that the first one which was not
+    // examined does not share.
+    let all_want_members = first.by_member && !waiters.has(|class| class.mode != Mode::POOL);
+    if unshared.is_none()
+        && !all_want_members
+        && let Some(unexamined) = waiters.iter().nth(READERS_LOOKED_AT_MAX)
+        && !unexamined.is_parked
+    {
+        unshared = Some(unexamined);
+    }
+    let ranks = Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) };
+    Some(QueueHead { ranks, shares: first.shares(), since_ms: first.since_ms })
 }

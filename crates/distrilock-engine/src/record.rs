@@ -1,14 +1,7 @@
-//! [`Record`]: what the engine knows of one name. What follows from it stands in
-//! [`next`](crate::next), and what a completed file operation changes in [`done`](crate::done).
+//! [`Record`]: what the engine knows about one name, and the changes that several steps share.
 //!
-//! The file goes through these states; every transition goes through `InFlight`, so that one
-//! operation is in flight at most (I4):
-//!
-//! ```text
-//!   Closed ──┐                  ┌──▶ Closed        the file is closed, and may be deleted
-//!   Idle ────┼──▶ InFlight(op) ─┼──▶ Idle          it is open, and not locked
-//!   Locked ──┘                  └──▶ Locked(mode)  a try or a take got the lock, or the file kept it
-//! ```
+//! [`next`](crate::next) decides what follows from these facts, [`done`](crate::done) applies a
+//! completed file operation to them, and [`refuse`](crate::refuse) turns waiters away.
 
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
@@ -16,15 +9,15 @@ use distrilock_protocol::pool::{PoolUse, Taken};
 use distrilock_protocol::want::Mode;
 
 use crate::admission::Admission;
+use crate::asker::Asker;
 use crate::claim::{Claim, View};
 use crate::contention::Pace;
 use crate::context::Context;
-use crate::fault::Fault;
 pub(crate) use crate::file::File;
 use crate::limits::{QUERIES_MAX, TURN_MS, YIELD_MS};
-use crate::message::{Answer, Asker, FileOp, HoldEnd, WaitEnd};
+use crate::message::{Answer, FileOp, HoldEnd, WaitEnd};
 use crate::pool::{Pool, places_of};
-pub(crate) use crate::query::{ProbePriority, Query, Question, Release};
+use crate::query::{ProbePriority, Query, Question, Release};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
@@ -32,35 +25,42 @@ use crate::wait_list::{Entry, WaitList};
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
 
-/// One name: its file, who holds it, who waits, who asks. Each fact is stored once.
+/// One name: its file, who holds it, who waits for it, and who asks about it. Each fact is stored
+/// once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Record<F> {
     pub(crate) file: File<F>,
+    /// The sessions that hold the name, ordered by the moments of their grants.
     pub(crate) holders: WaitList<Claim>,
-    /// The first of those who lost the lock because the storage was silent, for as long as they may
-    /// need to stop. Until then the file stays locked, and nobody enters.
+    /// The first of the holders that lost the lock to a silent storage, for as long as they may
+    /// need to stop. Until then the file stays locked, and nobody is granted the name.
     pub(crate) stopping: Option<Box<Claim>>,
-    /// Slots that no holder has and whose bytes are still locked.
+    /// Slots that no holder has, but whose bytes are still locked.
     pub(crate) freed: Spans,
     pub(crate) waiters: Waiters,
+    /// Questions for which no file operation has begun yet.
     pub(crate) queries: Vec<Query>,
-    pub(crate) probe_turn: ProbePriority,
-    /// Releases that the next completed operation answers.
+    pub(crate) probe_priority: ProbePriority,
+    /// Releases that wait for a file operation to complete (I9).
     pub(crate) releases: Vec<Release>,
     pub(crate) contention: Contention,
-    /// How other processes have the name, if a look has shown that since the last try.
-    pub(crate) elsewhere: Option<Mode>,
+    /// The mode in which other processes hold the name, if a [`FileOp::Look`] has shown one since
+    /// the last try. It is never `Exclusive`.
+    pub(crate) mode_elsewhere: Option<Mode>,
+    /// This daemon's turn with the name, among all daemons that want it.
     pub(crate) turn: Quantum,
-    /// Another process was in the way of the last fence, and [`Timer::Fence`] is armed.
+    /// Whether another process blocked the last attempt to take a fence. If so,
+    /// [`Timer::Fence`](crate::Timer::Fence) is armed.
     pub(crate) fence_is_busy: bool,
     pub(crate) admission: Admission,
-    /// Boxed: nobody waits for most names.
+    /// Where the waiters here stand among those of all daemons. It is boxed because most names have
+    /// no waiters.
     pub(crate) place: Option<Box<QueueOrder>>,
     pub(crate) linger: Linger,
     pub(crate) leftover: Leftover,
 }
 
-/// Holders are looked for by their session alone.
+/// Holders are looked up only by their session, so they have no classes.
 impl Entry for Claim {
     type Class = ();
 
@@ -80,10 +80,10 @@ impl<F> Default for Record<F> {
             freed: Spans::default(),
             waiters: Waiters::default(),
             queries: Vec::new(),
-            probe_turn: ProbePriority::default(),
+            probe_priority: ProbePriority::default(),
             releases: Vec::new(),
             contention: Contention::default(),
-            elsewhere: None,
+            mode_elsewhere: None,
             turn: Quantum::default(),
             fence_is_busy: false,
             admission: Admission::Open,
@@ -94,130 +94,227 @@ impl<F> Default for Record<F> {
     }
 }
 
-/// What the record says.
+/// Who uses the name.
 impl<F> Record<F> {
+    /// Returns what a session holds of the name, if anything.
     pub(crate) fn held_by(&self, session: SessionId) -> Option<&Claim> {
         self.holders.of(session)
     }
 
-    /// How many slots the sessions of this daemon hold.
+    /// Returns how many slots the sessions of this daemon hold.
     pub(crate) fn slots_held(&self) -> usize {
         self.holders.iter().map(|holder| holder.slots.len()).sum()
     }
 
-    /// Nobody holds the name, waits for it or asks about it.
+    /// Returns whether the queue has *tries*: requests that are refused unless they can be granted
+    /// at once.
+    pub(crate) fn has_tries(&self) -> bool {
+        self.waiters.has(|class| !class.waits)
+    }
+
+    /// Returns whether no session holds the name, waits for it, or waits for an answer about it.
     pub(crate) fn is_unused(&self) -> bool {
         self.holders.is_empty() && self.waiters.is_empty() && self.queries.is_empty() && self.releases.is_empty()
     }
 
-    /// The file is open, and nobody wants it.
-    pub(crate) fn idles(&self) -> bool {
+    /// Returns whether the file is open and unlocked, and no session uses the name.
+    pub(crate) fn is_idle(&self) -> bool {
         matches!(self.file, File::Idle(_)) && self.is_unused()
     }
 
-    /// The file is closed, and nobody wants it.
-    pub(crate) fn is_abandoned(&self) -> bool {
+    /// Returns whether the file is closed, and no session uses the name.
+    pub(crate) fn is_closed_and_unused(&self) -> bool {
         matches!(self.file, File::Closed) && self.is_unused()
     }
 
-    /// The record says nothing that an absent one would not (I10).
-    pub(crate) fn is_void(&self) -> bool {
-        self.is_abandoned() && !self.linger.is_listed() && self.leftover == Leftover::Nothing
+    /// Returns whether the record can be removed without losing anything (I10): the name is unused,
+    /// its file is closed, it is not in the linger queue, and no deletion is owed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_closed_and_unused() && !self.linger.is_listed() && self.leftover == Leftover::Nothing
     }
 
-    pub(crate) fn view(&self, contender: bool) -> View {
+    /// Iterates over the holders, and then the former holder that may still be stopping. It keeps
+    /// others out, so clients see it as a holder.
+    fn holders_and_stopping(&self) -> impl Iterator<Item = &Claim> {
+        self.holders.iter().chain(self.stopping.as_deref())
+    }
+
+    /// Returns what clients see of the name at this daemon, with lists cut to the length of a
+    /// reply. It shows no contender: a caller that knows of one has to add that.
+    pub(crate) fn view(&self) -> View {
+        let mut holders_total = self.holders.len();
+        if self.stopping.is_some() {
+            holders_total += 1;
+        }
         View {
-            holders: self.holders.iter().chain(self.stopping.as_deref()).take(LIST_SESSIONS_MAX).cloned().collect(),
-            holders_total: self.holders.len() + usize::from(self.stopping.is_some()),
+            holders: self.holders_and_stopping().take(LIST_SESSIONS_MAX).cloned().collect(),
+            holders_total,
             waiters: self.waiters.iter().take(LIST_SESSIONS_MAX).map(Waiter::claim).collect(),
             waiters_total: self.waiters.len(),
-            contender,
+            contender: false,
             pool: self.pool_use(),
         }
     }
 
-    /// The places of those who hold the name as a pool.
+    /// Returns the places in the lock file that sessions hold as parts of a pool. It is empty if
+    /// the name is not held as a pool.
     pub(crate) fn places_held(&self) -> Spans {
-        let of_pool = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
-        of_pool.flat_map(|holder| places_of(&holder.slots).into_ranges()).collect()
+        // All holders have the same mode (I1), so the first one in another mode ends the search.
+        let pool_holders = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
+        pool_holders.flat_map(|holder| places_of(&holder.slots).into_ranges()).collect()
     }
 
+    /// Sums up what the sessions of this daemon hold of the pool. Returns `None` if they do not
+    /// hold the name as a pool.
     fn pool_use(&self) -> Option<Box<PoolUse>> {
-        let mut shares =
-            self.holders.iter().chain(self.stopping.as_deref()).map_while(|it| it.slots.share()).peekable();
-        let mut used = shares.peek().map(|_| Box::<PoolUse>::default())?;
-        shares.for_each(|share| used.add_share(share));
-        Some(used)
+        let mut pool_use: Option<Box<PoolUse>> = None;
+        for holder in self.holders_and_stopping() {
+            // All holders have the same mode (I1): if this one has no share, none has.
+            let Some(share) = holder.slots.share() else { break };
+            pool_use.get_or_insert_default().add_share(share);
+        }
+        pool_use
     }
 
-    /// What the settings say of the name, while requests want it as a pool.
+    /// Returns the settings of the name's pool. The record has them only while sessions hold or
+    /// want the name as a pool.
     pub(crate) fn pool(&self) -> Option<&Pool> {
-        self.waiters.pool.as_ref()?.settings.as_deref()
+        let state = self.waiters.pool.as_ref()?;
+        state.settings.as_deref()
     }
 }
 
-/// What inputs, decisions and completions change alike.
+/// Why the first waiter may have to hold back although the lock is free.
 impl<F> Record<F> {
-    /// Adds a request. If it goes before all others, what they were refused says nothing about it.
+    /// Returns whether the first waiter *defers*, which means that it may neither try the lock nor
+    /// be granted it. It defers to an earlier waiter at another daemon, to a process that blocks
+    /// its fence, and to a pause of the name.
+    pub(crate) fn defers(&self, now_ms: u64) -> bool {
+        self.head_is_behind_remote_waiter(now_ms) || self.head_awaits_fence() || self.head_is_paused()
+    }
+
+    /// Returns whether a waiter at another daemon goes before the first waiter here.
+    fn head_is_behind_remote_waiter(&self, now_ms: u64) -> bool {
+        let Some(order) = &self.place else { return false };
+        let Some(head) = self.waiters.front() else { return false };
+        order.defers(head, now_ms)
+    }
+
+    /// Returns whether the name is paused, and the pause applies to the first waiter.
+    pub(crate) fn head_is_paused(&self) -> bool {
+        if !self.admission.is_paused() {
+            return false;
+        }
+        let Some(head) = self.waiters.front() else { return false };
+        self.admission.stops(head.priority, head.passes)
+    }
+
+    /// Returns whether the first waiter wants a fence that another process has just blocked. It
+    /// then waits for [`Timer::Fence`](crate::Timer::Fence). A request that does not wait is not
+    /// held back, and gets its own try.
+    pub(crate) fn head_awaits_fence(&self) -> bool {
+        if !self.fence_is_busy {
+            return false;
+        }
+        let Some(head) = self.waiters.front() else { return false };
+        head.fence && head.waits
+    }
+
+    /// Returns whether the waiters must leave the file alone for the moment: this daemon has used
+    /// up its turn and yields to others, or the first waiter [defers](Self::defers).
+    pub(crate) fn gives_way(&self, now_ms: u64) -> bool {
+        self.turn == Quantum::Yielding || self.defers(now_ms)
+    }
+
+    /// Returns whether the name is *calm*, and so is polled rarely. It is calm once its first
+    /// waiter has been next among all daemons for a long time. A large pool is always calm, since
+    /// each poll of it costs many calls.
+    pub(crate) fn is_calm(&self, pace: Pace, now_ms: u64) -> bool {
+        let has_waited_long = self.place.as_ref().is_some_and(|order| order.first_for_ms(now_ms) >= pace.calm_ms);
+        has_waited_long || self.pool().is_some_and(Pool::is_large)
+    }
+}
+
+/// Requests and holders come and go.
+impl<F> Record<F> {
+    /// Adds a request to the queue. If it goes before all others, it may be tried at once: that
+    /// their try was refused says nothing about this request.
     pub(crate) fn enqueue(&mut self, waiter: Waiter) {
-        if self.waiters.front().is_some_and(|head| waiter.rank() < head.rank()) {
+        if let Some(head) = self.waiters.front()
+            && waiter.rank() < head.rank()
+        {
             self.contention.due();
         }
         self.waiters.add(waiter);
     }
 
-    /// Adds a question, unless there are too many.
-    pub(crate) fn ask(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
+    /// Queues a question about the name, or refuses it if too many are queued already.
+    pub(crate) fn add_query(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         if self.queries.len() >= QUERIES_MAX {
-            return cx.answer(asker, Answer::QueueFull);
+            cx.answer(asker, Answer::QueueFull);
+            return;
         }
         self.queries.push(Query { asker, question });
     }
 
-    /// Nobody has these slots, or this part of a pool: the file is to give them back.
+    /// Records that no session has these slots, or this part of a pool, although their bytes are
+    /// locked. A later file operation unlocks them. It does nothing for a lock without slots.
     pub(crate) fn free(&mut self, taken: &Taken) {
-        if taken.count() > 0 {
-            let places = places_of(taken);
-            self.freed = self.freed.with(&places);
-            self.waiters.pool.iter_mut().for_each(|pool| pool.release(&places));
+        if taken.count() == 0 {
+            return;
+        }
+        let places = places_of(taken);
+        self.freed = self.freed.with(&places);
+        if let Some(pool) = &mut self.waiters.pool {
+            pool.release(&places);
         }
     }
 
+    /// Ends a session's hold, and marks its slots for unlocking. Returns whether the session was a
+    /// holder. The file stays locked until the name is settled.
     pub(crate) fn remove_holder(&mut self, cx: &mut Context<'_, F>, session: SessionId, end: HoldEnd) -> bool {
-        let Some(removed) = self.holders.remove(session, |_| true) else { return false };
-        self.free(&removed.slots);
-        cx.hold_ended(&removed, end);
+        let Some(holder) = self.holders.remove(session, |_| true) else { return false };
+        self.free(&holder.slots);
+        cx.report_hold_ended(&holder, end);
         true
     }
 
-    /// A session has ended: nothing that it holds, wants or asks is left.
-    pub(crate) fn leave(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
+    /// Removes the hold and all requests of a session that has ended. Its requests get no answers,
+    /// since nobody is left to receive them (I6).
+    pub(crate) fn remove_session(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
         self.remove_holder(cx, session, HoldEnd::SessionEnded);
-        self.waiters.leave(session, |waiter| cx.gave_up(&waiter, WaitEnd::SessionEnded));
+        while let Some(waiter) = self.waiters.remove_of_session(session) {
+            cx.report_gave_up(&waiter, WaitEnd::SessionEnded);
+        }
         self.releases.retain(|release| release.asker.session != session);
         self.retain_queries(|query| query.asker.session != session);
     }
 
-    /// A session gives the lock back before its questions about it are answered: it did hold the
-    /// lock when it asked, and what a probe finds out later is not about its lock.
-    pub(crate) fn answer_before_release(&mut self, cx: &mut Context<'_, F>, releasing: SessionId) {
-        let Some(held) = self.held_by(releasing).cloned() else { return };
+    /// Answers the open questions of a holder about its lock, because it is about to release it.
+    /// They cannot wait for their probe: what that finds out later is not about this session's
+    /// lock.
+    pub(crate) fn answer_queries_before_release(&mut self, cx: &mut Context<'_, F>, releasing: SessionId) {
+        let Some(holder) = self.held_by(releasing).cloned() else { return };
         self.retain_queries(|query| {
-            let answer = match query.question {
-                Question::Already { fence } if !fence || held.fence.is_some() => Answer::granted(&held, true),
-                Question::Already { .. } | Question::Verify | Question::Stamp(_) => {
-                    Answer::NotHeld { by_another: false }
-                }
-                Question::Peek => return true,
-            };
-            if query.asker.session == releasing {
-                cx.answer(query.asker, answer);
+            if query.asker.session != releasing {
+                return true;
             }
-            query.asker.session != releasing
+            let answer = match query.question {
+                // A peek is about the name, not about this hold, so it stays queued.
+                Question::Peek => return true,
+                // The fence that it wants would need the probe.
+                Question::Already { fence: true } if holder.fence.is_none() => Answer::NotHeld { by_another: false },
+                // The session did hold the lock when it asked.
+                Question::Already { .. } => Answer::granted_again(&holder),
+                Question::Verify | Question::Stamp(_) => Answer::NotHeld { by_another: false },
+            };
+            cx.answer(query.asker, answer);
+            false
         });
     }
 
-    /// Keeps the queries that `keep` picks, among those that an operation in flight answers, too.
+    /// Keeps only the queries for which `keep` returns true: first among those that are queued, and
+    /// then among those that the operation in flight would answer.
     fn retain_queries(&mut self, mut keep: impl FnMut(&Query) -> bool) {
         self.queries.retain(&mut keep);
         if let File::InFlight { queries, .. } = &mut self.file {
@@ -225,143 +322,139 @@ impl<F> Record<F> {
         }
     }
 
-    /// The lock is free, or the try that was to pass it on is complete (I9).
+    /// Answers all pending releases, and tells them whether the lock file was found deleted. Call
+    /// it only once the lock is free, or the try that was to pass it on is complete (I9).
     pub(crate) fn answer_releases(&mut self, cx: &mut Context<'_, F>, file_gone: bool) {
         for release in self.releases.drain(..) {
             cx.answer(release.asker, Answer::Released { file_gone });
         }
     }
 
-    /// The lock is passed on, or slots are given back that sessions wait for: the daemon's turn
-    /// begins, unless it has begun.
+    /// Answers all pending releases like [`answer_releases`](Self::answer_releases), in a case
+    /// where no outcome says whether the lock file was deleted.
+    pub(crate) fn answer_releases_unchecked(&mut self, cx: &mut Context<'_, F>) {
+        let file_gone = false;
+        self.answer_releases(cx, file_gone);
+    }
+
+    /// Ends every hold because the lock is lost, and notifies the holders. Their open questions
+    /// about the lock get the same news. Waiters and peeks stay.
+    pub(crate) fn lose(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
+        self.retain_queries(|query| {
+            if query.question == Question::Peek {
+                return true;
+            }
+            cx.answer(query.asker, Answer::Lost(reason));
+            false
+        });
+        for holder in self.holders.take_all() {
+            // A take that joins these holders may be in flight, and keeps their slots in the file.
+            // So the slots are marked to be unlocked after it.
+            self.free(&holder.slots);
+            cx.report_hold_ended(&holder, HoldEnd::Lost(reason));
+            cx.notify_lost(holder.session, reason);
+        }
+    }
+
+    /// Ends every hold because the storage has been silent for so long that the lock may be gone.
+    /// If the storage turns out to have kept the lock, the daemon keeps it until the holders have
+    /// had their time to stop.
+    pub(crate) fn lose_in_silence(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
+        // This comes first, because `lose` removes the holders. While `stopping` is set, the file
+        // is neither unlocked nor passed on.
+        self.stopping = self.holders.front().cloned().map(Box::new);
+        self.lose(cx, reason);
+    }
+}
+
+/// Taking turns with other daemons.
+impl<F> Record<F> {
+    /// Starts the timer of this daemon's turn with the name, unless it is armed or the turn is over
+    /// already. It is called when the lock or its slots are about to pass to sessions here, so that
+    /// they cannot keep other daemons out forever.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context<'_, F>) {
-        if self.turn.pass_on() {
+        let has_begun = self.turn.begin();
+        if has_begun {
             cx.arm_turn(TURN_MS);
         }
     }
 
-    /// Whether the first waiter leaves the name to one that came earlier, at another daemon, or to
-    /// a process that is in the way of its fence, or is paused.
-    pub(crate) fn defers(&self, now_ms: u64) -> bool {
-        self.place.as_ref().is_some_and(|place| self.waiters.front().is_some_and(|head| place.defers(head, now_ms)))
-            || self.awaits_fence()
-            || self.is_paused()
+    /// Makes the waiters leave the file alone for [`YIELD_MS`] if this daemon's turn is over, so
+    /// that other daemons can take what has just been unlocked. Returns whether they yield.
+    pub(crate) fn yield_if_turn_is_over(&mut self, cx: &mut Context<'_, F>) -> bool {
+        if self.turn != Quantum::Over || self.waiters.is_empty() {
+            return false;
+        }
+        self.turn.start_yielding();
+        cx.arm_turn(YIELD_MS);
+        true
     }
 
-    /// Whether the first waiter waits for the end of a pause.
-    pub(crate) fn is_paused(&self) -> bool {
-        self.admission.is_paused()
-            && self.waiters.front().is_some_and(|head| self.admission.stops(head.priority, head.passes))
-    }
-
-    /// Whether the first waiter has been the first of all for long. A poll of a large pool costs
-    /// many calls, so it is always as rare as that.
-    pub(crate) fn is_calm(&self, pace: Pace, now_ms: u64) -> bool {
-        self.place.as_ref().is_some_and(|place| place.first_for_ms(now_ms) >= pace.calm_ms)
-            || self.pool().is_some_and(Pool::is_large)
-    }
-
-    /// Whether the first waiter waits for [`Timer::Fence`].
-    pub(crate) fn awaits_fence(&self) -> bool {
-        self.fence_is_busy && self.waiters.front().is_some_and(|head| head.fence && head.waits)
-    }
-
-    /// Whether waiting sessions leave the file alone, for the sake of other processes.
-    pub(crate) fn gives_way(&self, now_ms: u64) -> bool {
-        self.turn == Quantum::Yielding || self.defers(now_ms)
-    }
-
-    /// Says who is first here. A request whose first try is under way does not wait yet.
-    pub(crate) fn tell_head(&mut self, cx: &mut Context<'_, F>) {
-        let waits = !self.waiters.is_empty() && (!self.file.is_in_flight() || !self.holders.is_empty());
-        if waits || self.place.is_some() {
-            self.place.get_or_insert_default().tell(cx, &self.waiters);
+    /// Reports the first waiter here for other daemons, if it has changed.
+    pub(crate) fn publish_head(&mut self, cx: &mut Context<'_, F>) {
+        // A request whose first try is in flight does not wait yet: the name may well be free.
+        let is_trying = self.file.is_in_flight() && self.holders.is_empty();
+        let has_waiters = !self.waiters.is_empty() && !is_trying;
+        // If there is a queue order already, an earlier report may have to be corrected.
+        if has_waiters || self.place.is_some() {
+            let order = self.place.get_or_insert_default();
+            order.publish_head(cx, &self.waiters);
         }
     }
+}
 
-    /// Others can have the file, or slots: if the turn is over, waiting sessions leave it alone for
-    /// a while. Returns whether they do.
-    pub(crate) fn give_way(&mut self, cx: &mut Context<'_, F>) -> bool {
-        let gives_way = self.turn == Quantum::Over && !self.waiters.is_empty();
-        if gives_way {
-            self.turn.give_way();
-            cx.arm_turn(YIELD_MS);
-        }
-        gives_way
-    }
-
-    /// Begins a file operation: the file leaves with the effect.
-    pub(crate) fn begin(&mut self, cx: &mut Context<'_, F>, op: FileOp) {
-        let mut queries = Vec::new();
+/// Beginning a file operation.
+impl<F> Record<F> {
+    /// Begins a file operation, and sends the open file away with its effect (I4).
+    ///
+    /// It first records which waiters and queries the operation is for. The outcome may be older
+    /// than a request that arrives later, so it must not be used to refuse or answer that one.
+    pub(crate) fn begin_operation(&mut self, cx: &mut Context<'_, F>, op: FileOp) {
         if op.tries() {
-            self.elsewhere = None;
-            self.waiters.look_again();
+            // Other processes may hold the name in another mode by this time.
+            self.mode_elsewhere = None;
+            self.waiters.forget_mode_check();
         }
+        let mut queries = Vec::new();
         match op {
             FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Peek => {
-                let stamps;
-                (stamps, queries) = std::mem::take(&mut self.queries).into_iter().partition(Query::is_about_stamp);
-                self.queries = stamps;
-                self.probe_turn = if self.queries.is_empty() { ProbePriority::Others } else { ProbePriority::Stamp };
+                queries = self.take_queries_except_stamps();
+                // The fence of a shared lock may go only to a waiter that was queued before it was
+                // taken (`head_may_have_fence`).
                 if op == FileOp::ProbeFence(Mode::Shared) {
-                    self.waiters.all_are_tried();
+                    self.waiters.mark_all_tried();
                 }
             }
             FileOp::Stamp(..) => {
-                let place = self.queries.iter().position(Query::is_about_stamp);
-                queries.push(self.queries.remove(place.expect("a question makes the engine look for a stamp")));
-                self.probe_turn = ProbePriority::Others;
+                let index = self.queries.iter().position(Query::is_about_stamp);
+                let index = index.expect("a question makes the engine look for a stamp");
+                queries.push(self.queries.remove(index));
+                self.probe_priority = ProbePriority::Others;
             }
-            FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) => self.waiters.all_are_tried(),
-            // Slots are for the first waiter alone: if it leaves in the meantime, the outcome says
-            // nothing to those behind it.
-            FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.waiters.first_is_tried(),
-            FileOp::Look => self.waiters.look(),
+            FileOp::Try(_) | FileOp::Retry(_) | FileOp::TryFence(_) => self.waiters.mark_all_tried(),
+            // Slots are taken for the first waiter alone. If it leaves in the meantime, the outcome
+            // says nothing about those behind it.
+            FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.waiters.mark_first_tried(),
+            FileOp::Look => self.waiters.mark_all_mode_checked(),
             FileOp::Give { .. } | FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => {}
         }
         let file = self.file.begin(op, queries);
-        cx.operate(op, file);
+        cx.start_operation(op, file);
     }
 
-    /// The operation in flight does not come back: every request that waits for it is refused. A
-    /// release is not answered as done (I9).
-    pub(crate) fn stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
-        let File::InFlight { queries, .. } = &mut self.file else { return };
-        for query in queries.drain(..).chain(self.queries.drain(..)) {
-            cx.answer(query.asker, Answer::Storage(fault.clone()));
-        }
-        for release in self.releases.drain(..) {
-            cx.answer(release.asker, Answer::Storage(fault.clone()));
-        }
-        // Behind holders, a request waits for them, not for the storage.
-        if self.holders.is_empty() {
-            self.refuse(cx, usize::MAX, |_, _| true, &Answer::Storage(fault.clone()));
-        } else {
-            self.refuse_tries(cx, |_, _| true, &Answer::Storage(fault.clone()));
-        }
-    }
-
-    /// The lock is gone: nobody holds it any more, and everybody who asks about it is told.
-    pub(crate) fn lose(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
-        self.retain_queries(|query| {
-            if query.question != Question::Peek {
-                cx.answer(query.asker, Answer::Lost(reason));
+    /// Takes out the queries that one probe or peek answers together. Those about stamps stay, and
+    /// get the next turn, so that a stream of other queries cannot starve them.
+    fn take_queries_except_stamps(&mut self) -> Vec<Query> {
+        let mut others = Vec::new();
+        for query in std::mem::take(&mut self.queries) {
+            if query.is_about_stamp() {
+                self.queries.push(query);
+            } else {
+                others.push(query);
             }
-            query.question == Question::Peek
-        });
-        for holder in self.holders.take() {
-            // A take that joins them may be under way: what the file has of theirs is given back
-            // then.
-            self.free(&holder.slots);
-            cx.hold_ended(&holder, HoldEnd::Lost(reason));
-            cx.lost(holder.session, reason);
         }
-    }
-
-    /// The storage was silent for too long, so the lock may be gone. If it turns out to be held
-    /// when the storage answers again, it is kept until its holders have stopped.
-    pub(crate) fn lose_in_silence(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
-        self.stopping = self.holders.front().cloned().map(Box::new);
-        self.lose(cx, reason);
+        let stamps_wait = !self.queries.is_empty();
+        self.probe_priority = if stamps_wait { ProbePriority::Stamp } else { ProbePriority::Others };
+        others
     }
 }

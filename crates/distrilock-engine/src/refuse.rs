@@ -1,83 +1,126 @@
-//! The ways in which waiters are refused.
+//! The ways in which requests are refused. Each function takes requests out of the record as it
+//! answers them, so that none is answered twice (I6).
+//!
+//! A *try* is a request that does not wait. A request has been *tried* if it was already queued
+//! when the last file operation that tries the lock began, and that operation was for it.
 
 use distrilock_protocol::want::Mode;
 
 use crate::context::Context;
 use crate::fault::Fault;
+use crate::file::File;
 use crate::limits::{FENCE_RETRY_MS, REFUSALS_MAX};
 use crate::message::{Answer, Timer};
 use crate::record::Record;
 use crate::waiter::Waiter;
 
+/// The limit for a refusal that applies to every matching request.
+const NO_LIMIT: usize = usize::MAX;
+
 impl<F> Record<F> {
-    /// Refuses the first requests, at most `count`, that `these` picks by their values and by
-    /// whether they have been tried.
-    pub(crate) fn refuse(
+    /// Refuses the first waiter with `answer`. The queue must not be empty.
+    pub(crate) fn refuse_head(&mut self, cx: &mut Context<'_, F>, answer: Answer) {
+        let head = self.waiters.pop_front().expect("there is a first waiter");
+        cx.answer(head.asker(), answer);
+    }
+
+    /// Refuses every request in the queue with `answer`, whether it waits or not.
+    pub(crate) fn refuse_all(&mut self, cx: &mut Context<'_, F>, answer: &Answer) {
+        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
+        self.waiters.extract(NO_LIMIT, |_class| true, |_waiter, _was_tried| true, refuse);
+    }
+
+    /// Refuses every request that does not wait with `answer`.
+    pub(crate) fn refuse_all_tries(&mut self, cx: &mut Context<'_, F>, answer: &Answer) {
+        self.refuse_tries(cx, |_waiter, _was_tried| true, answer);
+    }
+
+    /// Refuses the requests that do not wait and that `selects` picks. It is given each such
+    /// request, and whether the last try of the file was for that request.
+    pub(crate) fn refuse_tries(
         &mut self,
         cx: &mut Context<'_, F>,
-        count: usize,
-        these: impl Fn(&Waiter, bool) -> bool,
+        selects: impl Fn(&Waiter, bool) -> bool,
         answer: &Answer,
     ) {
-        self.waiters.extract(count, |_| true, these, |waiter| cx.answer(waiter.asker(), answer.clone()));
+        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
+        self.waiters.extract(NO_LIMIT, |class| !class.waits, selects, refuse);
     }
 
-    /// Refuses requests whose tries failed because of the system. Of a crowd that waits,
-    /// only the first ones are refused: the others get another try, and each step stays short.
-    pub(crate) fn refuse_tried(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
+    /// Refuses the requests for which a try of the file has failed with a system error.
+    ///
+    /// All those that do not wait are refused, but only the oldest [`REFUSALS_MAX`] of those that
+    /// do. The rest get another try, which keeps each step of the engine short.
+    pub(crate) fn refuse_after_failed_try(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         let answer = Answer::Storage(fault.clone());
-        self.refuse_tries(cx, |_, tried| tried, &answer);
-        self.refuse(cx, REFUSALS_MAX, |_, tried| tried, &answer);
+        self.refuse_tries(cx, |_waiter, was_tried| was_tried, &answer);
+        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
+        self.waiters.extract(REFUSALS_MAX, |_class| true, |_waiter, was_tried| was_tried, refuse);
     }
 
-    /// The same for those that want a fence, since none could be taken. If another process was
-    /// merely in the way, those that may wait keep their places.
+    /// Refuses requests that want a fence, because none could be taken.
+    ///
+    /// If another process has merely blocked the fence, requests that wait keep their places, and
+    /// try again after [`FENCE_RETRY_MS`]. After any other fault, the oldest [`REFUSALS_MAX`] are
+    /// refused, and the rest get another try.
     pub(crate) fn refuse_fenced(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Storage(fault.clone()));
         if !fault.is_fence_busy() {
-            return self.waiters.extract(REFUSALS_MAX, |class| class.fence, |_, _| true, refuse);
+            self.waiters.extract(REFUSALS_MAX, |class| class.fence, |_waiter, _was_tried| true, refuse);
+            return;
         }
-        self.waiters.extract(usize::MAX, |class| class.fence && !class.waits, |_, _| true, refuse);
-        if self.waiters.has(|class| class.fence) && !std::mem::replace(&mut self.fence_is_busy, true) {
+        self.waiters.extract(NO_LIMIT, |class| class.fence && !class.waits, |_waiter, _was_tried| true, refuse);
+        let some_wait_for_fence = self.waiters.has(|class| class.fence);
+        if some_wait_for_fence && !self.fence_is_busy {
+            // They defer while this flag is set, so a timer has to clear it (I7).
+            self.fence_is_busy = true;
             cx.arm(Timer::Fence(cx.name.clone()), FENCE_RETRY_MS);
         }
     }
 
-    /// Refuses the requests that do not wait, among those that `these` picks.
-    pub(crate) fn refuse_tries(
-        &mut self,
-        cx: &mut Context<'_, F>,
-        these: impl Fn(&Waiter, bool) -> bool,
-        answer: &Answer,
-    ) {
-        let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
-        self.waiters.extract(usize::MAX, |class| !class.waits, these, refuse);
-    }
-
-    /// Refuses those among `these` that want the name in a mode, or with a number of slots, that
-    /// does not go with how it is held.
+    /// Refuses the requests whose mode or number of slots cannot go with `held`, the mode in which
+    /// the name is held, if `selects` picks them. It is given each such request, and whether the
+    /// last try of the file was for that request.
     pub(crate) fn refuse_disagreeing(
         &mut self,
         cx: &mut Context<'_, F>,
         held: Mode,
-        these: impl Fn(&Waiter, bool) -> bool,
+        selects: impl Fn(&Waiter, bool) -> bool,
     ) {
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract(usize::MAX, |class| class.disagrees_with(held), these, refuse);
+        self.waiters.extract(NO_LIMIT, |class| class.disagrees_with(held), selects, refuse);
     }
 
-    /// A look has shown how other processes have the name: requests whose mode or number does not
-    /// go with that do not wait behind the first one.
-    pub(crate) fn seen(&mut self, cx: &mut Context<'_, F>, held: Mode) {
-        // An exclusive holder says nothing of the number that the name has next.
-        self.elsewhere = Some(held).filter(|held| *held != Mode::Exclusive);
+    /// Records that a [`FileOp::Look`](crate::FileOp::Look) has found other processes holding the
+    /// name in the mode `held`. It refuses the requests whose mode or number of slots cannot go
+    /// with that, since they would wait in vain. Those that arrived during the operation stay.
+    pub(crate) fn refuse_after_mode_check(&mut self, cx: &mut Context<'_, F>, held: Mode) {
+        // An exclusive holder says nothing about the mode or the number of slots that come next.
+        self.mode_elsewhere = match held {
+            Mode::Exclusive => None,
+            Mode::Shared | Mode::Slots(_) => Some(held),
+        };
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), Answer::Disagrees { held, asked: waiter.mode() });
-        self.waiters.extract_looked(|class| class.disagrees_with(held), refuse);
+        self.waiters.extract_mode_checked(|class| class.disagrees_with(held), refuse);
     }
 
-    /// Refuses the first waiter.
-    pub(crate) fn refuse_head(&mut self, cx: &mut Context<'_, F>, answer: Answer) {
-        let head = self.waiters.pop_front().expect("there is a first waiter");
-        cx.answer(head.asker(), answer);
+    /// Refuses every request that depends on the operation in flight, because that has not returned
+    /// in time. It does nothing if the operation has completed meanwhile.
+    pub(crate) fn refuse_stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
+        let File::InFlight { queries: queries_in_flight, .. } = &mut self.file else { return };
+        for query in queries_in_flight.drain(..).chain(self.queries.drain(..)) {
+            cx.answer(query.asker, Answer::Storage(fault.clone()));
+        }
+        // The lock may not be free yet, so a release must not be answered as done (I9).
+        for release in self.releases.drain(..) {
+            cx.answer(release.asker, Answer::Storage(fault.clone()));
+        }
+        let answer = Answer::Storage(fault.clone());
+        if self.holders.is_empty() {
+            self.refuse_all(cx, &answer);
+        } else {
+            // Behind holders, a waiting request waits for them and not for the storage.
+            self.refuse_all_tries(cx, &answer);
+        }
     }
 }

@@ -1,4 +1,7 @@
-//! The inputs that come from sessions, and completions.
+//! The requests of sessions, and the completions of the file operations that they cause.
+//!
+//! A request only changes the facts in the name's record, and then settles the name. It never
+//! grants by itself: a grant needs a completed file operation (I3).
 
 use std::sync::Arc;
 
@@ -7,125 +10,161 @@ use distrilock_protocol::pool::{Labels, Share};
 use distrilock_protocol::want::{Mode, Want, nested_priority};
 
 use crate::admission::Pass;
+use crate::asker::Asker;
+use crate::claim::Claim;
 use crate::context::Context;
+use crate::done::Completion;
 use crate::engine::Engine;
 use crate::limits::{POOL_QUEUE_MAX, QUEUE_MAX};
-use crate::message::{Answer, Asker, HoldEnd, Outcome, WaitEnd, Withdrawal};
-use crate::record::{Question, Release};
+use crate::message::{Answer, HoldEnd, WaitEnd, Withdrawal};
+use crate::query::{Question, Release, ReleaseKind};
 use crate::waiter::{Demand, Waiter};
 
-/// Requests of sessions, and completions.
+/// An acquire request, from either of the two inputs that can bring one.
+pub(crate) struct Acquire {
+    pub(crate) asker: Asker,
+    pub(crate) want: Want,
+    /// Whether the request queues if it cannot be granted at once.
+    pub(crate) wait: bool,
+    /// The labels that the wanted members of a pool must have.
+    pub(crate) labels: Labels,
+    pub(crate) pass: Pass,
+}
+
 impl<F> Engine<F> {
-    pub(crate) fn acquire(
-        &mut self,
-        cx: &mut Context<'_, F>,
-        asker: Asker,
-        want: Want,
-        waits: bool,
-        labels: Labels,
-        pass: Pass,
-    ) {
+    /// Handles an acquire. The request joins the name's queue even if the name is free, and even if
+    /// it does not wait. Settling the name then begins a try for it, or refuses it.
+    pub(crate) fn acquire(&mut self, cx: &mut Context<'_, F>, request: Acquire) {
+        let Acquire { asker, want, wait, labels, pass } = request;
         if self.closing {
-            return cx.answer(asker, Answer::Closing);
+            cx.answer(asker, Answer::Closing);
+            return;
         }
         let record = self.records.entry(cx.name.clone()).or_default();
-        let wanted = (want.mode() == Mode::POOL).then(|| Arc::new(Share::wanted(want.extent.slots(), labels)));
-        let holder = record.held_by(asker.session);
-        let shares = holder.and_then(|holder| holder.slots.share()).zip(wanted.as_ref());
-        let is_same_kind = shares.is_none_or(|(held, wanted)| held.labels == wanted.labels);
-        let queue_max = if wanted.is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX };
-        match holder.map(|holder| holder.extent) {
-            Some(held) if held == want.extent && is_same_kind => {
-                record.ask(cx, asker, Question::Already { fence: want.fence });
+        let wants_pool = want.mode() == Mode::POOL;
+        let wanted_share = if wants_pool { Some(Arc::new(Share::wanted(want.extent.slots(), labels))) } else { None };
+        let queue_max = if wants_pool { POOL_QUEUE_MAX } else { QUEUE_MAX };
+
+        if let Some(holder) = record.held_by(asker.session) {
+            // A session has at most one hold of a name, and an acquire cannot change that hold.
+            if holds_what_it_wants(holder, want, wanted_share.as_deref()) {
+                // Even this grant needs a probe that shows that the lock is still real (I3).
+                record.add_query(cx, asker, Question::Already { fence: want.fence });
+            } else if holder.mode().disagrees_with(want.mode()) {
+                cx.answer(asker, Answer::Disagrees { held: holder.mode(), asked: want.mode() });
+            } else {
+                cx.answer(asker, Answer::Mismatch);
             }
-            Some(held) if held.mode().disagrees_with(want.mode()) => {
-                cx.answer(asker, Answer::Disagrees { held: held.mode(), asked: want.mode() });
+        } else if record.waiters.len() >= queue_max {
+            cx.answer(asker, Answer::QueueFull);
+        } else {
+            // The first request for a pool brings the pool's settings into the record, so that
+            // `admit` can check the request against them.
+            if wants_pool
+                && record.waiters.pool.is_none()
+                && let Some(pools) = &self.pools
+            {
+                let member_states = self.lists.idle_pools.remove(cx.name);
+                record.set_pool(cx, pools.get(cx.name), member_states);
             }
-            Some(_) => cx.answer(asker, Answer::Mismatch),
-            None if record.waiters.len() >= queue_max => cx.answer(asker, Answer::QueueFull),
-            None => {
-                let waiter = Waiter {
-                    session: asker.session,
-                    request: asker.request,
-                    since_ms: cx.now_ms,
-                    extent: want.extent,
-                    fence: want.fence,
-                    priority: want.priority,
-                    reserves: want.reserves,
-                    waits,
-                    wanted: wanted.map(|share| Demand::new(share, pass.identity)),
-                    by_member: false,
-                    is_parked: false,
-                    passes: pass.whole,
-                    overtakes: pass.overtakes,
-                    is_deferred_try: false,
-                };
-                if let Some(pools) =
-                    self.pools.as_ref().filter(|_| waiter.wanted.is_some() && record.waiters.pool.is_none())
-                {
-                    record.set_pool(cx, pools.get(cx.name), self.lists.idle_pools.remove(cx.name));
-                }
-                record.admit(cx, waiter);
-            }
+            let waiter = Waiter {
+                session: asker.session,
+                request: asker.request,
+                since_ms: cx.now_ms,
+                extent: want.extent,
+                fence: want.fence,
+                priority: want.priority,
+                reserves: want.reserves,
+                waits: wait,
+                wanted: wanted_share.map(|share| Demand::new(share, pass.identity)),
+                by_member: false,
+                is_parked: false,
+                passes: pass.whole,
+                overtakes: pass.overtakes,
+                is_deferred_try: false,
+            };
+            record.admit(cx, waiter);
         }
-        let rest = self.lists.settle(&self.config, cx, record, None);
-        self.follow(cx, rest);
+        let follow_up = self.lists.settle(&self.config, cx, record, None);
+        self.finish_settling(cx, follow_up);
     }
 
-    /// A reservation becomes a hold. Who may enter does not change, so nothing is settled.
+    /// Turns a session's reservation into a hold, because its request for several locks has got
+    /// them all. The time of the reservation counts as waiting, and the hold begins at this moment.
+    ///
+    /// A reservation already keeps others out like a hold, so the name need not be settled.
     pub(crate) fn confirm(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(mut holder) = record.holders.remove(session, |holder| holder.reserved) else { return };
         holder.waited_ms += cx.now_ms.saturating_sub(holder.since_ms);
-        (holder.since_ms, holder.reserved) = (cx.now_ms, false);
-        cx.was_granted(&holder);
-        // Holders stay in the order of their times.
+        holder.since_ms = cx.now_ms;
+        holder.reserved = false;
+        cx.report_grant(&holder);
+        // It goes to the back, so that the holders stay ordered by `since_ms`.
         record.holders.push_back(holder);
         self.check(cx.name);
     }
 
-    pub(crate) fn release(&mut self, cx: &mut Context<'_, F>, asker: Asker, looks: bool) {
+    /// Handles a release. The session ceases to be a holder at once. If the file has to be unlocked
+    /// as a result, the answer waits for that operation (I9).
+    pub(crate) fn release(&mut self, cx: &mut Context<'_, F>, asker: Asker, kind: ReleaseKind) {
         let Some(record) = self.records.get_mut(cx.name) else {
-            return cx.answer(asker, Answer::NotHeld { by_another: false });
+            cx.answer(asker, Answer::NotHeld { by_another: false });
+            return;
         };
-        record.answer_before_release(cx, asker.session);
-        if !record.remove_holder(cx, asker.session, HoldEnd::Released) {
+        // This needs the session's claim, so it comes before the holder is removed.
+        record.answer_queries_before_release(cx, asker.session);
+        let was_holder = record.remove_holder(cx, asker.session, HoldEnd::Released);
+        if !was_holder {
             let by_another = !record.holders.is_empty();
-            return cx.answer(asker, Answer::NotHeld { by_another });
+            cx.answer(asker, Answer::NotHeld { by_another });
+            return;
         }
-        if record.holders.is_empty() || !record.freed.is_empty() {
-            let looks = looks && record.holders.is_empty();
-            record.releases.push(Release { asker, looks });
+
+        if record.holders.is_empty() {
+            // The file has to be unlocked, or the lock passed on.
+            record.releases.push(Release { asker, kind });
+        } else if !record.freed.is_empty() {
+            // Slots have to be unlocked. Only the last holder's release can check the file.
+            record.releases.push(Release { asker, kind: ReleaseKind::Plain });
         } else {
+            // Other sessions still share the lock, so nothing changes in the file.
             cx.answer(asker, Answer::Released { file_gone: false });
         }
-        let rest = self.lists.settle(&self.config, cx, record, None);
-        self.follow(cx, rest);
+        let follow_up = self.lists.settle(&self.config, cx, record, None);
+        self.finish_settling(cx, follow_up);
     }
 
-    /// A question of a holder about its lock.
-    pub(crate) fn question(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
+    /// Queues a question that only a holder may ask about its lock: a verify or a stamp. Settling
+    /// the name begins a probe for it, or answers that the session holds nothing.
+    pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         let Some(record) = self.records.get_mut(cx.name) else {
-            return cx.answer(asker, Answer::NotHeld { by_another: false });
+            cx.answer(asker, Answer::NotHeld { by_another: false });
+            return;
         };
-        record.ask(cx, asker, question);
+        record.add_query(cx, asker, question);
         self.settle(cx);
     }
 
+    /// Queues the question of who holds a name. Even a name without a record gets one for this,
+    /// because another process may hold it, and only a file operation can show that.
     pub(crate) fn peek(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
-        self.records.entry(cx.name.clone()).or_default().ask(cx, asker, Question::Peek);
+        self.record_or_new(cx.name).add_query(cx, asker, Question::Peek);
         self.settle(cx);
     }
 
+    /// Ends a waiting request without a grant, and answers it with the reason. A request that is no
+    /// longer in the queue has had its answer, and gets no second one (I6).
     pub(crate) fn withdraw(&mut self, cx: &mut Context<'_, F>, asker: Asker, why: Withdrawal) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove(asker) else { return };
-        cx.gave_up(&waiter, WaitEnd::from(&why));
-        cx.answer(asker, why.into());
+        cx.report_gave_up(&waiter, WaitEnd::from(&why));
+        cx.answer(asker, Answer::from(why));
         self.settle(cx);
     }
 
-    /// To the record, the request leaves and comes again, so what was tried for it counts no more.
+    /// Moves a waiting request forward in the queue, as if it had arrived at the earlier moment
+    /// `since_ms`. It leaves the queue and joins it again, so earlier tries no longer count for it.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, F>, asker: Asker, since_ms: u64) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove_if_later(asker, since_ms) else { return };
@@ -133,34 +172,63 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// It leaves the queue and comes again, like any request with a priority.
+    /// Moves a waiting request before all ordinary ones, because it joins the hold of an enclosing
+    /// session. It leaves the queue and joins it again, like any request with a priority.
     pub(crate) fn promote(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove(asker) else { return };
-        record.admit(cx, Waiter { priority: nested_priority(waiter.extent), ..waiter });
+        let priority = nested_priority(waiter.extent);
+        record.admit(cx, Waiter { priority, ..waiter });
         self.settle(cx);
     }
 
-    pub(crate) fn pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, Pass { whole, identity, .. }: Pass) {
+    /// Gives a session's waiting request a new [`Pass`], after the settings have changed for whom
+    /// the name or its members are reserved. The pass affects the request's rank and the members
+    /// that it may use, so a request whose pass changes leaves the queue and joins it again.
+    pub(crate) fn update_pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, pass: Pass) {
+        let Pass { whole, identity, .. } = pass;
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        let differs = |it: &&Waiter| it.passes != whole || it.wanted.as_ref().is_some_and(|it| it.identity != identity);
-        let asker = record.waiters.of_session(session).filter(differs).map(Waiter::asker);
-        let Some(waiter) = asker.and_then(|asker| record.waiters.remove(asker)) else { return };
-        let wanted = waiter.wanted.as_ref().map(|it| Arc::new(Demand { identity, ..Demand::clone(it) }));
-        record.admit(cx, Waiter { passes: whole, wanted, ..waiter });
+        let Some(queued) = record.waiters.of_session(session) else { return };
+        let has_same_identity = queued.wanted.as_ref().is_none_or(|demand| demand.identity == identity);
+        if queued.passes == whole && has_same_identity {
+            return;
+        }
+        let asker = queued.asker();
+        let Some(mut waiter) = record.waiters.remove(asker) else { return };
+        waiter.passes = whole;
+        if let Some(demand) = &mut waiter.wanted {
+            *demand = Arc::new(Demand { identity, ..Demand::clone(demand) });
+        }
+        record.admit(cx, waiter);
         self.settle(cx);
     }
 
+    /// Removes the hold and the requests of a session that has ended. Settling the name then
+    /// unlocks what the session held, or passes it on.
     pub(crate) fn leave(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        record.leave(cx, session);
+        record.remove_session(cx, session);
         self.settle(cx);
     }
 
-    pub(crate) fn done(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome, leaves_file: bool) {
+    /// Applies the outcome of the name's file operation, which may grant the lock, and then settles
+    /// the name, which may begin the next operation.
+    pub(crate) fn complete_operation(&mut self, cx: &mut Context<'_, F>, completion: Completion<'_, F>) {
         let record = self.records.get_mut(cx.name).expect("a name with an operation in flight has a record (I10)");
-        record.done(cx, file, outcome, leaves_file);
-        let rest = self.lists.settle(&self.config, cx, record, None);
-        self.follow(cx, rest);
+        record.complete_operation(cx, completion);
+        let follow_up = self.lists.settle(&self.config, cx, record, None);
+        self.finish_settling(cx, follow_up);
+    }
+}
+
+/// Returns whether a holder's new acquire asks for exactly what it holds: the same extent, and for
+/// a pool also the same labels.
+fn holds_what_it_wants(holder: &Claim, want: Want, wanted_share: Option<&Share>) -> bool {
+    if holder.extent != want.extent {
+        return false;
+    }
+    match (holder.slots.share(), wanted_share) {
+        (Some(held), Some(wanted)) => held.labels == wanted.labels,
+        _ => true,
     }
 }

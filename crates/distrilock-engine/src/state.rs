@@ -2,9 +2,7 @@
 //! next try has to wait ([`Contention`]), whether its file is kept for the next acquire
 //! ([`Linger`]), and whether one was left behind ([`Leftover`]).
 
-use crate::limits::{
-    DELETE_DOUBLINGS_MAX, DELETE_MS, DELETE_MS_AT_ONCE, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS,
-};
+use crate::limits::{DELETE_DOUBLINGS_MAX, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS};
 
 /// The daemon's turn with a name that it passes on among its own sessions, so that it does not keep
 /// other daemons out.
@@ -34,25 +32,27 @@ pub(crate) enum Quantum {
 }
 
 impl Quantum {
-    /// The lock is passed on. Returns whether a turn begins with that, whose timer has to be armed.
+    /// Begins a turn, unless one is under way or its timer is still armed. Returns whether it has
+    /// begun, and the caller then has to arm the timer.
     #[must_use]
-    pub(crate) fn pass_on(&mut self) -> bool {
-        let begins = *self == Self::Rested;
-        if begins {
-            *self = Self::Running;
+    pub(crate) fn begin(&mut self) -> bool {
+        if *self != Self::Rested {
+            return false;
         }
-        begins
+        *self = Self::Running;
+        true
     }
 
-    /// The turn is over, and sessions wait: they leave the file to others for a while. The timer
-    /// has to be armed.
-    pub(crate) fn give_way(&mut self) {
+    /// Makes the waiters leave the file to other daemons, after a turn that is over. The caller has
+    /// to arm the timer that ends this (I7).
+    pub(crate) fn start_yielding(&mut self) {
         assert_eq!(*self, Self::Over, "only a turn that is over gives way");
         *self = Self::Yielding;
     }
 
-    /// The file was unlocked, and nobody has to give way.
-    pub(crate) fn unlocked(&mut self) {
+    /// Records that the file was unlocked without yielding. Other daemons have had their chance, so
+    /// the current turn no longer counts.
+    pub(crate) fn file_unlocked(&mut self) {
         *self = match *self {
             Self::Running => Self::Broken,
             Self::Over => Self::Rested,
@@ -60,15 +60,17 @@ impl Quantum {
         };
     }
 
-    /// No session is left that could give way.
-    pub(crate) fn nobody_waits(&mut self) {
+    /// Stops yielding because the last waiter has left. The timer is still armed, so the state is
+    /// `Broken` until it expires.
+    pub(crate) fn stop_yielding(&mut self) {
         if *self == Self::Yielding {
             *self = Self::Broken;
         }
     }
 
-    /// The timer has run out; a late one changes nothing.
-    pub(crate) fn elapsed(&mut self) {
+    /// Handles the turn's timer: a running turn is over, and a broken turn or a time of yielding
+    /// ends. A late timer changes nothing.
+    pub(crate) fn timer_expired(&mut self) {
         *self = match *self {
             Self::Running | Self::Over => Self::Over,
             Self::Rested | Self::Broken | Self::Yielding => Self::Rested,
@@ -109,12 +111,12 @@ pub(crate) enum Contention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Disturbance {
     tries: u8,
-    /// When the first of them did.
+    /// The monotonic moment of the first of them.
     since_ms: u64,
 }
 
 impl Contention {
-    /// Whether the next try waits.
+    /// Returns whether the last try met another process, so that the next one has to wait.
     pub(crate) fn is_contended(self) -> bool {
         matches!(self, Self::Refused | Self::Disturbed(_))
     }
@@ -124,7 +126,7 @@ impl Contention {
         matches!(self, Self::Disturbed(_) | Self::Again(_))
     }
 
-    /// The next try may be made.
+    /// Allows the next try at once. A count of disturbances is kept.
     pub(crate) fn due(&mut self) {
         *self = match *self {
             Self::Refused => Self::Clear,
@@ -133,20 +135,23 @@ impl Contention {
         };
     }
 
-    /// A try met a process that deletes the file. Returns whether that has gone on for too long.
+    /// Counts a try that was blocked by a process which is deleting the file. Returns whether that
+    /// has gone on for both too many tries and too much time.
     #[must_use]
-    pub(crate) fn disturbed(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn count_disturbance(&mut self, now_ms: u64) -> bool {
         let mut disturbance = match *self {
             Self::Clear | Self::Refused => Disturbance { tries: 0, since_ms: now_ms },
             Self::Disturbed(disturbance) | Self::Again(disturbance) => disturbance,
         };
         disturbance.tries = (disturbance.tries + 1).min(DISTURBED_MAX + 1);
         *self = Self::Disturbed(disturbance);
-        disturbance.tries > DISTURBED_MAX && disturbance.since_ms + DISTURBED_MS_MAX <= now_ms
+        let has_tried_enough = disturbance.tries > DISTURBED_MAX;
+        has_tried_enough && disturbance.since_ms + DISTURBED_MS_MAX <= now_ms
     }
 
-    /// An operation on the file has shown that nobody deletes it.
-    pub(crate) fn undisturbed(&mut self) {
+    /// Forgets the disturbances, because an operation has shown that nobody is deleting the file.
+    /// Whether the next try has to wait does not change.
+    pub(crate) fn clear_disturbance(&mut self) {
         *self = match *self {
             Self::Disturbed(_) => Self::Refused,
             Self::Again(_) => Self::Clear,
@@ -180,8 +185,9 @@ pub(crate) enum Leftover {
 }
 
 impl Leftover {
-    /// An operation that closed the file, or could not open it, has left the file behind.
-    pub(crate) fn left(&mut self) {
+    /// Records that an operation has left the file behind. If it was a deletion that was due, that
+    /// counts as a failed attempt, and doubles the next delay.
+    pub(crate) fn mark_left(&mut self) {
         *self = match *self {
             Self::Nothing => Self::Left(0),
             Self::Due(failed) => Self::Left((failed + 1).min(DELETE_DOUBLINGS_MAX)),
@@ -189,17 +195,17 @@ impl Leftover {
         };
     }
 
-    /// Nobody wants the name. Returns after how many milliseconds the file is due, if a timer has
-    /// to be armed for that.
-    pub(crate) fn wait(&mut self, lingers: bool) -> Option<u64> {
+    /// Schedules the deletion of a file that was left behind, and returns the delay for the timer
+    /// that the caller has to arm. The delay is `first_delay_ms`, doubled for each failed attempt.
+    /// Returns `None` if there is no such file or it is scheduled already.
+    pub(crate) fn schedule(&mut self, first_delay_ms: u64) -> Option<u64> {
         let Self::Left(failed) = *self else { return None };
         *self = Self::Waits(failed);
-        let first_ms = if lingers { DELETE_MS } else { DELETE_MS_AT_ONCE };
-        Some((first_ms << failed).min(DELETE_MS_MAX))
+        Some((first_delay_ms << failed).min(DELETE_MS_MAX))
     }
 
-    /// The timer has run out, or there is no time to wait for it.
-    pub(crate) fn due(&mut self) {
+    /// Makes the deletion of a file that was left behind due, if there is such a file.
+    pub(crate) fn make_due(&mut self) {
         if let Self::Left(failed) | Self::Waits(failed) = *self {
             *self = Self::Due(failed);
         }
@@ -232,25 +238,25 @@ impl Linger {
         matches!(self, Self::Listed { .. })
     }
 
-    /// The name joins the queue.
+    /// Records that the name has joined the linger queue. Its file keeps its age.
     pub(crate) fn list(&mut self) {
         let Self::Unlisted { age } = *self else { panic!("a name is in the linger queue only once") };
         *self = Self::Listed { age };
     }
 
-    /// The name has left the queue.
+    /// Records that the name has left the linger queue. Its file keeps its age.
     pub(crate) fn unlist(&mut self) {
         let Self::Listed { age } = *self else { panic!("only a listed name leaves the linger queue") };
         *self = Self::Unlisted { age };
     }
 
-    /// The file was used.
-    pub(crate) fn used(&mut self) {
+    /// Restarts the linger time, because the file has just been used.
+    pub(crate) fn reset_age(&mut self) {
         let (Self::Unlisted { age } | Self::Listed { age }) = self;
         *age = 0;
     }
 
-    /// A tick of the timer. Returns whether an idle file may stay.
+    /// Makes the file one tick older. Returns whether it is still within its linger time.
     #[must_use]
     pub(crate) fn tick(&mut self) -> bool {
         let Self::Listed { age } = self else { panic!("only listed names grow older") };

@@ -323,8 +323,8 @@ impl<T: Entry> FromIterator<T> for WaitList<T> {
 }
 
 impl<T: Entry> WaitList<T> {
-    /// Takes all entries out, in their order.
-    pub(crate) fn take(&mut self) -> Vec<T> {
+    /// Takes all entries out, in their order. Their tickets are not used again.
+    pub(crate) fn take_all(&mut self) -> Vec<T> {
         let entries = std::mem::replace(&mut self.entries, Entries::Short(VecDeque::new()));
         match entries {
             Entries::Short(entries) => entries.into_iter().map(|(_, entry)| entry).collect(),

@@ -13,161 +13,185 @@ use crate::waiter::{Class, Waiter};
 /// The requests for a name: first come first, unless they have priorities.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waiters {
-    line: WaitList<Waiter>,
+    list: WaitList<Waiter>,
     /// Those with these tickets have been *tried*: they were there when the try in flight, or the
-    /// last one, began. A refusal is about their time only then.
+    /// last one, began. Only they may be refused because of its outcome.
     tried: Range<u64>,
-    /// Those before this ticket were there at the last look at how others have the name, if there
-    /// was one since the last try.
-    looked_before: u64,
+    /// Requests with lower tickets were queued when the last *mode check* (`FileOp::Look`) began.
+    /// It is 0 if there has been none since the last try.
+    mode_checked_before: u64,
     /// It indexes the waiters, and so hears of each that comes or goes. Most names are not pools.
     pub(crate) pool: Option<Box<PoolState>>,
 }
 
 impl Waiters {
     pub(crate) fn len(&self) -> usize {
-        self.line.len()
+        self.list.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.line.is_empty()
+        self.list.is_empty()
     }
 
     pub(crate) fn front(&self) -> Option<&Waiter> {
-        self.line.front()
+        self.list.front()
     }
 
     /// The one that came first.
     pub(crate) fn oldest(&self) -> Option<&Waiter> {
-        self.line.oldest().map(|(_, waiter)| waiter)
+        self.list.oldest().map(|(_, waiter)| waiter)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiter> {
-        self.line.iter()
+        self.list.iter()
     }
 
+    /// Adds a request behind those of its rank, and to the pool's index if there is one.
     pub(crate) fn add(&mut self, waiter: Waiter) {
-        if let Some(members) = self.pool.as_mut().and_then(|pool| pool.members.as_mut()) {
-            members.insert(self.line.next_ticket(), &waiter);
+        if let Some(pool) = &mut self.pool
+            && let Some(members) = &mut pool.members
+        {
+            members.insert(self.list.next_ticket(), &waiter);
         }
-        self.line.push_back(waiter);
+        self.list.push_back(waiter);
     }
 
+    /// Takes the first request out of the queue and out of the pool's index.
     pub(crate) fn pop_front(&mut self) -> Option<Waiter> {
-        self.line.pop_front().map(|it| unindexed(&mut self.pool, it))
+        let waiter = self.list.pop_front()?;
+        Some(unindexed(&mut self.pool, waiter))
     }
 
     /// The tickets of all requests, in their order.
     pub(crate) fn tickets(&self) -> Vec<u64> {
-        self.line.placed().map(|(ticket, _)| ticket).collect()
+        self.list.placed().map(|(ticket, _)| ticket).collect()
     }
 
     pub(crate) fn at(&self, ticket: u64) -> Option<&Waiter> {
-        self.line.at(ticket)
+        self.list.at(ticket)
     }
 
     /// Replaces the request that has this ticket with one of the same session, class and rank.
     pub(crate) fn update(&mut self, ticket: u64, waiter: Waiter) {
-        if let Some(members) = self.pool.as_mut().and_then(|pool| pool.members.as_mut()) {
+        if let Some(pool) = &mut self.pool
+            && let Some(members) = &mut pool.members
+        {
             members.insert(ticket, &waiter);
         }
-        if let Some(old) = self.line.of_mut(waiter.session) {
+        if let Some(old) = self.list.of_mut(waiter.session) {
             *old = waiter;
         }
     }
 
     /// The request of a session.
     pub(crate) fn of_session(&self, session: SessionId) -> Option<&Waiter> {
-        self.line.of(session)
+        self.list.of(session)
     }
 
     /// One request, if it is there.
     pub(crate) fn of(&self, asker: Asker) -> Option<&Waiter> {
-        self.line.of(asker.session).filter(|waiter| waiter.request == asker.request)
+        self.list.of(asker.session).filter(|waiter| waiter.request == asker.request)
     }
 
-    /// Takes one request out, if it is there.
+    /// Takes this request out of the queue and out of the pool's index, if it is queued.
     pub(crate) fn remove(&mut self, asker: Asker) -> Option<Waiter> {
-        self.line
-            .remove(asker.session, |waiter| waiter.request == asker.request)
-            .map(|it| unindexed(&mut self.pool, it))
+        let waiter = self.list.remove(asker.session, |waiter| waiter.request == asker.request)?;
+        Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Takes a request out if it waits, and came after this time.
+    /// Takes this request out if it waits, and arrived after the monotonic moment `since_ms`.
     pub(crate) fn remove_if_later(&mut self, asker: Asker, since_ms: u64) -> Option<Waiter> {
-        let is_it = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since_ms > since_ms;
-        self.line.remove(asker.session, is_it).map(|it| unindexed(&mut self.pool, it))
+        let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since_ms > since_ms;
+        let waiter = self.list.remove(asker.session, matches)?;
+        Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// A session has ended: takes out its requests.
-    pub(crate) fn leave(&mut self, session: SessionId, each: impl FnMut(Waiter)) {
-        std::iter::from_fn(|| self.line.remove(session, |_| true))
-            .map(|it| unindexed(&mut self.pool, it))
-            .for_each(each);
+    /// Takes a session's request out of the queue and out of the pool's index, if it has one.
+    pub(crate) fn remove_of_session(&mut self, session: SessionId) -> Option<Waiter> {
+        let waiter = self.list.remove(session, |_| true)?;
+        Some(unindexed(&mut self.pool, waiter))
     }
 
+    /// Returns all requests in their order.
     pub(crate) fn into_vec(mut self) -> Vec<Waiter> {
-        self.line.take()
+        self.list.take_all()
     }
 
-    /// A look begins at how others have the name.
-    pub(crate) fn look(&mut self) {
-        self.looked_before = self.line.next_ticket();
+    /// Records that an operation begins which asks in which mode other processes hold the name. Its
+    /// outcome applies only to the requests that are queued at this moment.
+    pub(crate) fn mark_all_mode_checked(&mut self) {
+        self.mode_checked_before = self.list.next_ticket();
     }
 
-    /// What the last look has shown may not be true any more.
-    pub(crate) fn look_again(&mut self) {
-        self.looked_before = 0;
+    /// Forgets the last check of the mode in which other processes hold the name, which may be out
+    /// of date. Every request then counts as unchecked.
+    pub(crate) fn forget_mode_check(&mut self) {
+        self.mode_checked_before = 0;
     }
 
-    /// Whether a request of these classes came after the last look.
-    pub(crate) fn has_since_look(&self, classes: impl Fn(Class) -> bool) -> bool {
-        self.line.last_ticket_of(classes).is_some_and(|last| last >= self.looked_before)
+    /// Returns whether a request of these classes has arrived since the last check of the mode in
+    /// which other processes hold the name.
+    pub(crate) fn has_new_since_mode_check(&self, classes: impl Fn(Class) -> bool) -> bool {
+        self.list.last_ticket_of(classes).is_some_and(|last| last >= self.mode_checked_before)
     }
 
-    /// Takes the requests of these classes out that were there at the last look.
-    pub(crate) fn extract_looked(&mut self, classes: impl Fn(Class) -> bool, mut each: impl FnMut(Waiter)) {
-        let looked_before = self.looked_before;
-        self.line.extract(
+    /// Takes out the requests of these classes that were queued when the last mode check began, and
+    /// passes each to `each`, oldest first.
+    pub(crate) fn extract_mode_checked(&mut self, classes: impl Fn(Class) -> bool, mut each: impl FnMut(Waiter)) {
+        let mode_checked_before = self.mode_checked_before;
+        self.list.extract(
             usize::MAX,
             classes,
-            |ticket, _| ticket < looked_before,
+            |ticket, _| ticket < mode_checked_before,
             |it| each(unindexed(&mut self.pool, it)),
         );
     }
 
-    /// A try begins that is for all of them.
-    pub(crate) fn all_are_tried(&mut self) {
-        self.tried = 0..self.line.next_ticket();
+    /// Records that a try of the file begins whose outcome applies to all queued requests.
+    pub(crate) fn mark_all_tried(&mut self) {
+        self.tried = 0..self.list.next_ticket();
     }
 
-    /// A try begins that is for the first one alone.
-    pub(crate) fn first_is_tried(&mut self) {
-        self.tried = self.line.placed().next().map_or(0..0, |(ticket, _)| ticket..ticket + 1);
+    /// Records that a try of the file begins whose outcome applies to the first request alone.
+    pub(crate) fn mark_first_tried(&mut self) {
+        self.tried = match self.list.placed().next() {
+            Some((ticket, _)) => ticket..ticket + 1,
+            None => 0..0,
+        };
     }
 
+    /// Returns whether the last try of the file, or the one in flight, was for the first request.
     pub(crate) fn is_first_tried(&self) -> bool {
-        self.line.placed().next().is_some_and(|(ticket, _)| self.tried.contains(&ticket))
+        self.front_if_tried().is_some()
     }
 
-    /// Whether all of them have been tried.
+    /// Returns the first request if the last try of the file, or the one in flight, was for it.
+    pub(crate) fn front_if_tried(&self) -> Option<&Waiter> {
+        let (ticket, head) = self.list.placed().next()?;
+        if self.tried.contains(&ticket) { Some(head) } else { None }
+    }
+
+    /// Returns whether the last try of the file was for every queued request. The tried tickets are
+    /// a range, so it is enough to check the oldest and the newest.
     pub(crate) fn are_all_tried(&self) -> bool {
-        let ends = [self.line.oldest().map(|(ticket, _)| ticket), self.line.last_ticket()];
-        ends.iter().flatten().all(|ticket| self.tried.contains(ticket))
+        let Some((oldest, _)) = self.list.oldest() else { return true };
+        let Some(newest) = self.list.last_ticket() else { return true };
+        self.tried.contains(&oldest) && self.tried.contains(&newest)
     }
 
     /// Whether there are some of these classes.
     pub(crate) fn has(&self, classes: impl Fn(Class) -> bool) -> bool {
-        self.line.has(classes)
+        self.list.has(classes)
     }
 
-    /// Whether a request that does not wait has not been tried.
-    pub(crate) fn has_new_try(&self) -> bool {
-        self.line.last_ticket_of(|class| !class.waits).is_some_and(|last| !self.tried.contains(&last))
+    /// Returns whether the newest request that does not wait still needs a try of the file.
+    pub(crate) fn has_untried_try(&self) -> bool {
+        self.list.last_ticket_of(|class| !class.waits).is_some_and(|last| !self.tried.contains(&last))
     }
 
-    /// Takes the first of these classes out that `which` picks by its value and by whether it has
-    /// been tried, at most `count`, and passes them on in their order.
+    /// Takes out up to `count` requests of these classes that `which` picks, and passes each to
+    /// `each`, oldest first. `which` is given the request, and whether the last try of the file was
+    /// for it.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -175,23 +199,29 @@ impl Waiters {
         which: impl Fn(&Waiter, bool) -> bool,
         mut each: impl FnMut(Waiter),
     ) {
-        let (tried, each) = (&self.tried, |waiter| each(unindexed(&mut self.pool, waiter)));
-        self.line.extract(count, classes, |ticket, waiter| which(waiter, tried.contains(&ticket)), each);
+        let tried = &self.tried;
+        let selects = |ticket, waiter: &Waiter| which(waiter, tried.contains(&ticket));
+        self.list.extract(count, classes, selects, |waiter| each(unindexed(&mut self.pool, waiter)));
     }
 
     /// Checks the indexes.
     pub(crate) fn check(&self) {
-        self.line.check();
+        self.list.check();
     }
 
-    /// For each of them, whether it has been tried, and whether it was there at the last look.
+    /// Iterates over two flags for each request: whether it has been tried, and whether its mode
+    /// has been checked. Equality and hashing use these instead of tickets, so that the model
+    /// checker treats queues that differ only in their ticket numbers as one state.
     fn seen(&self) -> impl Iterator<Item = [bool; 2]> {
-        self.line.placed().map(|(ticket, _)| [self.tried.contains(&ticket), ticket < self.looked_before])
+        self.list.placed().map(|(ticket, _)| [self.tried.contains(&ticket), ticket < self.mode_checked_before])
     }
 }
 
+/// Removes a waiter that has left the queue from the pool's index, and returns it.
 fn unindexed(pool: &mut Option<Box<PoolState>>, waiter: Waiter) -> Waiter {
-    if let Some(members) = pool.as_mut().and_then(|pool| pool.members.as_mut()) {
+    if let Some(pool) = pool
+        && let Some(members) = &mut pool.members
+    {
         members.remove(waiter.session);
     }
     waiter
@@ -199,13 +229,13 @@ fn unindexed(pool: &mut Option<Box<PoolState>>, waiter: Waiter) -> Waiter {
 
 impl FromIterator<Waiter> for Waiters {
     fn from_iter<I: IntoIterator<Item = Waiter>>(waiters: I) -> Self {
-        Self { line: waiters.into_iter().collect(), tried: 0..0, looked_before: 0, pool: None }
+        Self { list: waiters.into_iter().collect(), tried: 0..0, mode_checked_before: 0, pool: None }
     }
 }
 
 impl PartialEq for Waiters {
     fn eq(&self, other: &Self) -> bool {
-        self.seen().eq(other.seen()) && self.line == other.line && self.pool == other.pool
+        self.seen().eq(other.seen()) && self.list == other.list && self.pool == other.pool
     }
 }
 
@@ -214,7 +244,7 @@ impl Eq for Waiters {}
 impl Hash for Waiters {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.seen().for_each(|seen| seen.hash(state));
-        self.line.hash(state);
+        self.list.hash(state);
         self.pool.hash(state);
     }
 }

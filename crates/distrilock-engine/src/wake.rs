@@ -1,48 +1,47 @@
-//! Timers, and news from other daemons.
+//! The inputs that change when a name is tried next: timers, news from other daemons, and pauses.
+//!
+//! They can cause or delay a try. None of them grants a lock by itself (I3).
 
 use std::collections::BTreeSet;
 
 use distrilock_protocol::name::LockName;
 
 use crate::admission::Admission;
+use crate::asker::Asker;
 use crate::context::Context;
 use crate::engine::Engine;
-use crate::message::{Asker, Effect, RemoteWaiter, Timer};
+use crate::message::{Effect, RemoteWaiter, Timer};
 use crate::pool::Pool;
 use crate::state::Contention;
 
-/// Timers, and names that other processes hold.
 impl<F> Engine<F> {
-    pub(crate) fn elapsed(&mut self, timer: &Timer, effects: &mut Vec<Effect<F>>) {
+    /// Handles a timer that has expired. The engine never cancels a timer, so the name's record may
+    /// have changed or gone since the timer was armed.
+    pub(crate) fn timer_expired(&mut self, timer: &Timer, effects: &mut Vec<Effect<F>>) {
         match timer {
             Timer::Retry => {
-                let names = self.lists.contended.retry();
-                self.sweep(names, effects);
+                let names = self.lists.contended.take_polled();
+                self.try_again(names, effects);
             }
             Timer::Recheck => {
-                let names = self.lists.contended.recheck();
-                self.sweep(names, effects);
+                let names = self.lists.contended.take_calm();
+                self.try_again(names, effects);
             }
             Timer::Fallback => {
-                let names = self.lists.contended.fallback();
-                self.sweep(names, effects);
+                let names = self.lists.contended.take_expecting();
+                self.try_again(names, effects);
             }
-            Timer::Linger => self.linger(effects),
-            Timer::Stopped => self.stopped(effects),
-            Timer::RemoteWaiter(name) => {
-                let cx = &mut self.about(name, effects);
-                let Some(record) = self.records.get_mut(name) else { return };
-                record.place.iter_mut().for_each(|place| place.elapsed(cx));
-                record.waiters.pool.iter_mut().for_each(|pool| pool.expire_remote(cx));
-                self.settle(cx);
-            }
+            Timer::Linger => self.age_lingering_files(effects),
+            Timer::Stopped => self.free_stopped_locks(effects),
+            Timer::RemoteWaiter(name) => self.expire_remote_waiters(&mut self.about(name, effects)),
             Timer::Pool(name) | Timer::Misfit(name) => self.pool_timer(&mut self.about(name, effects), timer),
-            &Timer::DeferredTry(ref name, session, request) => {
-                self.end_try(&mut self.about(name, effects), Asker { session, request })
+            Timer::DeferredTry(name, session, request) => {
+                let asker = Asker { session: *session, request: *request };
+                self.end_try(&mut self.about(name, effects), asker);
             }
             Timer::Quantum(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
-                record.turn.elapsed();
+                record.turn.timer_expired();
                 self.settle(&mut self.about(name, effects));
             }
             Timer::Fence(name) => {
@@ -52,14 +51,14 @@ impl<F> Engine<F> {
             }
             Timer::Delete(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
-                record.leftover.due();
+                record.leftover.make_due();
                 self.settle(&mut self.about(name, effects));
             }
         }
     }
 
-    /// Another try for these contended names.
-    pub(crate) fn sweep(&mut self, names: BTreeSet<LockName>, effects: &mut Vec<Effect<F>>) {
+    /// Allows another try for each of these contended names. Settling a name begins that try.
+    fn try_again(&mut self, names: BTreeSet<LockName>, effects: &mut Vec<Effect<F>>) {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {
                 record.contention.due();
@@ -69,39 +68,65 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Word came that the name is free: if somebody waits for that, a try finds out.
-    pub(crate) fn hint(&mut self, cx: &mut Context<'_, F>) {
+    /// Forgets the waiters at other daemons whose news has not been renewed in time, both for the
+    /// whole name and for the members of its pool. Waiters here then stop deferring to them (I7).
+    fn expire_remote_waiters(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        // Even during a try, which may have come before the release.
-        record.place.iter_mut().for_each(|place| place.expects_hint = false);
-        if record.contention == Contention::Refused {
-            record.contention.due();
-            // The wake-up of a member's own queue says where to look in a large pool.
-            if !record.pool().is_some_and(Pool::is_large) {
-                record.poll_members(self.config.pace);
-            }
-            self.settle(cx);
+        if let Some(order) = &mut record.place {
+            order.timer_expired(cx);
         }
-    }
-
-    pub(crate) fn expect_hint(&mut self, cx: &mut Context<'_, F>) {
-        let Some(place) = self.records.get_mut(cx.name).and_then(|record| record.place.as_mut()) else { return };
-        place.expects_hint = true;
+        if let Some(pool) = &mut record.waiters.pool {
+            pool.expire_remote(cx);
+        }
         self.settle(cx);
     }
 
-    /// Word came of who waits at other daemons.
-    pub(crate) fn remote_waiter(&mut self, cx: &mut Context<'_, F>, remote_waiter: Option<RemoteWaiter>) {
+    /// Handles another daemon's message that the name may be free. The message is not believed: if
+    /// sessions here wait because their last try was refused, it only causes another try.
+    pub(crate) fn wake_up(&mut self, cx: &mut Context<'_, F>) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        // This applies during a try as well. That try may have come before the release, and then
+        // no second wake-up follows, so the name has to be polled at the usual rate.
+        if let Some(order) = &mut record.place {
+            order.expects_wake_up = false;
+        }
+        if record.contention != Contention::Refused {
+            return;
+        }
+        record.contention.due();
+        // In a large pool, the wake-up for a member's own queue says which members to check.
+        let is_large_pool = record.pool().is_some_and(Pool::is_large);
+        if !is_large_pool {
+            record.poll_members(self.config.pace);
+        }
+        self.settle(cx);
+    }
+
+    /// Records that the daemon which holds the name will send a wake-up when it releases it.
+    /// Settling the name then moves it to the list that is polled least often.
+    pub(crate) fn expect_wake_up(&mut self, cx: &mut Context<'_, F>) {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let Some(order) = &mut record.place else { return };
+        order.expects_wake_up = true;
+        self.settle(cx);
+    }
+
+    /// Records who is first in the name's queue at other daemons, or that nobody waits there. The
+    /// news is dropped if nobody waits here, since there is nobody who could defer.
+    pub(crate) fn set_remote_waiter(&mut self, cx: &mut Context<'_, F>, remote_waiter: Option<RemoteWaiter>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(head) = record.waiters.front() else { return };
-        record.place.get_or_insert_default().learn(cx, head, remote_waiter);
+        let order = record.place.get_or_insert_default();
+        order.set_remote_waiter(cx, head, remote_waiter);
         self.settle(cx);
     }
 
-    /// The settings of a name may have changed.
-    pub(crate) fn admission(&mut self, cx: &mut Context<'_, F>, admission: Admission) {
+    /// Records what the name's settings allow. If that has changed, it settles the name, so that a
+    /// pause begins or ends at once.
+    pub(crate) fn set_admission(&mut self, cx: &mut Context<'_, F>, admission: Admission) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        if std::mem::replace(&mut record.admission, admission) != admission {
+        if record.admission != admission {
+            record.admission = admission;
             self.settle(cx);
         }
     }

@@ -77,9 +77,14 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The answer to an acquire of a session that now holds the lock, or did `already`.
-    pub(crate) fn granted(holder: &Claim, already: bool) -> Self {
-        Self::Granted { mode: holder.mode(), already, slots: holder.slots.clone(), fence: holder.fence }
+    /// Returns the answer to an acquire that has just made its session this holder.
+    pub(crate) fn granted(holder: &Claim) -> Self {
+        Self::Granted { mode: holder.mode(), already: false, slots: holder.slots.clone(), fence: holder.fence }
+    }
+
+    /// Returns the answer to an acquire of a lock that its session already holds.
+    pub(crate) fn granted_again(holder: &Claim) -> Self {
+        Self::Granted { mode: holder.mode(), already: true, slots: holder.slots.clone(), fence: holder.fence }
     }
 
     /// The answer to a verify of a session whose lock is real.
