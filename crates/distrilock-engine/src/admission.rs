@@ -35,13 +35,23 @@ pub struct Pass {
 }
 
 impl Admission {
+    /// Returns whether the name is paused, for all requests or for those without a [`Pass`].
     pub(crate) fn is_paused(self) -> bool {
         matches!(self, Self::Closed | Self::Reserved)
     }
 
-    /// Whether a request has to stay out. One that joins the hold of an enclosing session does not:
+    /// Returns whether a pause keeps a request out. `passes` says whether the name is reserved for
+    /// its session. No pause stops a request that joins the hold of an enclosing session, because
     /// that holder could not finish without it.
     pub(crate) fn stops(self, priority: i8, passes: bool) -> bool {
-        (self == Self::Closed || self == Self::Reserved && !passes) && priority <= PRIORITY_MAX
+        // Only a request that joins an enclosing session has a priority this high.
+        if priority > PRIORITY_MAX {
+            return false;
+        }
+        match self {
+            Self::Open | Self::Checked => false,
+            Self::Closed => true,
+            Self::Reserved => !passes,
+        }
     }
 }

@@ -12,6 +12,7 @@ use crate::contention::ContendedNames;
 use crate::message::FileOp;
 use crate::pool::PLACES;
 use crate::record::{File, Record};
+use crate::spans::Spans;
 use crate::state::Quantum;
 
 /// Up to this length, everything is checked; beyond it, only every so often.
@@ -36,9 +37,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
     assert!(in_flight || record.queries.is_empty(), "I6: {name} at rest with an unanswered query");
     if !in_flight && !record.waiters.is_empty() {
         // I7: something must be in the way of the waiters, and something must be going to end that.
-        let defers = record.head_awaits_fence()
-            || record.head_is_paused()
-            || record.place.as_ref().zip(record.waiters.front()).is_some_and(|(place, head)| place.will_end(head));
+        let defers = record.head_awaits_fence() || record.head_is_paused() || defers_until_timer(record);
         let yields = record.turn == Quantum::Yielding || defers;
         let contended = record.contention.is_contended() && contended_names.will_try(name);
         let kept = !record.holders.is_empty() || record.stopping.is_some();
@@ -65,10 +64,19 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
     assert!(!record.is_idle() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
 }
 
+/// Returns whether the first waiter may be deferring to a waiter at another daemon, and a timer is
+/// going to end that.
+fn defers_until_timer<F>(record: &Record<F>) -> bool {
+    let Some(order) = &record.place else { return false };
+    let Some(head) = record.waiters.front() else { return false };
+    order.will_end(head)
+}
+
 /// Returns whether a take could grant something from the pool. It plans on a copy of the queue with
 /// every request woken, so it also finds one that the engine has forgotten to wake.
 fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
-    let Some((pool, gate)) = record.waiters.pool.as_ref().zip(record.gate(now_ms)) else { return false };
+    let Some(pool) = &record.waiters.pool else { return false };
+    let Some(gate) = record.gate(now_ms) else { return false };
     match &pool.members {
         None => record.plan_slots(gate).is_some(),
         Some(queue) => {
@@ -84,7 +92,10 @@ fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
 fn check_holders<F>(name: &LockName, record: &Record<F>) {
     if is_checked(record.holders.len()) {
         record.holders.check();
-        let held = record.waiters.pool.as_ref().map(|pool| pool.held().clone()).unwrap_or_default();
+        let held = match &record.waiters.pool {
+            Some(pool) => pool.held().clone(),
+            None => Spans::default(),
+        };
         assert_eq!(held, record.places_held(), "the index of the places that are held of {name}");
         let alone = record.holders.len() == 1;
         let shared = record.holders.iter().all(|holder| holder.extent == Extent::Shared);
@@ -115,25 +126,28 @@ fn slots_are_free<F>(record: &Record<F>) -> bool {
     head.mode() == Mode::Slots(of) && record.slots_held() + head.slots() as usize <= usize::from(of)
 }
 
-/// Whether all holders have slots of one number, and none is held twice.
+/// Returns whether the holders may coexist as holders of slots (I1): all agree on the number of
+/// slots, each has as many as it asked for, and no slot is out of range or held twice.
 fn slots_differ<F>(record: &Record<F>) -> bool {
     let Some(Mode::Slots(of)) = record.holders.front().map(Claim::mode) else { return false };
     let mut slots: Vec<u16> = record.holders.iter().flat_map(|holder| &*holder.slots).copied().collect();
     let count = slots.len();
     slots.sort_unstable();
     slots.dedup();
-    let valid = slots.len() == count && slots.iter().all(|slot| *slot < of);
-    valid
-        && of > 0
-        && record
-            .holders
-            .iter()
-            .all(|holder| holder.mode() == Mode::Slots(of) && holder.slots.count() == holder.extent.slots())
+    let are_distinct = slots.len() == count;
+    let are_in_range = of > 0 && slots.iter().all(|slot| *slot < of);
+    let has_its_slots =
+        |holder: &Claim| holder.mode() == Mode::Slots(of) && holder.slots.count() == holder.extent.slots();
+    are_distinct && are_in_range && record.holders.iter().all(has_its_slots)
 }
 
-/// Whether all holders have parts of a pool, and no place is held twice.
+/// Returns whether the holders may coexist as holders of a pool (I1): all have parts of it, and no
+/// place is held twice.
 fn shares_differ<F>(record: &Record<F>) -> bool {
-    record.holders.iter().all(|holder| holder.mode() == Mode::POOL)
-        && record.places_held().count_within(&PLACES)
-            == record.holders.iter().map(|holder| holder.extent.slots()).sum::<u32>()
+    if !record.holders.iter().all(|holder| holder.mode() == Mode::POOL) {
+        return false;
+    }
+    // A place that is held twice counts only once in the union.
+    let places_granted: u32 = record.holders.iter().map(|holder| holder.extent.slots()).sum();
+    record.places_held().count_within(&PLACES) == places_granted
 }

@@ -1,5 +1,5 @@
-//! [`Claim`]: what one session holds of a name, or wants of it; and [`View`]: what a look at a name
-//! shows.
+//! [`Claim`]: what one session holds of a name, or wants of it; and [`View`]: the holders and waiters
+//! of a name, as clients see them.
 
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::pool::{PoolUse, Taken};
@@ -12,7 +12,7 @@ pub struct Claim {
     pub session: SessionId,
     /// How much of the lock it holds or wants.
     pub extent: Extent,
-    /// What `Input::Now` last said when the lock was granted, or when the request came.
+    /// The monotonic moment of the grant or, for a waiter, of the request's arrival.
     pub since_ms: u64,
     /// How long the request waited for the grant, in milliseconds.
     pub waited_ms: u64,
@@ -49,27 +49,34 @@ pub struct Totals {
     pub held: usize,
     /// How many requests wait.
     pub waiting: usize,
-    /// What `Input::Now` last said when the oldest of these requests came.
+    /// The monotonic moment at which the oldest of these requests arrived.
     pub oldest_ms: Option<u64>,
-    /// The same for the grant of the lock that has been held longest.
+    /// The monotonic moment at which the lock that has been held longest was granted.
     pub held_since_ms: Option<u64>,
 }
 
 impl Totals {
-    /// Both together.
+    /// Adds two totals up. Of each pair of moments, it keeps the earlier one.
     #[must_use]
     pub fn with(self, more: Self) -> Self {
-        let least = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
         Self {
             held: self.held + more.held,
             waiting: self.waiting + more.waiting,
-            oldest_ms: least(self.oldest_ms, more.oldest_ms),
-            held_since_ms: least(self.held_since_ms, more.held_since_ms),
+            oldest_ms: earlier(self.oldest_ms, more.oldest_ms),
+            held_since_ms: earlier(self.held_since_ms, more.held_since_ms),
         }
     }
 }
 
-/// A look at one name.
+/// Returns the earlier of two moments, or the only one if the other is missing.
+fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (only, None) | (None, only) => only,
+    }
+}
+
+/// The holders and waiters of one name, as clients see them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct View {
     /// The sessions of this daemon that hold it, at most as many as a reply shows.

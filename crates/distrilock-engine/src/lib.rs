@@ -7,11 +7,20 @@
 //! operation is a request with a completion ([`Input::Done`]); the open file `F` travels with it,
 //! so that a second operation on the same name cannot even be written.
 //!
-//! `engine` takes the inputs; `record` and `state` have the facts of one name, `next` decides what
-//! comes next for it, and `done` what a completed operation changes. `fast_path` does in one step
-//! what happens most often. [`steps`] has the system calls of each file operation. [`deadlock`]
-//! finds sessions that keep each other waiting. [`pool`] says how the parts of a pool are
-//! handed out.
+//! | module | job |
+//! |---|---|
+//! | `message` | the inputs, effects, answers and file operations |
+//! | `dispatch` | passes each input to `requests`, `wake` (timers, other daemons) or `outage` (a failing storage) |
+//! | `engine` | the shard, settling a name, and closing idle files |
+//! | `record` | the facts of one name, with `file`, `query`, `state` and `waiters` |
+//! | `next` | decides which file operation comes next |
+//! | `done` | applies a completed operation, and grants |
+//! | `refuse` | the ways in which requests are refused |
+//! | `fast_path` | grants and releases an uncontended lock in one step |
+//! | `inspect` | reads the records for listings and monitors |
+//! | [`steps`] | the system calls of each file operation |
+//! | [`deadlock`] | finds sessions that keep each other waiting |
+//! | [`pool`] | decides how the parts of a pool are handed out |
 //!
 //! The invariants, cited by number here and in `check`:
 //!

@@ -16,8 +16,8 @@ pub const YIELD_MS: u64 = 10;
 /// milliseconds. That process is paused, and each try occupies a thread.
 pub(crate) const FENCE_RETRY_MS: u64 = 100;
 
-/// Behind how many shared requests the engine looks for one that is not shared, to tell other
-/// daemons of it: this is done for each input about the name.
+/// How many requests the engine examines to find one that is not shared, which it reports to other
+/// daemons. The search runs for each input about the name, so it has to be short.
 pub(crate) const READERS_LOOKED_AT_MAX: usize = 32;
 
 /// The shortest and the longest time between two tries for a name that another process holds, in
@@ -86,7 +86,7 @@ pub(crate) const RETIRED_PER_TICK_MAX: usize = 64;
 /// time doubles with each failure, up to [`DELETE_MS_MAX`]: ten thousand files that a server does
 /// not delete cost it ten attempts a second.
 pub(crate) const DELETE_MS: u64 = 1000;
-/// The same where released files go at once, also because the daemon stops.
+/// The first such delay if released files do not linger, which includes while the daemon stops.
 pub(crate) const DELETE_MS_AT_ONCE: u64 = 50;
 /// See [`DELETE_MS`].
 pub(crate) const DELETE_MS_MAX: u64 = 1_000_000;
@@ -158,5 +158,5 @@ pub(crate) const REFUSALS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 /// search costs no more than an index does.
 pub(crate) const SHORT_LINE_MAX: usize = if cfg!(test) { 1 } else { 64 };
 
-/// What is added to the rank of a parked request.
+/// What is added to the rank of a parked request, so that it goes behind all others.
 pub(crate) const BEHIND_ALL: i64 = 1 << 60;

@@ -23,43 +23,59 @@ impl Spans {
         self.0.into()
     }
 
-    /// Whether it has this place.
+    /// Returns whether the set has this place.
     #[must_use]
     pub fn contains(&self, place: u32) -> bool {
-        self.0.get(self.0.partition_point(|span| span.end <= place)).is_some_and(|span| span.start <= place)
+        // Only the first range that ends after the place can contain it.
+        let index = self.0.partition_point(|span| span.end <= place);
+        self.0.get(index).is_some_and(|span| span.start <= place)
     }
 
-    /// How many of its places lie in this range.
+    /// Returns how many places of the set lie in the range `within`.
     pub(crate) fn count_within(&self, within: &Range<u32>) -> u32 {
-        let spans = self.iter().take_while(|span| span.start < within.end);
-        spans.map(|span| span.end.min(within.end).saturating_sub(span.start.max(within.start))).sum()
+        let mut count = 0;
+        for span in self.iter() {
+            if span.start >= within.end {
+                break;
+            }
+            let start = span.start.max(within.start);
+            let end = span.end.min(within.end);
+            count += end.saturating_sub(start);
+        }
+        count
     }
 
-    /// The parts of this range that it does not have.
+    /// Iterates in ascending order over the parts of the range `within` that are not in the set.
     pub(crate) fn gaps(&self, within: Range<u32>) -> impl Iterator<Item = Range<u32>> {
+        // Only the ranges that overlap `within` matter.
         let near = &self.0[self.0.partition_point(|span| span.end <= within.start)..];
         let near = &near[..near.partition_point(|span| span.start < within.end)];
+        // A gap runs from the end of one range to the start of the next. The first and the last gap
+        // are open-ended, and all are then cut to `within`.
         let starts = [0].into_iter().chain(near.iter().map(|span| span.end));
         let ends = near.iter().map(|span| span.start).chain([u32::MAX]);
         starts
             .zip(ends)
             .map(move |(start, end)| start.max(within.start)..end.min(within.end))
-            .filter(|it| !it.is_empty())
+            .filter(|gap| !gap.is_empty())
     }
 
-    /// Both together.
+    /// Returns the union of both sets.
     pub(crate) fn with(&self, other: &Self) -> Self {
         self.edit_near(other, |near| near.iter().cloned().chain(other.iter()).collect())
     }
 
-    /// The places that the other one does not have.
+    /// Returns the places of this set that are not in `other`.
     pub(crate) fn without(&self, other: &Self) -> Self {
         self.edit_near(other, |near| near.iter().flat_map(|span| other.gaps(span.clone())).collect())
     }
 
-    /// Replaces the ranges that can touch the other's, and only copies the rest.
+    /// Returns a copy of the set in which `edit` has replaced the ranges that can touch or overlap
+    /// those of `other`. The ranges before and after them are only copied, which keeps a small
+    /// change to a large set cheap.
     fn edit_near(&self, other: &Self, edit: impl FnOnce(&[Range<u32>]) -> Self) -> Self {
-        let Some((first, last)) = other.0.first().zip(other.0.last()) else { return self.clone() };
+        let Some(first) = other.0.first() else { return self.clone() };
+        let last = other.0.last().unwrap_or(first);
         let (before, rest) = self.0.split_at(self.0.partition_point(|span| span.end < first.start));
         let (near, after) = rest.split_at(rest.partition_point(|span| span.start <= last.end));
         Self([before, &edit(near).0, after].concat().into())
@@ -75,9 +91,11 @@ impl Spans {
 }
 
 impl FromIterator<Range<u32>> for Spans {
+    /// Builds a set from ranges in any order. Ranges that overlap or touch are merged.
     fn from_iter<I: IntoIterator<Item = Range<u32>>>(ranges: I) -> Self {
         let mut spans: Vec<Range<u32>> = ranges.into_iter().filter(|range| !range.is_empty()).collect();
         spans.sort_unstable_by_key(|span| span.start);
+        // Returning true drops `next`, after the range before it has absorbed it.
         spans.dedup_by(|next, span| {
             let touches = next.start <= span.end;
             if touches {

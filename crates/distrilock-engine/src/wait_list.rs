@@ -1,8 +1,9 @@
-//! [`WaitList`]: entries of sessions, by their ranks, and then in the order in which they came. A
-//! short line is a plain list; a long one has indexes, so that no step of the engine depends on how
-//! many sessions wait for a name or share it.
+//! [`WaitList`]: the holders or the waiters of a name, ordered by rank and then by arrival.
+//!
+//! A short list is searched from end to end. A long one has indexes, so that no step of the engine
+//! depends on how many sessions wait for a name or share it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_set, vec_deque};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
@@ -25,7 +26,8 @@ pub(crate) trait Entry {
     }
 }
 
-/// Entries of sessions. Each has a ticket: those of later entries are higher.
+/// A list of entries that each belong to a session. Each entry gets a *ticket* when it is added: a
+/// number that identifies it, and that is higher for later entries.
 #[derive(Clone)]
 pub(crate) struct WaitList<T: Entry> {
     entries: Entries<T>,
@@ -35,16 +37,64 @@ pub(crate) struct WaitList<T: Entry> {
 
 #[derive(Clone)]
 enum Entries<T: Entry> {
-    Short(VecDeque<(u64, T)>),
+    Short(VecDeque<Ticketed<T>>),
     Long(Box<Long<T>>),
 }
 
+/// An entry of a short list.
+#[derive(Clone)]
+struct Ticketed<T> {
+    ticket: u64,
+    entry: T,
+}
+
+/// An entry's position in a long list. The order of the fields is the order of the list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    rank: i64,
+    ticket: u64,
+}
+
+/// A key of the index by session. The order of the fields keeps a session's tickets together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SessionTicket {
+    session: SessionId,
+    ticket: u64,
+}
+
+/// An iterator over the tickets and entries of a list of either form, in the list's order.
+enum InOrder<'a, T> {
+    Short(vec_deque::Iter<'a, Ticketed<T>>),
+    Long { order: btree_set::Iter<'a, Position>, entries: &'a BTreeMap<u64, T> },
+}
+
+impl<'a, T> Iterator for InOrder<'a, T> {
+    type Item = (u64, &'a T);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Short(items) => items.next().map(|item| (item.ticket, &item.entry)),
+            Self::Long { order, entries } => {
+                let ticket = order.next()?.ticket;
+                Some((ticket, &entries[&ticket]))
+            }
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match self {
+            Self::Short(items) => items.size_hint(),
+            Self::Long { order, .. } => order.size_hint(),
+        }
+    }
+}
+
+/// The entries of a long list by their tickets, and the indexes into them.
 #[derive(Clone)]
 struct Long<T: Entry> {
     entries: BTreeMap<u64, T>,
-    /// Ranks and tickets.
-    order: BTreeSet<(i64, u64)>,
-    sessions: BTreeSet<(SessionId, u64)>,
+    order: BTreeSet<Position>,
+    sessions: BTreeSet<SessionTicket>,
     /// The tickets of each class that has any.
     classes: BTreeMap<T::Class, BTreeSet<u64>>,
 }
@@ -73,36 +123,33 @@ impl<T: Entry> WaitList<T> {
     }
 
     pub(crate) fn front(&self) -> Option<&T> {
-        self.placed().next().map(|(_, entry)| entry)
+        self.with_tickets().next().map(|(_, entry)| entry)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.placed().map(|(_, entry)| entry)
+        self.with_tickets().map(|(_, entry)| entry)
     }
 
-    /// The entries with their tickets, in their order.
-    pub(crate) fn placed(&self) -> impl Iterator<Item = (u64, &T)> {
-        let (short, long) = match &self.entries {
-            Entries::Short(entries) => (Some(entries), None),
-            Entries::Long(long) => (None, Some(long)),
-        };
-        let short = short.into_iter().flatten().map(|(ticket, entry)| (*ticket, entry));
-        short.chain(
-            long.into_iter().flat_map(|long| long.order.iter().map(|(_, ticket)| (*ticket, &long.entries[ticket]))),
-        )
+    /// Iterates over the entries with their tickets, by rank and then by arrival.
+    pub(crate) fn with_tickets(&self) -> impl Iterator<Item = (u64, &T)> {
+        match &self.entries {
+            Entries::Short(items) => InOrder::Short(items.iter()),
+            Entries::Long(long) => InOrder::Long { order: long.order.iter(), entries: &long.entries },
+        }
     }
 
-    /// The entry that came first, with its ticket.
+    /// Returns the entry that was added first, whatever its rank, with its ticket.
     pub(crate) fn oldest(&self) -> Option<(u64, &T)> {
         match &self.entries {
-            Entries::Short(_) => self.placed().min_by_key(|(ticket, _)| *ticket),
+            Entries::Short(_) => self.with_tickets().min_by_key(|(ticket, _)| *ticket),
             Entries::Long(long) => long.entries.first_key_value().map(|(ticket, entry)| (*ticket, entry)),
         }
     }
 
+    /// Returns the ticket of the entry that was added last, among those still in the list.
     pub(crate) fn last_ticket(&self) -> Option<u64> {
         match &self.entries {
-            Entries::Short(entries) => entries.iter().map(|(ticket, _)| *ticket).max(),
+            Entries::Short(entries) => entries.iter().map(|item| item.ticket).max(),
             Entries::Long(long) => long.entries.keys().next_back().copied(),
         }
     }
@@ -110,16 +157,17 @@ impl<T: Entry> WaitList<T> {
     /// The first entry of a session.
     pub(crate) fn of(&self, session: SessionId) -> Option<&T> {
         match &self.entries {
-            Entries::Short(entries) => entries.iter().map(|(_, entry)| entry).find(|entry| entry.session() == session),
+            Entries::Short(entries) => entries.iter().map(|item| &item.entry).find(|entry| entry.session() == session),
             Entries::Long(long) => long.entries.get(&long.tickets_of(session).next()?),
         }
     }
 
-    /// The same. Its session, its class and its rank must stay.
+    /// Returns the first entry of a session for changing. The caller must not change its session,
+    /// class or rank, because the order and the indexes would not follow.
     pub(crate) fn of_mut(&mut self, session: SessionId) -> Option<&mut T> {
         match &mut self.entries {
             Entries::Short(entries) => {
-                entries.iter_mut().map(|(_, entry)| entry).find(|entry| entry.session() == session)
+                entries.iter_mut().map(|item| &mut item.entry).find(|entry| entry.session() == session)
             }
             Entries::Long(long) => {
                 let ticket = long.tickets_of(session).next()?;
@@ -128,86 +176,86 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Whether there are entries of these classes.
+    /// Returns whether any entry has a class for which `classes` returns true.
     pub(crate) fn has(&self, classes: impl Fn(T::Class) -> bool) -> bool {
         match &self.entries {
-            Entries::Short(entries) => entries.iter().any(|(_, entry)| classes(entry.class())),
+            Entries::Short(entries) => entries.iter().any(|item| classes(item.entry.class())),
             Entries::Long(long) => long.classes.keys().any(|class| classes(*class)),
         }
     }
 
-    /// The ticket of the last entry of these classes.
+    /// Returns the ticket of the newest entry that has a class for which `classes` returns true.
     pub(crate) fn last_ticket_of(&self, classes: impl Fn(T::Class) -> bool) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => {
-                entries.iter().filter(|(_, entry)| classes(entry.class())).map(|(ticket, _)| *ticket).max()
+                entries.iter().filter(|item| classes(item.entry.class())).map(|item| item.ticket).max()
             }
             Entries::Long(long) => {
-                let of_them = long.classes.iter().filter(|(class, _)| classes(**class));
-                of_them.filter_map(|(_, tickets)| tickets.last()).max().copied()
+                let matching = long.classes.iter().filter(|(class, _)| classes(**class));
+                matching.filter_map(|(_, tickets)| tickets.last()).max().copied()
             }
         }
     }
 
-    /// The tickets of entries of these classes, the lowest first.
+    /// Returns the tickets of the entries whose class `classes` accepts, oldest first.
     fn tickets(&self, classes: impl Fn(T::Class) -> bool) -> Vec<u64> {
         let mut tickets: Vec<u64> = match &self.entries {
             Entries::Short(entries) => {
-                entries.iter().filter(|(_, entry)| classes(entry.class())).map(|(ticket, _)| *ticket).collect()
+                entries.iter().filter(|item| classes(item.entry.class())).map(|item| item.ticket).collect()
             }
             Entries::Long(long) => {
-                let of_them = long.classes.iter().filter(|(class, _)| classes(**class));
-                of_them.flat_map(|(_, tickets)| tickets).copied().collect()
+                let matching = long.classes.iter().filter(|(class, _)| classes(**class));
+                matching.flat_map(|(_, tickets)| tickets).copied().collect()
             }
         };
         tickets.sort_unstable();
         tickets
     }
 
-    /// Adds an entry behind those of its rank.
+    /// Gives an entry the next ticket, and adds it behind all entries of the same or a lower rank.
     pub(crate) fn push_back(&mut self, entry: T) {
         let ticket = self.next;
         self.next += 1;
         if self.len() == SHORT_LINE_MAX {
-            self.lengthen();
+            self.build_indexes();
         }
         match &mut self.entries {
             Entries::Short(entries) => {
-                // Most names have one holder.
+                // Most names have one holder, so the first allocation has room for only one.
                 if entries.capacity() == 0 {
                     entries.reserve_exact(1);
                 }
-                let place = entries.partition_point(|(_, other)| other.rank() <= entry.rank());
-                entries.insert(place, (ticket, entry));
+                let place = entries.partition_point(|other| other.entry.rank() <= entry.rank());
+                entries.insert(place, Ticketed { ticket, entry });
             }
             Entries::Long(long) => long.add(ticket, entry),
         }
     }
 
+    /// Takes out the first entry: the oldest one of the lowest rank.
     pub(crate) fn pop_front(&mut self) -> Option<T> {
         match &mut self.entries {
-            Entries::Short(entries) => entries.pop_front().map(|(_, entry)| entry),
+            Entries::Short(entries) => entries.pop_front().map(|item| item.entry),
             Entries::Long(long) => {
-                let (_, ticket) = *long.order.first()?;
+                let ticket = long.order.first()?.ticket;
                 self.remove_at(ticket)
             }
         }
     }
 
-    /// Removes the first entry of a session that `which` picks.
+    /// Takes out the first entry of a session for which `which` returns true.
     pub(crate) fn remove(&mut self, session: SessionId, which: impl Fn(&T) -> bool) -> Option<T> {
         let ticket = match &self.entries {
-            Entries::Short(entries) => {
-                let ours = |(_, entry): &&(u64, T)| entry.session() == session && which(entry);
-                entries.iter().find(ours).map(|(ticket, _)| *ticket)
+            Entries::Short(items) => {
+                items.iter().find(|item| item.entry.session() == session && which(&item.entry))?.ticket
             }
-            Entries::Long(long) => long.tickets_of(session).find(|ticket| which(&long.entries[ticket])),
+            Entries::Long(long) => long.tickets_of(session).find(|ticket| which(&long.entries[ticket]))?,
         };
-        self.remove_at(ticket?)
+        self.remove_at(ticket)
     }
 
-    /// Removes the oldest entries of these classes that `which` picks by their tickets and values,
-    /// at most `count`, and passes them on in the order in which they came.
+    /// Takes out up to `count` entries whose class `classes` accepts and that `which` picks by
+    /// their ticket and value. It passes each to `each`, in the order of arrival and not of rank.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -215,32 +263,35 @@ impl<T: Entry> WaitList<T> {
         which: impl Fn(u64, &T) -> bool,
         mut each: impl FnMut(T),
     ) {
+        // This is the usual case, and needs no allocation.
         if !self.has(&classes) {
             return;
         }
-        let tickets = self.tickets(classes);
-        let picked = tickets.into_iter().filter(|ticket| self.at(*ticket).is_some_and(|entry| which(*ticket, entry)));
-        let picked: Vec<u64> = picked.take(count).collect();
+        let is_picked = |ticket: &u64| self.at(*ticket).is_some_and(|entry| which(*ticket, entry));
+        let picked: Vec<u64> = self.tickets(classes).into_iter().filter(is_picked).take(count).collect();
         for ticket in picked {
-            self.remove_at(ticket).into_iter().for_each(&mut each);
+            if let Some(entry) = self.remove_at(ticket) {
+                each(entry);
+            }
         }
     }
 
+    /// Returns the entry that has this ticket, if it is still in the list.
     pub(crate) fn at(&self, ticket: u64) -> Option<&T> {
         match &self.entries {
-            Entries::Short(entries) => {
-                let place = entries.iter().position(|(other, _)| *other == ticket)?;
-                Some(&entries[place].1)
-            }
+            Entries::Short(items) => items.iter().find(|item| item.ticket == ticket).map(|item| &item.entry),
             Entries::Long(long) => long.entries.get(&ticket),
         }
     }
 
+    /// Takes out the entry that has this ticket. A long list drops its indexes only once it has
+    /// shrunk to half the limit, so that a length near the limit does not rebuild them again and
+    /// again.
     fn remove_at(&mut self, ticket: u64) -> Option<T> {
         match &mut self.entries {
             Entries::Short(entries) => {
-                let place = entries.iter().position(|(other, _)| *other == ticket)?;
-                entries.remove(place).map(|(_, entry)| entry)
+                let place = entries.iter().position(|item| item.ticket == ticket)?;
+                entries.remove(place).map(|item| item.entry)
             }
             Entries::Long(long) => {
                 let entry = long.remove(ticket);
@@ -252,27 +303,31 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    fn lengthen(&mut self) {
-        if let Entries::Short(entries) = &mut self.entries {
-            let mut long = Box::new(Long::default());
-            std::mem::take(entries).into_iter().for_each(|(ticket, entry)| long.add(ticket, entry));
-            self.entries = Entries::Long(long);
+    /// Converts a short list into a long one with indexes. The entries keep their tickets.
+    fn build_indexes(&mut self) {
+        let Entries::Short(items) = &mut self.entries else { return };
+        let mut long = Box::new(Long::default());
+        for item in std::mem::take(items) {
+            long.add(item.ticket, item.entry);
         }
+        self.entries = Entries::Long(long);
     }
 
-    /// Checks that the indexes say what the entries say.
+    /// Checks that the indexes match the entries, by building them a second time.
     ///
     /// # Panics
     /// If they do not.
     pub(crate) fn check(&self) {
         assert!(self.last_ticket().is_none_or(|last| last < self.next), "a line has used a ticket twice");
         let Entries::Long(long) = &self.entries else { return };
-        let sessions = long.entries.iter().map(|(ticket, entry)| (entry.session(), *ticket)).collect::<BTreeSet<_>>();
+        let mut order = BTreeSet::new();
+        let mut sessions = BTreeSet::new();
         let mut classes: BTreeMap<T::Class, BTreeSet<u64>> = BTreeMap::new();
-        for (ticket, entry) in &long.entries {
-            classes.entry(entry.class()).or_default().insert(*ticket);
+        for (&ticket, entry) in &long.entries {
+            order.insert(Position { rank: entry.rank(), ticket });
+            sessions.insert(SessionTicket { session: entry.session(), ticket });
+            classes.entry(entry.class()).or_default().insert(ticket);
         }
-        let order = long.entries.iter().map(|(ticket, entry)| (entry.rank(), *ticket)).collect::<BTreeSet<_>>();
         assert!(order == long.order, "the order of a line differs from the ranks of its entries");
         assert!(sessions == long.sessions && classes == long.classes, "the indexes of a line differ from its entries");
     }
@@ -285,28 +340,38 @@ impl<T: Entry> Default for Long<T> {
 }
 
 impl<T: Entry> Long<T> {
+    /// Iterates over the tickets of a session's entries, oldest first.
     fn tickets_of(&self, session: SessionId) -> impl Iterator<Item = u64> {
-        self.sessions.range((session, 0)..=(session, u64::MAX)).map(|(_, ticket)| *ticket)
+        let first = SessionTicket { session, ticket: 0 };
+        let last = SessionTicket { session, ticket: u64::MAX };
+        self.sessions.range(first..=last).map(|key| key.ticket)
     }
 
-    /// Takes the entries out in their order, and leaves the indexes useless.
-    fn drain(&mut self) -> impl Iterator<Item = (u64, T)> {
-        self.order.iter().filter_map(|(_, ticket)| self.entries.remove_entry(ticket))
+    /// Takes the entries out in their order. It does not update the indexes, so the caller has to
+    /// drop this list afterwards.
+    fn drain(&mut self) -> impl Iterator<Item = Ticketed<T>> {
+        self.order.iter().filter_map(|position| {
+            let entry = self.entries.remove(&position.ticket)?;
+            Some(Ticketed { ticket: position.ticket, entry })
+        })
     }
 
+    /// Adds an entry under its ticket, and to every index.
     fn add(&mut self, ticket: u64, entry: T) {
-        self.order.insert((entry.rank(), ticket));
-        self.sessions.insert((entry.session(), ticket));
+        self.order.insert(Position { rank: entry.rank(), ticket });
+        self.sessions.insert(SessionTicket { session: entry.session(), ticket });
         self.classes.entry(entry.class()).or_default().insert(ticket);
         self.entries.insert(ticket, entry);
     }
 
+    /// Takes out the entry that has this ticket, and removes it from every index.
     fn remove(&mut self, ticket: u64) -> Option<T> {
         let entry = self.entries.remove(&ticket)?;
-        self.order.remove(&(entry.rank(), ticket));
-        self.sessions.remove(&(entry.session(), ticket));
+        self.order.remove(&Position { rank: entry.rank(), ticket });
+        self.sessions.remove(&SessionTicket { session: entry.session(), ticket });
         let class = self.classes.get_mut(&entry.class()).expect("each entry is in its class");
         class.remove(&ticket);
+        // `has` relies on the index having no empty classes.
         if class.is_empty() {
             self.classes.remove(&entry.class());
         }
@@ -316,9 +381,11 @@ impl<T: Entry> Long<T> {
 
 impl<T: Entry> FromIterator<T> for WaitList<T> {
     fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
-        let mut line = Self::default();
-        entries.into_iter().for_each(|entry| line.push_back(entry));
-        line
+        let mut list = Self::default();
+        for entry in entries {
+            list.push_back(entry);
+        }
+        list
     }
 }
 
@@ -327,13 +394,13 @@ impl<T: Entry> WaitList<T> {
     pub(crate) fn take_all(&mut self) -> Vec<T> {
         let entries = std::mem::replace(&mut self.entries, Entries::Short(VecDeque::new()));
         match entries {
-            Entries::Short(entries) => entries.into_iter().map(|(_, entry)| entry).collect(),
-            Entries::Long(mut long) => long.drain().map(|(_, entry)| entry).collect(),
+            Entries::Short(entries) => entries.into_iter().map(|item| item.entry).collect(),
+            Entries::Long(mut long) => long.drain().map(|item| item.entry).collect(),
         }
     }
 }
 
-/// Two lines are equal if their entries are, whatever their tickets.
+/// Two lists are equal if their entries are, whatever their tickets.
 impl<T: Entry + PartialEq> PartialEq for WaitList<T> {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
@@ -345,7 +412,9 @@ impl<T: Entry + Eq> Eq for WaitList<T> {}
 impl<T: Entry + Hash> Hash for WaitList<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_usize(self.len());
-        self.iter().for_each(|entry| entry.hash(state));
+        for entry in self.iter() {
+            entry.hash(state);
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::wait_list::Entry;
 pub(crate) struct Waiter {
     pub(crate) session: SessionId,
     pub(crate) request: RequestId,
-    /// What `Input::Now` last said when it came.
+    /// The monotonic moment at which it arrived.
     pub(crate) since_ms: u64,
     pub(crate) extent: Extent,
     /// Whether the grant should carry a fence.
@@ -39,7 +39,7 @@ pub(crate) struct Waiter {
     /// Whether it cannot be granted before the pool's settings change. All others go first until
     /// then, or one that wants the whole name would keep them out for as long.
     pub(crate) is_parked: bool,
-    /// Whether the name is reserved for its session. It goes before those whom the pause stops.
+    /// Whether the name is reserved for its session. It goes before the requests that are paused.
     pub(crate) passes: bool,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Demand {
     pub(crate) share: Arc<Share>,
     /// Who asks, if a reservation names that identity.
     pub(crate) identity: Option<Arc<str>>,
-    /// When it is refused, unless the pool can serve it again by then.
+    /// The monotonic moment at which it is refused, unless the pool can serve it again by then.
     pub(crate) deadline_ms: Option<u64>,
 }
 
@@ -68,34 +68,39 @@ impl Waiter {
         self.extent.mode()
     }
 
-    /// Whether it need not wait for others of its kind at other daemons.
+    /// Returns whether it can be granted beside requests of its kind at other daemons, so that it
+    /// need not wait for them in the name's queue. That holds for shared requests and for members.
     pub(crate) fn shares(&self) -> bool {
         self.extent == Extent::Shared || self.by_member
     }
 
-    /// What it wants, as others see it.
+    /// Returns what the request wants as a [`Claim`], the form that listings and the history show.
     pub(crate) fn claim(&self) -> Claim {
-        let claim = Claim::new(
-            self.session,
-            Want {
-                extent: self.extent,
-                fence: self.fence,
-                priority: self.priority,
-                reserves: self.reserves,
-                ..Want::PLAIN
-            },
-            self.since_ms,
-        );
-        Claim { slots: self.wanted.as_ref().map(|it| Taken::Pool(Arc::clone(&it.share))).unwrap_or_default(), ..claim }
+        let want = Want {
+            extent: self.extent,
+            fence: self.fence,
+            priority: self.priority,
+            reserves: self.reserves,
+            ..Want::PLAIN
+        };
+        let mut claim = Claim::new(self.session, want, self.since_ms);
+        if let Some(demand) = &self.wanted {
+            claim.slots = Taken::Pool(Arc::clone(&demand.share));
+        }
+        claim
     }
 
-    /// The request, if it queues.
+    /// Describes the request for the search for deadlocks. Returns `None` for a request that does
+    /// not wait, and for a deferred try, which ends by itself after a moment.
     pub(crate) fn waiting(&self, pool: Option<&Pool>) -> Option<Waiting> {
-        (self.waits && !self.is_deferred_try).then(|| Waiting::of(&self.claim(), self.request, self.rank(), pool))
+        if !self.waits || self.is_deferred_try {
+            return None;
+        }
+        Some(Waiting::of(&self.claim(), self.request, self.rank(), pool))
     }
 }
 
-/// What waiters are looked for by.
+/// The properties by which a long queue indexes its waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Class {
     pub(crate) mode: Mode,
@@ -104,10 +109,12 @@ pub(crate) struct Class {
 }
 
 impl Class {
-    /// Whether such a request is refused while the name is held in this mode. The settings say that
-    /// a name is a pool, so there the holder has made the mistake, and waiters outlast it.
+    /// Returns whether a request of this class has to be refused while the name is held in the mode
+    /// `held`. Waiters for a pool are an exception. The settings say that the name is a pool, so
+    /// the holder has made the mistake, and they wait until it has gone.
     pub(crate) fn disagrees_with(self, held: Mode) -> bool {
-        held.disagrees_with(self.mode) && !(self.mode == Mode::POOL && self.waits)
+        let waits_for_pool = self.mode == Mode::POOL && self.waits;
+        held.disagrees_with(self.mode) && !waits_for_pool
     }
 }
 
@@ -118,10 +125,19 @@ impl Entry for Waiter {
         self.session
     }
 
+    /// Returns its position in the queue, lowest first (I5). The rank follows from its arrival and
+    /// its priority. A parked request goes behind all others, and one that may pass a pause goes
+    /// before those that the pause stops.
     fn rank(&self) -> i64 {
         /// More than any priority and any wait, and less than the lead of a nested request.
         const BEFORE_PAUSED: i64 = 1 << 33;
-        let shift = BEHIND_ALL * i64::from(self.is_parked) - BEFORE_PAUSED * i64::from(self.passes);
+        let mut shift = 0;
+        if self.is_parked {
+            shift += BEHIND_ALL;
+        }
+        if self.passes {
+            shift -= BEFORE_PAUSED;
+        }
         rank(self.since_ms, self.priority).saturating_add(shift)
     }
 

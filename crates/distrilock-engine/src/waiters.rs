@@ -20,8 +20,16 @@ pub(crate) struct Waiters {
     /// Requests with lower tickets were queued when the last *mode check* (`FileOp::Look`) began.
     /// It is 0 if there has been none since the last try.
     mode_checked_before: u64,
-    /// It indexes the waiters, and so hears of each that comes or goes. Most names are not pools.
+    /// The state of the name as a pool. It has an index of the waiters, so it is updated whenever
+    /// one comes or goes. It is boxed because most names are not pools.
     pub(crate) pool: Option<Box<PoolState>>,
+}
+
+/// Which of the last file operations were for one request.
+#[derive(PartialEq, Eq, Hash)]
+struct Marks {
+    is_tried: bool,
+    is_mode_checked: bool,
 }
 
 impl Waiters {
@@ -37,7 +45,7 @@ impl Waiters {
         self.list.front()
     }
 
-    /// The one that came first.
+    /// Returns the request that was queued first, whatever its rank.
     pub(crate) fn oldest(&self) -> Option<&Waiter> {
         self.list.oldest().map(|(_, waiter)| waiter)
     }
@@ -64,14 +72,15 @@ impl Waiters {
 
     /// The tickets of all requests, in their order.
     pub(crate) fn tickets(&self) -> Vec<u64> {
-        self.list.placed().map(|(ticket, _)| ticket).collect()
+        self.list.with_tickets().map(|(ticket, _)| ticket).collect()
     }
 
     pub(crate) fn at(&self, ticket: u64) -> Option<&Waiter> {
         self.list.at(ticket)
     }
 
-    /// Replaces the request that has this ticket with one of the same session, class and rank.
+    /// Replaces the request that has this ticket with one of the same session, class and rank. A
+    /// session has only one request here (I8), so the old one is found by its session.
     pub(crate) fn update(&mut self, ticket: u64, waiter: Waiter) {
         if let Some(pool) = &mut self.pool
             && let Some(members) = &mut pool.members
@@ -88,7 +97,7 @@ impl Waiters {
         self.list.of(session)
     }
 
-    /// One request, if it is there.
+    /// Returns this request, if it is queued.
     pub(crate) fn of(&self, asker: Asker) -> Option<&Waiter> {
         self.list.of(asker.session).filter(|waiter| waiter.request == asker.request)
     }
@@ -154,7 +163,7 @@ impl Waiters {
 
     /// Records that a try of the file begins whose outcome applies to the first request alone.
     pub(crate) fn mark_first_tried(&mut self) {
-        self.tried = match self.list.placed().next() {
+        self.tried = match self.list.with_tickets().next() {
             Some((ticket, _)) => ticket..ticket + 1,
             None => 0..0,
         };
@@ -167,7 +176,7 @@ impl Waiters {
 
     /// Returns the first request if the last try of the file, or the one in flight, was for it.
     pub(crate) fn front_if_tried(&self) -> Option<&Waiter> {
-        let (ticket, head) = self.list.placed().next()?;
+        let (ticket, head) = self.list.with_tickets().next()?;
         if self.tried.contains(&ticket) { Some(head) } else { None }
     }
 
@@ -179,7 +188,7 @@ impl Waiters {
         self.tried.contains(&oldest) && self.tried.contains(&newest)
     }
 
-    /// Whether there are some of these classes.
+    /// Returns whether any request has a class for which `classes` returns true.
     pub(crate) fn has(&self, classes: impl Fn(Class) -> bool) -> bool {
         self.list.has(classes)
     }
@@ -212,8 +221,11 @@ impl Waiters {
     /// Iterates over two flags for each request: whether it has been tried, and whether its mode
     /// has been checked. Equality and hashing use these instead of tickets, so that the model
     /// checker treats queues that differ only in their ticket numbers as one state.
-    fn seen(&self) -> impl Iterator<Item = [bool; 2]> {
-        self.list.placed().map(|(ticket, _)| [self.tried.contains(&ticket), ticket < self.mode_checked_before])
+    fn marks(&self) -> impl Iterator<Item = Marks> {
+        self.list.with_tickets().map(|(ticket, _)| Marks {
+            is_tried: self.tried.contains(&ticket),
+            is_mode_checked: ticket < self.mode_checked_before,
+        })
     }
 }
 
@@ -235,7 +247,7 @@ impl FromIterator<Waiter> for Waiters {
 
 impl PartialEq for Waiters {
     fn eq(&self, other: &Self) -> bool {
-        self.seen().eq(other.seen()) && self.list == other.list && self.pool == other.pool
+        self.marks().eq(other.marks()) && self.list == other.list && self.pool == other.pool
     }
 }
 
@@ -243,7 +255,9 @@ impl Eq for Waiters {}
 
 impl Hash for Waiters {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.seen().for_each(|seen| seen.hash(state));
+        for marks in self.marks() {
+            marks.hash(state);
+        }
         self.list.hash(state);
         self.pool.hash(state);
     }

@@ -87,12 +87,11 @@ impl Answer {
         Self::Granted { mode: holder.mode(), already: true, slots: holder.slots.clone(), fence: holder.fence }
     }
 
-    /// The answer to a verify of a session whose lock is real.
+    /// Returns the answer to a verify that has found the holder's lock real. It includes the
+    /// holder's slots and fence, if it has any.
     pub(crate) fn real(holder: &Claim) -> Self {
-        match (holder.slots.count(), holder.fence) {
-            (0, None) => Self::Real,
-            (_, fence) => Self::RealWith { slots: holder.slots.clone(), fence },
-        }
+        let is_plain = holder.slots.count() == 0 && holder.fence.is_none();
+        if is_plain { Self::Real } else { Self::RealWith { slots: holder.slots.clone(), fence: holder.fence } }
     }
 }
 

@@ -14,6 +14,8 @@ use crate::claim::Claim;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<F> {
     /// Carry out a file operation; it completes with [`Input::Done`].
+    ///
+    /// [`Input::Done`]: crate::Input::Done
     File {
         /// The name.
         name: LockName,
@@ -69,6 +71,8 @@ pub enum Effect<F> {
     /// Another request is the first in this queue of a pool, or none is.
     MemberHead(LockName, u32, Option<QueueHead>),
     /// Send [`Input::Elapsed`] after this many milliseconds.
+    ///
+    /// [`Input::Elapsed`]: crate::Input::Elapsed
     Arm(Timer, u64),
 }
 
@@ -100,12 +104,12 @@ pub enum Past {
 }
 
 impl Past {
-    /// A session was granted a lock.
+    /// Returns the event for the grant that made this holder.
     pub(crate) fn granted(holder: &Claim) -> Self {
         Self::Granted { waited_ms: holder.waited_ms }
     }
 
-    /// A session holds a lock no longer.
+    /// Returns the event for a hold that ends at the monotonic moment `now_ms`.
     pub(crate) fn ended(holder: &Claim, now_ms: u64, end: HoldEnd) -> Self {
         Self::Ended { held_ms: now_ms.saturating_sub(holder.since_ms), waited_ms: holder.waited_ms, end }
     }

@@ -70,7 +70,7 @@ pub enum FileOp {
 }
 
 impl FileOp {
-    /// Whether it may lock the file for requests that want the name.
+    /// Returns whether the operation tries to lock the file, or slots in it, for a request.
     #[must_use]
     pub fn tries(self) -> bool {
         matches!(self, Self::Try(_) | Self::Retry(_) | Self::TryFence(_)) || self.slots().is_some()
@@ -93,13 +93,15 @@ impl FileOp {
         matches!(self, Self::Take { joins: true, .. } | Self::TakeFromPool { joins: true, .. })
     }
 
+    /// Returns whether the operation also takes a fence (a fencing token) if it succeeds.
     pub(crate) fn takes_fence(self) -> bool {
         matches!(self, Self::TryFence(_) | Self::ProbeFence(_))
             || matches!(self, Self::Take { fence: true, .. } | Self::TakeFromPool { fence: true, .. })
     }
 
-    /// Whether it takes a fence, and therefore waits for the disk and for other processes that take
-    /// one; or opens the file of a stamp; or makes many calls.
+    /// Returns whether the operation may be slow even on a local file system. A fence waits for the
+    /// disk and for other processes that take one, a stamp opens its own file, and a take from a
+    /// large pool makes many calls.
     #[must_use]
     pub fn may_wait(self) -> bool {
         self.takes_fence() || matches!(self, Self::Stamp(..) | Self::TakeFromPool { is_long: true, .. })

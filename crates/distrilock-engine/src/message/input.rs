@@ -100,7 +100,7 @@ pub enum Input<F> {
     Advance {
         /// The waiting request.
         asked: Asked,
-        /// The time, as [`Input::Now`] says it.
+        /// A monotonic moment, on the clock of [`Input::Now`].
         since_ms: u64,
     },
     /// A waiting request joins the hold of an enclosing session, and so goes before all others; no
@@ -167,9 +167,9 @@ pub enum Input<F> {
     /// The name's holder is a daemon that is going to send a wake-up. Until the next hint, the name
     /// is tried only every [`FALLBACK_MS`](crate::limits::FALLBACK_MS).
     ExpectHint(LockName),
-    /// What the clock shows, in milliseconds; copied into [`Claim`]s.
+    /// The present moment on the monotonic clock, in milliseconds. The engine has no other clock.
     Now(u64),
-    /// Descriptors are short: the file that has been idle longest goes.
+    /// The daemon is short of descriptors, so the file that has been idle longest is closed.
     Shed,
     /// The daemon stops: waiting requests are refused, nothing is granted any more, idle files go,
     /// and the others go as soon as they are released.
@@ -177,7 +177,8 @@ pub enum Input<F> {
 }
 
 impl<F> Input<F> {
-    /// A session wants a name; of a pool, members with these labels.
+    /// Returns the input for an acquire without a [`Pass`]. `labels` selects members of a pool, and
+    /// is empty for any other request.
     #[must_use]
     pub fn acquire(asked: Asked, want: Want, wait: bool, labels: Labels) -> Self {
         if labels.is_empty() {

@@ -10,16 +10,22 @@ pub struct Ranks {
 }
 
 impl Ranks {
-    /// The first one that a later request has to wait for: shared ones enter together.
+    /// Returns the rank of the first request that another one would have to wait for. A request
+    /// that `shares` the name waits only for those that do not, since shared ones are granted
+    /// together.
     #[must_use]
     pub fn in_the_way(self, shares: bool) -> Option<i64> {
         if shares { self.unshared } else { Some(self.first) }
     }
 
-    /// Those of both queues together.
+    /// Returns the ranks that the two queues would have if they were merged.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
-        Self { first: self.first.min(other.first), unshared: self.unshared.into_iter().chain(other.unshared).min() }
+        let unshared = match (self.unshared, other.unshared) {
+            (Some(own), Some(others)) => Some(own.min(others)),
+            (only, None) | (None, only) => only,
+        };
+        Self { first: self.first.min(other.first), unshared }
     }
 }
 
@@ -30,7 +36,7 @@ pub struct QueueHead {
     pub ranks: Ranks,
     /// Whether it wants the name shared.
     pub shares: bool,
-    /// When it came.
+    /// The monotonic moment at which it arrived.
     pub since_ms: u64,
 }
 
@@ -42,6 +48,6 @@ pub struct RemoteWaiter {
     /// By how much waiters here may overtake it right after one whose turn it was: passing a name
     /// to another daemon costs more than a short hold.
     pub slack_ms: u16,
-    /// When this counts no longer.
+    /// The monotonic moment at which this news expires.
     pub until_ms: u64,
 }

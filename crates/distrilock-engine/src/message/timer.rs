@@ -14,13 +14,13 @@ pub enum Timer {
     Fallback,
     /// Idle files grow older.
     Linger,
-    /// Those who have lost their locks in a silence have stopped.
+    /// The holders that lost their locks to a silent storage have had their time to stop.
     Stopped,
-    /// What was said of a [`RemoteWaiter`] for this name may have run out.
+    /// The news of a [`RemoteWaiter`](crate::RemoteWaiter) for this name may have expired.
     RemoteWaiter(LockName),
     /// A pool has work left: waiters to check against new settings, or news for other daemons.
     Pool(LockName),
-    /// Waiters that a pool cannot serve may have had their time.
+    /// Waiters that a pool cannot serve may have reached the end of their grace time.
     Misfit(LockName),
     /// This try for a pool has waited long enough for a waiter at another daemon.
     DeferredTry(LockName, SessionId, RequestId),
@@ -30,5 +30,7 @@ pub enum Timer {
     Fence(LockName),
     /// A file of this name that was left behind is due to be deleted. Several daemons may have left
     /// it at the same moment, so whoever sends [`Input::Elapsed`] adds a random time to this one.
+    ///
+    /// [`Input::Elapsed`]: crate::Input::Elapsed
     Delete(LockName),
 }
