@@ -1,5 +1,5 @@
-//! [`Claim`]: what one session holds of a name, or wants of it; and [`View`]: the holders and waiters
-//! of a name, as clients see them.
+//! [`Claim`]: what one session holds of a name, or wants of it; and [`View`]: the holders and
+//! waiters of a name, as clients see them.
 
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::pool::{PoolUse, Taken};
