@@ -9,7 +9,7 @@ use distrilock_protocol::want::Mode;
 
 use super::member_queue::MemberQueue;
 use super::member_states::MemberStates;
-use crate::claim::Claim;
+use super::queue::Announcement;
 use crate::context::Context;
 use crate::engine::Engine;
 use crate::message::{Answer, Asker, Effect, RemoteWaiter, Timer};
@@ -18,127 +18,178 @@ use crate::spans::Spans;
 use crate::state::Contention;
 
 impl<F> Engine<F> {
+    /// Stores the pools of new settings, and applies them to each name whose pool has changed.
     pub(crate) fn set_pools(&mut self, pools: &Arc<Pools>, effects: &mut Vec<Effect<F>>) {
         let before = self.pools.replace(Arc::clone(pools));
-        let current = |(name, states)| {
-            let states = MemberStates::new(pools.get(&name)?.members()?, &Spans::default(), Some(states));
-            Some((name, states))
-        };
-        self.lists.idle_pools = std::mem::take(&mut self.lists.idle_pools).into_iter().filter_map(current).collect();
-        let changed = |name: &&LockName| before.as_ref().is_none_or(|before| before.get(*name) != pools.get(*name));
-        let wanted = self.records.iter().filter(|(_, record)| record.waiters.pool.is_some() || before.is_none());
-        for name in wanted.map(|it| it.0).filter(changed).cloned().collect::<Vec<_>>() {
+
+        // What is known of the members of unused pools carries over, if they still have members.
+        for (name, states) in std::mem::take(&mut self.lists.idle_pools) {
+            if let Some(pool) = pools.get(&name)
+                && let Some(members) = pool.members()
+            {
+                let states = MemberStates::new(members, &Spans::default(), Some(states));
+                self.lists.idle_pools.insert(name, states);
+            }
+        }
+
+        let mut affected = Vec::new();
+        for (name, record) in self.records.iter() {
+            let is_affected = match &before {
+                Some(before) => record.waiters.pool.is_some() && before.get(name) != pools.get(name),
+                // These are the first settings, and any name may have requests that await them.
+                None => true,
+            };
+            if is_affected {
+                affected.push(name.clone());
+            }
+        }
+        for name in affected {
             let cx = &mut self.about(&name, effects);
             self.learn_pool(cx);
             self.settle(cx);
         }
     }
 
-    /// Tells the waiters of a name what the settings say of its pool, if they are known.
+    /// Applies the settings, if they are known, to a name that is held or wanted as a pool.
     pub(crate) fn learn_pool(&mut self, cx: &mut Context<'_, F>) {
-        if let (Some(record), Some(pools)) = (self.records.get_mut(cx.name), &self.pools)
-            && (record.waiters.pool.is_some() || record.waiters.has(|class| class.mode == Mode::POOL))
-        {
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let Some(pools) = &self.pools else { return };
+        let is_used_as_pool = record.waiters.pool.is_some() || record.waiters.has(|class| class.mode == Mode::POOL);
+        if is_used_as_pool {
             record.set_pool(cx, pools.get(cx.name), None);
         }
     }
 
-    /// Takes news of who waits in a pool's queues at other daemons.
+    /// Records who is first at other daemons in these queues of a pool, and settles the name if a
+    /// request here may have become first.
     pub(crate) fn remote_members(&mut self, cx: &mut Context<'_, F>, waiters: &[(u32, Option<RemoteWaiter>)]) {
-        let Some(pool) = self.records.get_mut(cx.name).and_then(|record| record.waiters.pool.as_mut()) else { return };
-        let changed = waiters.iter().filter(|(queue, waiter)| pool.order.learn(cx, *queue, *waiter));
-        let changed: Vec<u32> = changed.map(|(queue, _)| *queue).collect();
-        // Most news only renews what is known.
+        let Some(record) = self.records.get_mut(cx.name) else { return };
+        let Some(pool) = &mut record.waiters.pool else { return };
+        let mut changed = Vec::new();
+        for &(queue, waiter) in waiters {
+            if pool.order.set_remote(cx, queue, waiter) {
+                changed.push(queue);
+            }
+        }
+        // Most updates only renew what is known.
         if !changed.is_empty() {
             pool.wake(&changed);
             self.settle(cx);
         }
     }
 
+    /// Records the places that the take in flight has found held by other processes, so that the
+    /// next takes for waiters skip those members.
     pub(crate) fn held_elsewhere(&mut self, name: &LockName, places: &[u32]) {
-        if let Some(members) = self.member_queue(name) {
-            places.iter().for_each(|place| members.held_elsewhere(*place));
+        let Some(members) = self.member_queue(name) else { return };
+        for place in places {
+            members.record_held_elsewhere(*place);
         }
     }
 
+    /// Handles a wake-up for one queue of a pool: another daemon may have released one of its
+    /// members. That is not believed; it only lets the next take start without waiting for a timer.
     pub(crate) fn member_hint(&mut self, cx: &mut Context<'_, F>, queue: u32) {
-        self.member_queue(cx.name).into_iter().for_each(|members| members.hint(queue));
-        if let Some(record) = self.records.get_mut(cx.name).filter(|record| record.contention == Contention::Refused) {
+        if let Some(members) = self.member_queue(cx.name) {
+            members.receive_wake_up(queue);
+        }
+        if let Some(record) = self.records.get_mut(cx.name)
+            && record.contention == Contention::Refused
+        {
             record.contention.due();
         }
         self.settle(cx);
     }
 
+    /// Returns the requests for a name, if it is in use as a pool with members.
     fn member_queue(&mut self, name: &LockName) -> Option<&mut MemberQueue> {
-        self.records.get_mut(name)?.waiters.pool.as_mut()?.members.as_mut()
+        let record = self.records.get_mut(name)?;
+        record.waiters.pool.as_mut()?.members.as_mut()
     }
 
+    /// Handles an expired [`Timer::Pool`] or [`Timer::Misfit`]. Either one checks requests against
+    /// the settings, announces pending changes of the queues, and ends the collection of a batch.
     pub(crate) fn pool_timer(&mut self, cx: &mut Context<'_, F>, timer: &Timer) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(pool) = &mut record.waiters.pool else { return };
         if matches!(timer, Timer::Pool(_)) {
             pool.is_armed = false;
             record.recheck_some(cx);
-        } else if pool.deadline_ms.take().is_some() {
+        } else if pool.deadline_ms.is_some() {
+            // The check refuses the requests whose deadline has passed, and arms the next timer.
+            pool.deadline_ms = None;
             record.recheck_all(cx);
         }
         if self.config.tells_heads {
-            record.tell_pool_heads(cx, true);
+            record.announce_pool_heads(cx, Announcement::Due);
         }
-        record.waiters.pool.iter_mut().for_each(|pool| pool.collects = false);
+        if let Some(pool) = &mut record.waiters.pool {
+            pool.collects = false;
+        }
         self.settle(cx);
     }
 
-    /// Refuses a deferred try, unless it has had its answer.
+    /// Refuses a try whose time behind a waiter at another daemon is over. Does nothing if it has
+    /// had its answer in the meantime (I6).
     pub(crate) fn end_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        if record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try) {
+        let is_still_deferred = record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try);
+        if is_still_deferred {
             record.waiters.remove(asker);
             cx.answer(asker, Answer::BusyHere(record.holders.front().cloned()));
             self.settle(cx);
         }
     }
 
-    /// Whether the settings have pools, or one that they have lost is still held.
+    /// Returns whether the settings have pools, or a session still holds a part of one that has
+    /// been removed from them.
     #[must_use]
     pub fn has_pools(&self) -> bool {
-        self.pools.as_ref().is_some_and(|pools| !pools.is_empty())
-            || self.records.values().any(|record| record.holders.iter().any(|holder| holder.mode() == Mode::POOL))
+        if self.pools.as_ref().is_some_and(|pools| !pools.is_empty()) {
+            return true;
+        }
+        self.records.values().any(|record| record.holders.iter().any(|holder| holder.mode() == Mode::POOL))
     }
 
-    /// The pools of the settings, once those are known.
+    /// Returns the pools of the settings, once those are known.
     #[must_use]
     pub fn pools(&self) -> Option<Arc<Pools>> {
         self.pools.clone()
     }
 
-    /// What the take that is in flight for a pool may grant.
+    /// Returns what the take that is in flight for a pool may grant.
     #[must_use]
     pub fn plan(&self, name: &LockName) -> Option<Arc<Plan>> {
-        self.records.get(name)?.waiters.pool.as_ref()?.tried.clone()
+        let record = self.records.get(name)?;
+        record.waiters.pool.as_ref()?.tried.clone()
     }
 
-    /// What a session holds of a pool.
+    /// Returns what a session holds of a pool.
     #[must_use]
     pub fn share(&self, name: &LockName, session: SessionId) -> Option<&Share> {
-        self.records.get(name)?.held_by(session)?.slots.share()
+        let holder = self.records.get(name)?.held_by(session)?;
+        holder.slots.share()
     }
 
-    /// Whether a pool has shrunk, or has lost its size, since a session took its slots.
+    /// Returns whether a pool has shrunk, or has lost its size, since a session took its slots.
     #[must_use]
     pub fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
         let Some(record) = self.records.get(name) else { return false };
-        match (&record.waiters.pool, record.held_by(session)) {
-            (Some(pool), Some(holder)) => pool.has_shrunk_under(&places_of(&holder.slots)),
-            _ => false,
-        }
+        let Some(pool) = &record.waiters.pool else { return false };
+        let Some(holder) = record.held_by(session) else { return false };
+        pool.has_shrunk_under(&places_of(&holder.slots))
     }
 
-    /// The session of this daemon that holds a member.
+    /// Returns the session of this daemon that holds the member with this name.
     #[must_use]
     pub fn holder_of_member(&self, name: &LockName, member: &str) -> Option<SessionId> {
-        let has_it =
-            |claim: &&Claim| claim.slots.share().is_some_and(|it| it.members.iter().any(|it| it.name == member));
-        self.records.get(name)?.holders.iter().find(has_it).map(|holder| holder.session)
+        for holder in self.records.get(name)?.holders.iter() {
+            if let Some(share) = holder.slots.share()
+                && share.members.iter().any(|held| held.name == member)
+            {
+                return Some(holder.session);
+            }
+        }
+        None
     }
 }

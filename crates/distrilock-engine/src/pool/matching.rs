@@ -3,50 +3,73 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Picks different free items: for each kind, so many from its list, the early ones if possible.
-/// Returns them kind by kind. `is_free` is called at most once for an item, and only when needed.
+/// Picks different free items for several kinds. Each kind is a count and a list of items, of which
+/// the early ones are preferred. Returns the items kind by kind, or `None` if there are too few.
+///
+/// `is_free` may be a system call, so it is called at most once for an item, and only when needed.
 pub fn assign(kinds: &[(u32, Vec<u32>)], mut is_free: impl FnMut(u32) -> bool) -> Option<Vec<u32>> {
-    let (next, asked, owners) = (vec![0; kinds.len()], BTreeSet::new(), BTreeMap::new());
-    Matching { kinds, is_free: &mut is_free, next, asked, owners }.complete()
+    let matching = Matching {
+        kinds,
+        is_free: &mut is_free,
+        searched: vec![0; kinds.len()],
+        tested: BTreeSet::new(),
+        kind_of: BTreeMap::new(),
+    };
+    matching.complete()
 }
 
+/// The state of one call of [`assign`]. A kind is known by its index in `kinds`.
 struct Matching<'a> {
     kinds: &'a [(u32, Vec<u32>)],
     is_free: &'a mut dyn FnMut(u32) -> bool,
-    /// For each kind, how far its list has been searched.
-    next: Vec<usize>,
-    asked: BTreeSet<u32>,
+    /// For each kind, how many items of its list have been searched for a free one.
+    searched: Vec<usize>,
+    /// The items for which `is_free` has been called. Each is either picked or busy.
+    tested: BTreeSet<u32>,
     /// The kind to which each picked item goes.
-    owners: BTreeMap<u32, usize>,
+    kind_of: BTreeMap<u32, usize>,
 }
 
 impl Matching<'_> {
+    /// Picks all items that each kind wants, and returns them sorted by kind. Returns `None` as
+    /// soon as one kind cannot get enough.
     fn complete(mut self) -> Option<Vec<u32>> {
         for (kind, (take, items)) in self.kinds.iter().enumerate() {
-            if items.len() < *take as usize || !(0..*take).all(|_| self.augment(kind, &mut Vec::new())) {
+            if items.len() < *take as usize {
                 return None;
             }
+            for _ in 0..*take {
+                if !self.augment(kind, &mut Vec::new()) {
+                    return None;
+                }
+            }
         }
-        let mut picked: Vec<_> = self.owners.into_iter().collect();
+        let mut picked: Vec<_> = self.kind_of.into_iter().collect();
         picked.sort_by_key(|(_, kind)| *kind);
         Some(picked.into_iter().map(|(item, _)| item).collect())
     }
 
-    /// Finds one more item for a kind: a new one, or one that another kind can replace.
+    /// Finds one more item for a kind, and returns whether there is one. `visited` has the kinds
+    /// that this search has already asked to give up an item, so that it cannot go in circles.
     fn augment(&mut self, kind: usize, visited: &mut Vec<usize>) -> bool {
-        let items = &self.kinds[kind].1;
-        while let Some(&item) = items.get(self.next[kind]) {
-            self.next[kind] += 1;
-            if self.asked.insert(item) && (self.is_free)(item) {
-                self.owners.insert(item, kind);
+        let (_, items) = &self.kinds[kind];
+        while let Some(&item) = items.get(self.searched[kind]) {
+            self.searched[kind] += 1;
+            let is_untested = self.tested.insert(item);
+            if is_untested && (self.is_free)(item) {
+                self.kind_of.insert(item, kind);
                 return true;
             }
         }
+
+        // No free item is left in the list. Take one from a kind that can find a replacement.
         visited.push(kind);
         for item in items {
-            let owner = self.owners.get(item).copied().filter(|owner| !visited.contains(owner));
-            if owner.is_some_and(|owner| self.augment(owner, visited)) {
-                self.owners.insert(*item, kind);
+            if let Some(&other_kind) = self.kind_of.get(item)
+                && !visited.contains(&other_kind)
+                && self.augment(other_kind, visited)
+            {
+                self.kind_of.insert(*item, kind);
                 return true;
             }
         }

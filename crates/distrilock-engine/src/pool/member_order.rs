@@ -9,82 +9,120 @@ use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
 use crate::wait_list::Entry;
 use crate::waiter::Waiter;
 
-/// By the numbers of the queues.
+/// The first waiters of a pool's queues, here and at other daemons, by the numbers of the queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct MemberOrder {
-    /// The first waiter here, as other daemons were told.
-    told: BTreeMap<u32, QueueHead>,
+    /// The first waiter here, as it was last announced to the other daemons.
+    announced: BTreeMap<u32, QueueHead>,
+    /// The first waiter at the other daemons.
     remote: BTreeMap<u32, RemoteWaiter>,
-    /// Those of `remote` in which nobody waits here, and of which no news is certain to come.
+    /// The queues of `remote` in which nobody waits here, so that no update is certain to come.
     unwatched: BTreeSet<u32>,
-    /// When [`Timer::RemoteWaiter`] runs out, if it is armed.
-    armed_ms: Option<u64>,
+    /// The moment on the engine's clock at which [`Timer::RemoteWaiter`] expires, if it is armed.
+    timer_at_ms: Option<u64>,
 }
 
 impl MemberOrder {
-    /// Whether no request at another daemon is known to go before this one. As for a name, a
-    /// request that does not wait is only behind waiters here.
+    /// Returns whether no request at another daemon is known to go before this one in a queue.
     pub(crate) fn is_first(&self, queue: u32, waiter: &Waiter) -> bool {
-        !waiter.waits || self.remote.get(&queue).is_none_or(|remote| remote.ranks.first >= waiter.rank())
+        // As for a name, a request that does not wait is only behind waiters of this daemon.
+        if !waiter.waits {
+            return true;
+        }
+        match self.remote.get(&queue) {
+            Some(remote) => waiter.rank() <= remote.ranks.first,
+            None => true,
+        }
     }
 
-    /// The queues in which other daemons know of a waiter here.
-    pub(crate) fn told(&self) -> impl Iterator<Item = u32> {
-        self.told.keys().copied()
+    /// Returns the queues in which other daemons know of a waiter here.
+    pub(crate) fn announced_queues(&self) -> impl Iterator<Item = u32> {
+        self.announced.keys().copied()
     }
 
-    /// Takes news of the other daemons. Returns whether a request that deferred may be first now.
-    pub(crate) fn learn<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, remote: Option<RemoteWaiter>) -> bool {
-        let Some(remote) = remote.filter(|remote| remote.until_ms >= cx.now_ms) else {
-            return self.remote.remove(&queue).is_some();
+    /// Returns whether other daemons know of any waiter here.
+    pub(crate) fn has_announced(&self) -> bool {
+        !self.announced.is_empty()
+    }
+
+    /// Records who is first in a queue at the other daemons; `None` or an expired entry means
+    /// nobody. Returns whether a known remote waiter has gone or changed its rank, so that a
+    /// request that was behind it may be first.
+    pub(crate) fn set_remote<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, remote: Option<RemoteWaiter>) -> bool {
+        let remote = match remote {
+            Some(remote) if remote.until_ms >= cx.now_ms => remote,
+            _ => return self.remote.remove(&queue).is_some(),
         };
-        self.unwatched.extend((!self.told.contains_key(&queue)).then_some(queue));
+        if !self.announced.contains_key(&queue) {
+            self.unwatched.insert(queue);
+        }
         let before = self.remote.insert(queue, remote);
-        self.arm(cx);
+        self.arm_expiry(cx);
         before.is_some_and(|before| before.ranks != remote.ranks)
     }
 
-    /// Forgets what may be outdated, and returns those queues. The next take asks again.
+    /// Forgets the remote waiters of queues in which nobody waits here, because they may be
+    /// outdated, and returns those queues. The next take asks for them again.
     pub(crate) fn forget_unwatched(&mut self) -> Vec<u32> {
-        std::mem::take(&mut self.unwatched).into_iter().filter(|queue| self.remote.remove(queue).is_some()).collect()
+        let mut forgotten = Vec::new();
+        for queue in std::mem::take(&mut self.unwatched) {
+            if self.remote.remove(&queue).is_some() {
+                forgotten.push(queue);
+            }
+        }
+        forgotten
     }
 
-    /// The timer has run out. Returns the queues of which the news has not been renewed.
-    pub(crate) fn elapsed<F>(&mut self, cx: &mut Context<'_, F>) -> Vec<u32> {
-        self.armed_ms.take_if(|armed_ms| *armed_ms <= cx.now_ms);
-        let expired = self.remote.iter().filter(|(_, remote)| remote.until_ms <= cx.now_ms);
-        let expired: Vec<u32> = expired.map(|(queue, _)| *queue).collect();
+    /// Handles [`Timer::RemoteWaiter`]: forgets the remote waiters whose entries were not renewed
+    /// in time, and returns their queues. Nobody here thus waits behind a dead daemon for good
+    /// (I7).
+    pub(crate) fn expire<F>(&mut self, cx: &mut Context<'_, F>) -> Vec<u32> {
+        // If that moment is still to come, another timer has expired, and ours is still armed.
+        if self.timer_at_ms.is_some_and(|timer_at_ms| timer_at_ms <= cx.now_ms) {
+            self.timer_at_ms = None;
+        }
+        let mut expired = Vec::new();
+        for (queue, remote) in &self.remote {
+            if remote.until_ms <= cx.now_ms {
+                expired.push(*queue);
+            }
+        }
         for queue in &expired {
             self.remote.remove(queue);
             self.unwatched.remove(queue);
         }
-        self.arm(cx);
+        self.arm_expiry(cx);
         expired
     }
 
-    fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
-        if self.armed_ms.is_none()
+    /// Arms the timer for the remote waiter whose entry expires first, unless it is armed already.
+    fn arm_expiry<F>(&mut self, cx: &mut Context<'_, F>) {
+        if self.timer_at_ms.is_none()
             && let Some(until_ms) = self.remote.values().map(|remote| remote.until_ms).min()
         {
-            self.armed_ms = Some(until_ms);
+            self.timer_at_ms = Some(until_ms);
             cx.arm(Timer::RemoteWaiter(cx.name.clone()), until_ms.saturating_sub(cx.now_ms) + 1);
         }
     }
 
-    /// Says who is first here in a queue, if that has changed.
-    pub(crate) fn tell<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
+    /// Announces to the other daemons who is first here in a queue, if that has changed. `None`
+    /// says that nobody here waits in it.
+    pub(crate) fn announce<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
         let head = first.map(|first| QueueHead {
             ranks: Ranks { first: first.rank(), unshared: Some(first.rank()) },
             shares: false,
             since_ms: first.since_ms,
         });
         let before = match head {
-            Some(head) => self.told.insert(queue, head),
-            None => self.told.remove(&queue),
+            Some(head) => self.announced.insert(queue, head),
+            None => self.announced.remove(&queue),
         };
-        if before != head {
-            self.unwatched.extend((head.is_none() && self.remote.contains_key(&queue)).then_some(queue));
-            cx.effects.push(Effect::MemberHead(cx.name.clone(), queue, head));
+        if before == head {
+            return;
         }
+        if head.is_none() && self.remote.contains_key(&queue) {
+            self.unwatched.insert(queue);
+        }
+        cx.effects.push(Effect::MemberHead(cx.name.clone(), queue, head));
     }
 }

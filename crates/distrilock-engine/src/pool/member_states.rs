@@ -1,115 +1,164 @@
-//! [`MemberStates`]: which members of a pool are worth a try, and which has rested longest. It is
-//! what this daemon has seen, and only says where a take looks first.
+//! [`MemberStates`]: which members of a pool are worth testing, and which has been unused longest.
+//! It is only what this daemon has seen, and only decides what a take tests first.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::pool::{Members, Service};
+use super::members::{GrantOrder, Members, Service};
 use crate::spans::Spans;
 
+/// What this daemon knows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Status {
+    /// No holder is known. Only a take can find out whether there is one.
     MaybeFree,
     /// A session of this daemon holds it.
-    Held,
-    /// Another process held it at the last look. A wake-up or a poll puts that in doubt.
-    Elsewhere,
+    HeldHere,
+    /// Another process held it when it was last tested. A wake-up or a poll puts that in doubt.
+    HeldElsewhere,
 }
 
-/// By the indexes of the members.
+/// The last use of a member that was never seen in use. The clock's first tick is 1.
+const NEVER_USED: u64 = 0;
+
+/// The state of each member of a pool. The lists go by the indexes of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberStates {
     members: Arc<Members>,
     statuses: Vec<Status>,
     /// How many members have each status.
     counts: [usize; 3],
-    /// When each was last known to be in use, by `clock`; 0 if never.
-    used: Vec<u64>,
+    /// The value of `clock` when each member was last known to be in use, or [`NEVER_USED`].
+    last_used: Vec<u64>,
     /// See [`Self::preference`]. A plan reads thousands of these, so they lie side by side.
     preferences: Vec<u64>,
+    /// A logical clock, which ticks each time that a member is seen in use.
     clock: u64,
-    /// Where the next poll begins.
-    cursor: usize,
-    /// The queues that have had a wake-up since the last take began, and so outdate what it finds.
-    pub(crate) hinted: BTreeSet<u32>,
+    /// The index at which the next poll begins.
+    poll_cursor: usize,
+    /// The queues that have had a wake-up since the last take began. If that take finds one of
+    /// their members busy, the finding may be outdated.
+    pub(crate) woken_queues: BTreeSet<u32>,
 }
 
 impl MemberStates {
-    /// The states of these members, with what was known under earlier settings.
-    pub(crate) fn new(members: &Arc<Members>, held: &Spans, mut before: Option<Self>) -> Self {
-        if let Some(same) = before.take_if(|it| Arc::ptr_eq(&it.members, members) && held.is_empty()) {
-            return same;
-        }
-        let state = |index: usize| {
-            let place = members[index].place;
-            let known =
-                before.as_ref().and_then(|it| it.members.at(place).next().map(|at| (it.statuses[at], it.used[at])));
-            let (status, used) = known.unwrap_or((Status::MaybeFree, 0));
-            (if held.contains(place) { Status::Held } else { status }, used)
+    /// Creates the states of these members, of which sessions here hold the places `held`. What was
+    /// known `before`, possibly under earlier settings, carries over to members at the same places.
+    pub(crate) fn new(members: &Arc<Members>, held: &Spans, before: Option<Self>) -> Self {
+        let before = match before {
+            Some(unchanged) if Arc::ptr_eq(&unchanged.members, members) && held.is_empty() => return unchanged,
+            before => before,
         };
-        let (statuses, used): (Vec<_>, Vec<_>) = (0..members.len()).map(state).unzip();
-        let mut counts = [0; 3];
-        statuses.iter().for_each(|status| counts[*status as usize] += 1);
-        let (clock, cursor, hinted) = before.map(|it| (it.clock, it.cursor, it.hinted)).unwrap_or_default();
-        let preferences = used.iter().enumerate().map(|(index, used)| preference(members, index, *used)).collect();
-        Self { members: Arc::clone(members), statuses, counts, used, preferences, clock, cursor, hinted }
+
+        let mut states = Self {
+            members: Arc::clone(members),
+            statuses: Vec::with_capacity(members.len()),
+            counts: [0; 3],
+            last_used: Vec::with_capacity(members.len()),
+            preferences: Vec::with_capacity(members.len()),
+            clock: 0,
+            poll_cursor: 0,
+            woken_queues: BTreeSet::new(),
+        };
+        for index in 0..members.len() {
+            let place = members[index].place;
+            let mut status = Status::MaybeFree;
+            let mut last_used = NEVER_USED;
+            if let Some(before) = &before
+                && let Some(old_index) = before.members.at(place).next()
+            {
+                status = before.statuses[old_index];
+                last_used = before.last_used[old_index];
+            }
+            if held.contains(place) {
+                status = Status::HeldHere;
+            }
+            states.statuses.push(status);
+            states.counts[status as usize] += 1;
+            states.last_used.push(last_used);
+            states.preferences.push(preference_of(members, index, last_used));
+        }
+        if let Some(before) = before {
+            states.clock = before.clock;
+            states.poll_cursor = before.poll_cursor;
+            states.woken_queues = before.woken_queues;
+        }
+        states
     }
 
     pub(crate) fn members(&self) -> &Arc<Members> {
         &self.members
     }
 
+    /// Returns whether the member with this index has this status.
     pub(crate) fn is(&self, index: usize, status: Status) -> bool {
         self.statuses[index] == status
     }
 
+    /// Returns whether any member has this status.
     pub(crate) fn has(&self, status: Status) -> bool {
         self.counts[status as usize] > 0
     }
 
+    /// Changes the status of a member. If that shows it to have been in use until now, it moves to
+    /// the end of the order of grants, unless that order is fixed.
     pub(crate) fn set(&mut self, index: usize, status: Status) {
         let before = std::mem::replace(&mut self.statuses[index], status);
         self.counts[before as usize] -= 1;
         self.counts[status as usize] += 1;
-        if (before == Status::Held || status == Status::Elsewhere) && !self.members.is_fixed {
+
+        let is_seen_in_use = before == Status::HeldHere || status == Status::HeldElsewhere;
+        if is_seen_in_use && self.members.order == GrantOrder::LeastRecentlyUsed {
             self.clock += 1;
-            self.used[index] = self.clock;
-            self.preferences[index] = preference(&self.members, index, self.clock);
+            self.last_used[index] = self.clock;
+            self.preferences[index] = preference_of(&self.members, index, self.clock);
         }
     }
 
-    /// Members are granted in ascending order of this.
+    /// Returns a member's sort key: among free members, the one with the lowest is granted first.
     pub(crate) fn preference(&self, index: usize) -> u64 {
         self.preferences[index]
     }
 
-    /// The next member that was held elsewhere, going round.
+    /// Returns the next member that was held elsewhere. Each call continues where the last one
+    /// stopped and wraps around, so that polls of a few members reach all of them in turn.
     pub(crate) fn next_to_poll(&mut self) -> Option<usize> {
-        let mut round = (0..self.statuses.len()).map(|step| (self.cursor + step) % self.statuses.len());
-        let index = round.find(|index| self.is(*index, Status::Elsewhere))?;
-        self.cursor = index + 1;
-        Some(index)
+        let member_count = self.statuses.len();
+        for step in 0..member_count {
+            let index = (self.poll_cursor + step) % member_count;
+            if self.is(index, Status::HeldElsewhere) {
+                self.poll_cursor = index + 1;
+                return Some(index);
+            }
+        }
+        None
     }
 
-    /// What decides the next grants. The clock is left out, so that a model has finite states.
-    fn essence(&self) -> (&[Status], Vec<usize>) {
+    /// Returns the indexes of all members in the order in which they would be granted. States are
+    /// compared and hashed by this instead of the clock, so that a model has finitely many.
+    fn grant_order(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.statuses.len()).collect();
         order.sort_by_key(|index| self.preference(*index));
-        (&self.statuses, order)
+        order
     }
 }
 
-/// Reserved members come first, since others cannot use them; then those that were never used.
-fn preference(members: &Members, index: usize, used: u64) -> u64 {
+/// Computes the sort key by which free members are granted, the lowest first. Reserved members come
+/// before open ones, since others cannot use them. Within each of the two, unused members come in
+/// the pool's order, and then the others from the least recently used one on.
+fn preference_of(members: &Members, index: usize, last_used: u64) -> u64 {
+    const AFTER_RESERVED: u64 = 1 << 63;
+
     let placed = &members[index];
-    let turn = if used == 0 || members.is_fixed { placed.position as u64 } else { members.len() as u64 + used };
-    u64::from(placed.service == Service::Open) << 63 | turn
+    let goes_by_position = last_used == NEVER_USED || members.order == GrantOrder::Fixed;
+    let key = if goes_by_position { placed.position as u64 } else { members.len() as u64 + last_used };
+    if placed.service == Service::Open { AFTER_RESERVED | key } else { key }
 }
 
 impl PartialEq for MemberStates {
     fn eq(&self, other: &Self) -> bool {
-        self.members == other.members && self.essence() == other.essence()
+        self.members == other.members && self.statuses == other.statuses && self.grant_order() == other.grant_order()
     }
 }
 
@@ -117,6 +166,7 @@ impl Eq for MemberStates {}
 
 impl Hash for MemberStates {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.essence().hash(state);
+        self.statuses.hash(state);
+        self.grant_order().hash(state);
     }
 }

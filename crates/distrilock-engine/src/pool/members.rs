@@ -28,26 +28,36 @@ pub enum Service {
 }
 
 impl Service {
-    /// Whether the member may be granted to a session with this identity.
+    /// Returns whether the member may be granted to a session with this identity.
     #[must_use]
     pub fn admits(&self, identity: Option<&str>) -> bool {
         match self {
             Self::Open => true,
-            Self::Paused(allowed) => allowed.iter().any(|it| Some(it.as_str()) == identity),
+            Self::Paused(allowed) => allowed.iter().any(|allowed| Some(allowed.as_str()) == identity),
         }
     }
+}
+
+/// Which of a pool's free members is granted first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum GrantOrder {
+    /// The one that stands first in the settings.
+    Fixed,
+    /// The one that this daemon has not seen in use for longest.
+    LeastRecentlyUsed,
 }
 
 /// The members of a pool. Each is known by its index.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Members {
-    /// By their places.
+    /// All members, sorted by their places.
     list: Vec<Placed>,
-    /// The queue and the members of each block, by the former.
-    blocks: Vec<(u32, Vec<usize>)>,
+    /// All blocks, sorted by the numbers of their queues.
+    blocks: Vec<Block>,
+    /// The indexes of the members that have a label, by its key and then its value.
     by_label: BTreeMap<String, BTreeMap<String, Vec<usize>>>,
     has_paused: bool,
-    pub(crate) is_fixed: bool,
+    pub(super) order: GrantOrder,
 }
 
 /// A member with its place.
@@ -58,78 +68,125 @@ pub struct Placed {
     /// Its place in the lock file, which is also the number of its own queue.
     pub(crate) place: u32,
     /// The number of its block's queue; its place if it is alone there.
-    pub(crate) block: u32,
+    pub(crate) block_queue: u32,
     /// Where it stands in the pool's order.
     pub(crate) position: usize,
 }
 
+/// Members that are alike and share a queue. In a pool that is not large, each member is a block.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Block {
+    queue: u32,
+    /// The indexes of its members, of which there is at least one.
+    indexes: Vec<usize>,
+}
+
 /// Members that share a queue.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum MemberSet {
+pub(super) enum MemberSet {
+    /// The member with this index.
     One(usize),
+    /// All members of the block with this index.
     Block(usize),
 }
 
-/// For each kind of a request: how many members it wants, and from which.
-pub(crate) type Selection = Vec<(u32, Vec<MemberSet>)>;
+/// The members that match one kind of a request.
+#[derive(Clone, Debug)]
+pub(super) struct SelectedKind {
+    /// How many of them the request wants.
+    pub(super) take: u32,
+    pub(super) sets: Vec<MemberSet>,
+}
+
+/// The members that a request can use, kind by kind.
+pub(super) type Selection = Vec<SelectedKind>;
 
 impl Placed {
+    /// Returns the queues in which requests wait for this member: its own, and its block's. The two
+    /// can be the same.
     pub(crate) fn queues(&self) -> [u32; 2] {
-        [self.place, self.block]
+        [self.place, self.block_queue]
     }
 }
 
 impl Members {
-    pub(super) fn new(members: Vec<(Member, Service)>, is_fixed: bool) -> Self {
-        let placed = |(position, (member, service)): (usize, (Member, Service))| {
+    /// Indexes the members, which are given in the order of the settings, and forms their blocks.
+    pub(super) fn new(members: Vec<(Member, Service)>, order: GrantOrder) -> Self {
+        let mut list = Vec::with_capacity(members.len());
+        for (position, (member, service)) in members.into_iter().enumerate() {
             let place = place_of(&member.name);
-            Placed { member, service, place, block: place, position }
-        };
-        let mut list: Vec<Placed> = members.into_iter().enumerate().map(placed).collect();
+            list.push(Placed { member, service, place, block_queue: place, position });
+        }
         list.sort_by_key(|placed| placed.place);
+
         let mut by_label = BTreeMap::<String, BTreeMap<String, Vec<usize>>>::new();
         for (index, placed) in list.iter().enumerate() {
             for (key, value) in &placed.member.labels {
                 by_label.entry(key.clone()).or_default().entry(value.clone()).or_default().push(index);
             }
         }
+
         let has_paused = list.iter().any(|placed| placed.service != Service::Open);
-        let mut members = Self { list, blocks: Vec::new(), by_label, has_paused, is_fixed };
+        let mut members = Self { list, blocks: Vec::new(), by_label, has_paused, order };
         members.blocks = members.partition();
-        for (queue, indexes) in &members.blocks {
-            indexes.iter().for_each(|index| members.list[*index].block = *queue);
+        for block in &members.blocks {
+            for index in &block.indexes {
+                members.list[*index].block_queue = block.queue;
+            }
         }
         members
     }
 
-    /// Makes the blocks. They are cut by the high bits of places, so that a new member changes one.
-    fn partition(&self) -> Vec<(u32, Vec<usize>)> {
+    /// Divides the members into blocks, sorted by their queues. Members that are alike are cut into
+    /// blocks by the high bits of their places, so that a new member usually changes only one.
+    fn partition(&self) -> Vec<Block> {
         if !self.is_large() {
-            return self.list.iter().enumerate().map(|(index, placed)| (placed.place, vec![index])).collect();
+            let members = self.list.iter().enumerate();
+            return members.map(|(index, placed)| Block { queue: placed.place, indexes: vec![index] }).collect();
         }
+
+        // Members are alike if they agree in their pauses and in all labels that many members have.
         let mut alike = BTreeMap::<_, Vec<usize>>::new();
-        for (index, Placed { member, service, .. }) in self.list.iter().enumerate() {
-            let common = member.labels.iter().filter(|(key, value)| self.with_label(key, value).len() > BLOCK_MEMBERS);
-            alike.entry((common.collect::<Vec<_>>(), service)).or_default().push(index);
+        for (index, placed) in self.list.iter().enumerate() {
+            let labels = placed.member.labels.iter();
+            let common: Vec<_> =
+                labels.filter(|(key, value)| self.with_label(key, value).len() > BLOCK_MEMBERS).collect();
+            alike.entry((common, &placed.service)).or_default().push(index);
         }
+
         let mut blocks = Vec::new();
         for indexes in alike.values() {
-            let width = (MEMBERS.end - MEMBERS.start) >> (indexes.len() / BLOCK_MEMBERS).max(1).ilog2();
-            let part = |index: &usize| (self[*index].place - MEMBERS.start) / width;
-            for block in indexes.chunk_by(|one, other| part(one) == part(other)) {
-                // No place has the highest bit.
-                let mix = |hash: u32, place: u32| (hash.wrapping_mul(0x0100_0193) ^ place) | 1 << 31;
-                blocks.extend(block.iter().map(|it| self[*it].place).reduce(mix).map(|queue| (queue, block.to_vec())));
+            let high_bits = (indexes.len() / BLOCK_MEMBERS).max(1).ilog2();
+            let places_per_block = (MEMBERS.end - MEMBERS.start) >> high_bits;
+            let block_number = |index: usize| (self[index].place - MEMBERS.start) / places_per_block;
+            for chunk in indexes.chunk_by(|one, other| block_number(*one) == block_number(*other)) {
+                blocks.push(Block { queue: self.queue_number(chunk), indexes: chunk.to_vec() });
             }
         }
         blocks.sort_unstable();
         blocks
     }
 
+    /// Computes the number of a block's queue as a hash of its members' places, so that daemons
+    /// with the same settings agree on it. A block of one member uses that member's own queue.
+    fn queue_number(&self, indexes: &[usize]) -> u32 {
+        const FNV_PRIME: u32 = 0x0100_0193;
+        /// No place has this bit, so the hash cannot be the number of a member's own queue.
+        const BLOCK_BIT: u32 = 1 << 31;
+
+        let (first, others) = indexes.split_first().expect("a block has at least one member");
+        let mut queue = self[*first].place;
+        for index in others {
+            queue = (queue.wrapping_mul(FNV_PRIME) ^ self[*index].place) | BLOCK_BIT;
+        }
+        queue
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
 
+    /// Returns whether there are so many members that requests queue for blocks of them.
     pub(crate) fn is_large(&self) -> bool {
         self.len() > BLOCK_MEMBERS
     }
@@ -138,113 +195,175 @@ impl Members {
         self.has_paused
     }
 
-    /// The members at a place: more than one only if their names have the same hash.
+    /// Returns the indexes of the members at a place. There is more than one only if their names
+    /// have the same hash.
     pub(crate) fn at(&self, place: u32) -> Range<usize> {
         let start = self.list.partition_point(|placed| placed.place < place);
-        start..start + self.list[start..].iter().take_while(|placed| placed.place == place).count()
+        let count = self.list[start..].iter().take_while(|placed| placed.place == place).count();
+        start..start + count
     }
 
+    /// Returns the index of the member with this name.
     pub(crate) fn named(&self, name: &str) -> Option<usize> {
         self.at(place_of(name)).find(|index| self[*index].member.name == name)
     }
 
-    /// Whether the pool has a member with just these labels, and may grant it to this identity.
+    /// Returns whether the pool has a member with this name and exactly these labels, and may grant
+    /// it to this identity.
     #[must_use]
     pub fn offers(&self, member: &Member, identity: Option<&str>) -> bool {
-        self.named(&member.name).is_some_and(|it| self[it].member == *member && self[it].service.admits(identity))
+        let Some(index) = self.named(&member.name) else { return false };
+        let placed = &self[index];
+        placed.member == *member && placed.service.admits(identity)
     }
 
-    /// The queues in which requests wait for the member at a place.
+    /// Returns the queues in which requests wait for the member at a place: its block's, if that is
+    /// a separate one, and then its own.
     pub fn queues_at(&self, place: u32) -> impl Iterator<Item = u32> {
-        self.at(place).map(|index| self[index].block).filter(move |block| *block != place).chain([place])
+        let block_queues = self.at(place).map(|index| self[index].block_queue);
+        block_queues.filter(move |queue| *queue != place).chain([place])
     }
 
-    /// The members that a queue is for.
+    /// Returns the indexes of the members for which requests wait in this queue.
     pub(crate) fn in_queue(&self, queue: u32) -> impl Iterator<Item = usize> {
-        let blocks = self.blocks[self.blocks.partition_point(|block| block.0 < queue)..].iter();
-        let blocks = blocks.take_while(move |block| block.0 == queue && !MEMBERS.contains(&queue));
-        blocks.flat_map(|block| &block.1).copied().chain(self.at(queue))
+        // A number that is a place names a member's own queue, and `at` finds that member. A block
+        // with the same number would only repeat it.
+        let blocks: &[Block] = if MEMBERS.contains(&queue) {
+            &[]
+        } else {
+            &self.blocks[self.blocks.partition_point(|block| block.queue < queue)..]
+        };
+        let blocks = blocks.iter().take_while(move |block| block.queue == queue);
+        blocks.flat_map(|block| &block.indexes).copied().chain(self.at(queue))
     }
 
-    pub(crate) fn queue_of(&self, set: MemberSet) -> u32 {
+    /// Returns the number of the queue in which requests wait for this set.
+    pub(super) fn queue_of(&self, set: MemberSet) -> u32 {
         match set {
             MemberSet::One(index) => self[index].place,
-            MemberSet::Block(block) => self.blocks[block].0,
+            MemberSet::Block(block) => self.blocks[block].queue,
         }
     }
 
-    pub(crate) fn expand<'a>(&'a self, sets: &'a [MemberSet]) -> impl Iterator<Item = usize> {
-        let indexes = |set: &'a MemberSet| match set {
+    /// Returns the indexes of all members in these sets.
+    pub(super) fn expand<'a>(&'a self, sets: &'a [MemberSet]) -> impl Iterator<Item = usize> {
+        sets.iter().flat_map(|set| self.indexes_in(set)).copied()
+    }
+
+    /// Returns the indexes of the members in one set.
+    fn indexes_in<'a>(&'a self, set: &'a MemberSet) -> &'a [usize] {
+        match set {
             MemberSet::One(index) => std::slice::from_ref(index),
-            MemberSet::Block(block) => &self.blocks[*block].1[..],
-        };
-        sets.iter().flat_map(indexes).copied()
+            MemberSet::Block(block) => &self.blocks[*block].indexes,
+        }
     }
 
+    /// Returns the indexes of the members that have this label.
     fn with_label(&self, key: &str, value: &str) -> &[usize] {
-        self.by_label.get(key).and_then(|values| values.get(value)).map_or(&[], Vec::as_slice)
+        let Some(values) = self.by_label.get(key) else { return &[] };
+        let Some(indexes) = values.get(value) else { return &[] };
+        indexes
     }
 
-    /// The members that a request can use, among those that `counts` picks.
-    pub(crate) fn select(&self, wanted: &Share, counts: &dyn Fn(&Service) -> bool) -> Selection {
-        match Selector::parse(wanted.take, &wanted.labels) {
-            Ok(kinds) => kinds.iter().map(|kind| (kind.take, self.select_kind(kind, counts))).collect(),
-            Err(_) => vec![(wanted.take, Vec::new())],
-        }
+    /// Selects the members that a request can use, leaving out those whose service is not
+    /// `is_eligible`. A request whose labels cannot be parsed selects none.
+    pub(super) fn select(&self, wanted: &Share, is_eligible: &dyn Fn(&Service) -> bool) -> Selection {
+        let Ok(kinds) = Selector::parse(wanted.take, &wanted.labels) else {
+            return vec![SelectedKind { take: wanted.take, sets: Vec::new() }];
+        };
+        kinds.iter().map(|kind| SelectedKind { take: kind.take, sets: self.select_kind(kind, is_eligible) }).collect()
     }
 
-    fn select_kind(&self, kind: &Selector, counts: &dyn Fn(&Service) -> bool) -> Vec<MemberSet> {
-        let named = |names: &[String]| names.iter().filter_map(|name| self.named(name)).collect::<BTreeSet<_>>();
-        let fits = |index: usize| counts(&self[index].service) && self[index].member.matches(&kind.labels);
-        let except = named(&kind.except);
-        let one = |index: &usize| (fits(*index) && !except.contains(index)).then_some(MemberSet::One(*index));
+    /// Selects the eligible members that match one kind of a request. It returns whole blocks where
+    /// it can, so that the request waits in few queues.
+    fn select_kind(&self, kind: &Selector, is_eligible: &dyn Fn(&Service) -> bool) -> Vec<MemberSet> {
+        let excluded = self.indexes_of(&kind.except);
+        let matches = |index: usize| is_eligible(&self[index].service) && self[index].member.matches(&kind.labels);
+        let is_selected = |index: &usize| matches(*index) && !excluded.contains(index);
+
         if !kind.members.is_empty() {
-            return named(&kind.members).iter().filter_map(one).collect();
+            return self.indexes_of(&kind.members).into_iter().filter(is_selected).map(MemberSet::One).collect();
         }
-        let mut labelled = kind.labels.iter().map(|(key, value)| self.with_label(key, value));
-        if let Some(few) = labelled.find(|indexes| indexes.len() <= BLOCK_MEMBERS) {
-            return few.iter().filter_map(one).collect();
+
+        // A label that few members have leaves only those few to check.
+        for (key, value) in &kind.labels {
+            let labelled = self.with_label(key, value);
+            if labelled.len() <= BLOCK_MEMBERS {
+                return labelled.iter().copied().filter(is_selected).map(MemberSet::One).collect();
+            }
         }
-        let (mut sets, split) = (Vec::new(), BTreeSet::from_iter(except.iter().map(|index| self[*index].block)));
-        for (block, (queue, indexes)) in self.blocks.iter().enumerate().filter(|(_, block)| fits(block.1[0])) {
-            match split.contains(queue) {
-                true => sets.extend(indexes.iter().filter_map(one)),
-                false => sets.push(MemberSet::Block(block)),
+
+        // All wanted labels are common ones. The members of a block agree in those and in their
+        // pauses, so its first member speaks for all. Only an excluded member splits a block.
+        let split_blocks: BTreeSet<u32> = excluded.iter().map(|index| self[*index].block_queue).collect();
+        let mut sets = Vec::new();
+        for (block_index, block) in self.blocks.iter().enumerate() {
+            if !matches(block.indexes[0]) {
+                continue;
+            }
+            if split_blocks.contains(&block.queue) {
+                sets.extend(block.indexes.iter().copied().filter(is_selected).map(MemberSet::One));
+            } else {
+                sets.push(MemberSet::Block(block_index));
             }
         }
         sets
     }
 
-    /// A selection as [`assign`] takes it, with at most `count` places for each kind.
-    pub(super) fn places(&self, selection: &Selection, count: usize) -> Vec<(u32, Vec<u32>)> {
-        let places = |sets| self.expand(sets).take(count).map(|index| self[index].place).collect();
-        selection.iter().map(|(take, sets)| (*take, places(sets))).collect()
+    /// Returns the indexes of the members with these names. Unknown names are ignored.
+    fn indexes_of(&self, names: &[String]) -> BTreeSet<usize> {
+        names.iter().filter_map(|name| self.named(name)).collect()
     }
 
-    /// Whether those that `counts` picks are enough for a request.
-    pub(super) fn fit(&self, wanted: &Share, counts: &dyn Fn(&Service) -> bool) -> bool {
-        // Twice as many as it takes are enough for any kind, even if some share a place.
-        let places = || self.places(&self.select(wanted, counts), 2 * wanted.take as usize);
-        wanted.take <= MEMBERS_PER_REQUEST_MAX && assign(&places(), |_| true).is_some()
+    /// Converts a selection to the form that [`assign`] takes, with at most `places_max` places for
+    /// each kind.
+    fn places(&self, selection: &Selection, places_max: usize) -> Vec<(u32, Vec<u32>)> {
+        let mut kinds = Vec::with_capacity(selection.len());
+        for kind in selection {
+            let places = self.expand(&kind.sets).take(places_max).map(|index| self[index].place).collect();
+            kinds.push((kind.take, places));
+        }
+        kinds
     }
 
-    /// What a request that matches no member could have asked for instead.
-    pub(super) fn hint(&self, kind: &Selector) -> String {
+    /// Returns, for each kind of a request, its count and the places of all members that match,
+    /// paused or not.
+    pub(super) fn all_places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
+        self.places(&self.select(wanted, &|_| true), usize::MAX)
+    }
+
+    /// Returns whether the eligible members are enough for a request if none of them is held.
+    pub(super) fn can_serve(&self, wanted: &Share, is_eligible: &dyn Fn(&Service) -> bool) -> bool {
+        if wanted.take > MEMBERS_PER_REQUEST_MAX {
+            return false;
+        }
+        // Twice as many as the request takes are enough for any kind, even if some share a place.
+        let places = self.places(&self.select(wanted, is_eligible), 2 * wanted.take as usize);
+        assign(&places, |_| true).is_some()
+    }
+
+    /// Suggests what a request that matches no member could have asked for instead. The text is
+    /// appended to the refusal; it is empty if each label and each name exists by itself.
+    pub(super) fn suggestion_for(&self, kind: &Selector) -> String {
         const SHOWN_MAX: usize = 8;
-        let more = |count: usize| if count > SHOWN_MAX { ", ..." } else { "" };
+        let ellipsis = |count: usize| if count > SHOWN_MAX { ", ..." } else { "" };
+
         for (key, value) in &kind.labels {
             let Some(values) = self.by_label.get(key) else { return format!("; none has the label {key}") };
             if !values.contains_key(value) {
-                let first: Vec<&str> = values.keys().take(SHOWN_MAX).map(String::as_str).collect();
-                return format!("; {key} can be {}{}", first.join(", "), more(values.len()));
+                let shown: Vec<&str> = values.keys().take(SHOWN_MAX).map(String::as_str).collect();
+                return format!("; {key} can be {}{}", shown.join(", "), ellipsis(values.len()));
             }
         }
-        if kind.members.iter().all(|name| self.named(name).is_some()) {
+
+        let all_names_exist = kind.members.iter().all(|name| self.named(name).is_some());
+        if all_names_exist {
             return String::new();
         }
-        let first = self.list.iter().filter(|placed| placed.position < SHOWN_MAX);
-        let first: BTreeMap<_, _> = first.map(|placed| (placed.position, &*placed.member.name)).collect();
-        format!("; it has {}{}", Vec::from_iter(first.into_values()).join(", "), more(self.len()))
+        let mut first: Vec<&Placed> = self.list.iter().filter(|placed| placed.position < SHOWN_MAX).collect();
+        first.sort_by_key(|placed| placed.position);
+        let shown: Vec<&str> = first.iter().map(|placed| &*placed.member.name).collect();
+        format!("; it has {}{}", shown.join(", "), ellipsis(self.len()))
     }
 }
 
@@ -258,6 +377,8 @@ impl Index<usize> for Members {
 
 impl Hash for Members {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.list, self.is_fixed).hash(state);
+        // The other fields follow from the list.
+        self.list.hash(state);
+        self.order.hash(state);
     }
 }

@@ -14,11 +14,16 @@
 //! | `inputs` | the engine's inputs about pools |
 //! | `settings` | checks requests against the settings, also when those change |
 //! | `queue` | which take comes next, and who is granted what it has taken |
-//! | `state` | what a name keeps for that, with the next three |
+//! | `gate` | what stops a request, whichever part of the pool it wants |
+//! | `state` | what a name keeps for its pool, including the next three |
 //! | `member_queue` | who is first here for each member |
 //! | `member_order` | who is first at other daemons |
-//! | `member_states` | which members may be free, and which has rested longest |
+//! | `member_states` | which members may be free, and which has been unused longest |
+//!
+//! A *take* is the file operation that locks a part of the pool. A *try* is a request that does not
+//! wait. A request can ask for several *kinds* of members, each with its own labels and count.
 
+mod gate;
 mod inputs;
 mod matching;
 mod member_order;
@@ -40,12 +45,11 @@ use distrilock_protocol::pool::{Member, Share, labels_text};
 use distrilock_protocol::selector::Selector;
 
 pub use matching::assign;
-pub(crate) use members::{MemberSet, Selection};
+use members::GrantOrder;
 pub use members::{Members, Placed, Service};
-use places::count;
+use places::saturating_count;
 pub use places::{MEMBERS, PLACES, SLOTS, place_of, places_of};
 pub use plan::Plan;
-pub(crate) use plan::{Candidate, Supply};
 
 /// The pools that the settings have.
 pub type Pools = BTreeMap<LockName, Arc<Pool>>;
@@ -60,22 +64,24 @@ pub enum Pool {
 }
 
 impl Pool {
-    /// A pool of these members. They are granted in this order: always if `is_fixed`, and otherwise
-    /// until each has had a turn.
+    /// Creates a pool of these members. If `is_fixed`, they are always granted in this order.
+    /// Otherwise the order applies until each has been used, and then the one that has been unused
+    /// longest goes first.
     pub fn of_members(members: impl IntoIterator<Item = (Member, Service)>, is_fixed: bool) -> Self {
-        Self::Members(Members::new(members.into_iter().collect(), is_fixed).into())
+        let order = if is_fixed { GrantOrder::Fixed } else { GrantOrder::LeastRecentlyUsed };
+        Self::Members(Arc::new(Members::new(members.into_iter().collect(), order)))
     }
 
-    /// Its size, or the number of its members.
+    /// Returns the number of slots or members.
     #[must_use]
     pub fn size(&self) -> u32 {
         match self {
             Self::Size(size) => *size,
-            Self::Members(members) => count(members.len()),
+            Self::Members(members) => saturating_count(members.len()),
         }
     }
 
-    /// Its members, unless it has a size.
+    /// Returns the members, or `None` for a pool that only has a size.
     #[must_use]
     pub fn members(&self) -> Option<&Arc<Members>> {
         match self {
@@ -84,20 +90,23 @@ impl Pool {
         }
     }
 
+    /// Returns whether the pool has so many members that requests queue for blocks of them.
     pub(crate) fn is_large(&self) -> bool {
         self.members().is_some_and(|members| members.is_large())
     }
 
-    /// Whether a request could be granted to this identity if nobody held anything.
+    /// Returns whether a request could be granted to this identity if nobody held anything. Members
+    /// that are paused for the identity do not count.
     #[must_use]
     pub fn serves(&self, wanted: &Share, identity: Option<&str>) -> bool {
         match self {
             Self::Size(size) => wanted.labels.is_empty() && wanted.take <= *size,
-            Self::Members(members) => members.fit(wanted, &|service| service.admits(identity)),
+            Self::Members(members) => members.can_serve(wanted, &|service| service.admits(identity)),
         }
     }
 
-    /// Why a request could not be granted even if nothing were held or paused, if that is so.
+    /// Explains to the client why its request could not be granted even if nothing were held or
+    /// paused. Returns `None` if it could be. `pool` is `None` if the name is not a pool.
     #[must_use]
     pub fn misfit(pool: Option<&Self>, name: &LockName, wanted: &Share) -> Option<String> {
         let Share { take, labels, .. } = wanted;
@@ -105,48 +114,64 @@ impl Pool {
             None => Some(format!(
                 "{name} is not a pool; check the name, or give it a size or members, as in: distrilock pool set --size 1 {name}"
             )),
-            Some(Self::Size(size)) if labels.is_empty() => {
-                (take > size).then(|| format!("the pool {name} has a size of {size}, and {take} are wanted"))
-            }
-            Some(Self::Size(_)) => {
+            Some(Self::Size(_)) if !labels.is_empty() => {
                 Some(format!("the pool {name} has a size and no members, so none has {}", labels_text(labels)))
             }
-            Some(Self::Members(members)) => (!members.fit(wanted, &|_| true)).then(|| shortage(members, name, wanted)),
+            Some(Self::Size(size)) if take > size => {
+                Some(format!("the pool {name} has a size of {size}, and {take} are wanted"))
+            }
+            Some(Self::Members(members)) if !members.can_serve(wanted, &|_| true) => {
+                Some(describe_shortage(members, name, wanted))
+            }
+            Some(_) => None,
         }
     }
 
-    /// For each kind that a request wants: how many, and the places of all such members, paused or
-    /// not. A pool with a size has none.
+    /// Returns, for each kind that a request wants, how many members it takes and the places of all
+    /// that match, paused or not. For a pool with a size, the list is empty.
     #[must_use]
     pub fn places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
-        self.members().map_or_else(Vec::new, |members| members.places(&members.select(wanted, &|_| true), usize::MAX))
+        match self {
+            Self::Size(_) => Vec::new(),
+            Self::Members(members) => members.all_places_for(wanted),
+        }
     }
 
-    /// How much others can hold, whichever part that is, while a request can still be granted.
-    /// `None` if it depends on the part.
+    /// Returns how many slots or members others can hold while a request can still be granted.
+    /// Returns `None` if that depends on which ones they hold, or if the pool is too small for it.
     #[must_use]
     pub fn room_beside(&self, wanted: &Share) -> Option<u32> {
-        let is_plain = wanted.labels.is_empty() && self.members().is_none_or(|members| !members.has_paused());
-        self.size().checked_sub(wanted.take).filter(|_| is_plain)
+        let has_paused = self.members().is_some_and(|members| members.has_paused());
+        if has_paused || !wanted.labels.is_empty() {
+            return None;
+        }
+        self.size().checked_sub(wanted.take)
     }
 }
 
-/// Says what a pool lacks for a request that does not fit.
-fn shortage(members: &Members, name: &LockName, wanted: &Share) -> String {
-    let selectors = Selector::parse(wanted.take, &wanted.labels).unwrap_or_default();
-    for (kind, (take, places)) in selectors.iter().zip(members.places(&members.select(wanted, &|_| true), usize::MAX)) {
+/// Describes what a pool with members lacks for a request that it can never serve.
+fn describe_shortage(members: &Members, name: &LockName, wanted: &Share) -> String {
+    // If the labels cannot be parsed, no single kind is to blame, and the last message applies.
+    let kinds = Selector::parse(wanted.take, &wanted.labels).unwrap_or_default();
+    for (kind, (take, places)) in kinds.iter().zip(members.all_places_for(wanted)) {
+        let found = saturating_count(places.len());
+        if found >= take {
+            continue;
+        }
         let with = if kind.is_any() { String::new() } else { format!(" with {kind}") };
-        match count(places.len()) {
-            found if found >= take => {}
-            0 => return format!("no member of the pool {name} has {kind}{}", members.hint(kind)),
-            1 => return format!("the pool {name} has 1 member{with}, and {take} are wanted"),
-            found => return format!("the pool {name} has {found} members{with}, and {take} are wanted"),
-        }
+        return match found {
+            0 => format!("no member of the pool {name} has {kind}{}", members.suggestion_for(kind)),
+            1 => format!("the pool {name} has 1 member{with}, and {take} are wanted"),
+            _ => format!("the pool {name} has {found} members{with}, and {take} are wanted"),
+        };
     }
-    match wanted.take {
-        take if take > MEMBERS_PER_REQUEST_MAX => {
-            format!("one request can take at most {MEMBERS_PER_REQUEST_MAX} members of {name}, and {take} are wanted")
-        }
-        take => format!("the pool {name} has no {take} different members for {}", labels_text(&wanted.labels)),
+
+    let take = wanted.take;
+    if take > MEMBERS_PER_REQUEST_MAX {
+        return format!(
+            "one request can take at most {MEMBERS_PER_REQUEST_MAX} members of {name}, and {take} are wanted"
+        );
     }
+    // Each kind has enough members by itself, but the kinds compete for the same ones.
+    format!("the pool {name} has no {take} different members for {}", labels_text(&wanted.labels))
 }

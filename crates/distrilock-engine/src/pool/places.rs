@@ -16,25 +16,39 @@ pub const MEMBERS: Range<u32> = SLOTS.end..SLOTS.end + (1 << 29);
 /// All places of a pool.
 pub const PLACES: Range<u32> = SLOTS.start..MEMBERS.end;
 
-/// The places that have to be locked for what a session has.
+/// Returns the places that must be locked in the lock file for a session to hold `taken`.
 #[must_use]
 pub fn places_of(taken: &Taken) -> Spans {
-    let one = |place: u32| place..place + 1;
-    let Some(share) = taken.share() else { return taken.iter().map(|slot| one((*slot).into())).collect() };
+    let Some(share) = taken.share() else {
+        // In a lock with slots that is not a pool, the place of a slot is its number.
+        return taken.iter().map(|slot| span_at(u32::from(*slot))).collect();
+    };
     let slots = share.ranges.iter().map(|(first, count)| SLOTS.start + first..SLOTS.start + first + count);
-    slots.chain(share.members.iter().map(|member| one(place_of(&member.name)))).collect()
+    let members = share.members.iter().map(|member| span_at(place_of(&member.name)));
+    slots.chain(members).collect()
 }
 
-/// The place of a member: FNV-1a of its name, folded to 29 bits. All daemons have to agree on it,
-/// so it can never change. Two names with the same place exclude each other, which is safe.
+/// Returns the span that covers only this place.
+fn span_at(place: u32) -> Range<u32> {
+    place..place + 1
+}
+
+/// Returns the place of a member: FNV-1a of its name, folded to 29 bits. All daemons have to agree
+/// on it, so it can never change. Two names with the same place exclude each other, which is safe.
 #[must_use]
 pub fn place_of(name: &str) -> u32 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
-    let folded = (hash ^ hash >> 29 ^ hash >> 58) % u64::from(MEMBERS.end - MEMBERS.start);
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+    let mut hash = FNV_OFFSET_BASIS;
+    for byte in name.bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+    }
+    let folded = (hash ^ (hash >> 29) ^ (hash >> 58)) % u64::from(MEMBERS.end - MEMBERS.start);
     MEMBERS.start + u32::try_from(folded).expect("it has 29 bits")
 }
 
-pub(crate) fn count(length: usize) -> u32 {
+/// Converts a length to the type in which requests count slots and members.
+pub(super) fn saturating_count(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

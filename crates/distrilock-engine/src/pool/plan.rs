@@ -10,7 +10,7 @@ use distrilock_protocol::pool::{Member, Share, Taken};
 
 use super::matching::assign;
 use super::members::Members;
-use super::places::{PLACES, SLOTS, count, places_of};
+use super::places::{PLACES, SLOTS, places_of, saturating_count};
 use crate::asker::Asker;
 use crate::limits::{BATCH_MAX, BLOCK_MEMBERS};
 use crate::spans::Spans;
@@ -18,135 +18,183 @@ use crate::spans::Spans;
 /// What a take may grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
-    pub(crate) supply: Supply,
-    /// In their order. Only the last one can be a request that does not wait.
-    pub(crate) candidates: Vec<Candidate>,
+    pub(super) supply: Supply,
+    /// The requests, in the order of the queue. There is at least one, and only the last can be a
+    /// request that does not wait.
+    pub(super) candidates: Vec<Candidate>,
 }
 
 /// The pool, and what sessions of this daemon hold: the kernel does not report a file's own locks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Supply {
+pub(super) enum Supply {
+    /// A pool with a size, of which sessions here hold the places `own`.
     Slots { size: u32, own: Spans },
+    /// A pool with members. Sessions here still hold `own_slots` from the time when it had a size.
     Members { members: Arc<Members>, own_slots: u32 },
 }
 
 /// A request that can be granted unless other daemons are in its way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Candidate {
-    pub(crate) asker: Asker,
-    pub(crate) waits: bool,
-    pub(crate) wanted: Arc<Share>,
-    /// For each kind: how many members, and those that it may get, the best first. No session here
-    /// holds them, and no other candidate may get them.
-    pub(crate) offers: Vec<(u32, Vec<usize>)>,
+pub(super) struct Candidate {
+    pub(super) asker: Asker,
+    pub(super) waits: bool,
+    pub(super) wanted: Arc<Share>,
+    /// One offer for each kind of members that it wants; none in a pool with a size.
+    pub(super) offers: Vec<Offer>,
     /// If it waits for one member and needs no fence: itself, and the equal requests right behind
     /// it. One take can serve them all.
-    pub(crate) batch: Vec<Asker>,
+    pub(super) batch: Vec<Asker>,
+}
+
+/// The members from which a take may choose for one kind of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Offer {
+    /// How many of them the request wants.
+    pub(super) take: u32,
+    /// Their indexes, the best first. No session here holds them, and no other candidate may get
+    /// them.
+    pub(super) indexes: Vec<usize>,
 }
 
 impl Plan {
-    /// The places of which [`choose`](Self::choose) has to know all that other daemons hold.
+    /// Returns the places in which the caller must find all that other daemons hold before it calls
+    /// [`choose`](Self::choose). Members are tested one by one instead, unless the pool has a size:
+    /// then those that are still held count against it.
     #[must_use]
     pub fn counted(&self) -> Range<u32> {
-        if matches!(self.supply, Supply::Slots { .. }) { PLACES } else { SLOTS }
+        match self.supply {
+            Supply::Slots { .. } => PLACES,
+            Supply::Members { .. } => SLOTS,
+        }
     }
 
-    /// What a batch gets, or else the first request that can be granted. Other daemons hold
-    /// `elsewhere` of the [counted](Self::counted) places, and `is_free` says whether they leave a
-    /// member's place.
+    /// Chooses what the take locks: members for a whole batch, or else the share of the first
+    /// request that can be granted. Returns `None` if other daemons leave too little.
+    ///
+    /// Other daemons hold `elsewhere` of the [counted](Self::counted) places, and `is_free` tests
+    /// whether none of them holds a member's place.
     pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
-        let share = match &self.supply {
-            Supply::Members { members, .. } if self.is_batch() && elsewhere.count_within(&SLOTS) == 0 => {
-                self.batch_share(members, is_free)
-            }
-            _ => self.first_share(elsewhere, is_free),
+        // A batch takes every free member, so it would leave none for the holders of old slots.
+        let share = if let Supply::Members { members, .. } = &self.supply
+            && self.is_batch()
+            && elsewhere.count_within(&SLOTS) == 0
+        {
+            self.batch_share(members, is_free)?
+        } else {
+            self.first_share(elsewhere, is_free)?
         };
-        Some(Taken::Pool(share?.into()))
+        Some(Taken::Pool(Arc::new(share)))
     }
 
-    /// From how many members its first request may choose.
+    /// Returns from how many members the first request may choose.
     #[must_use]
     pub fn first_offers(&self) -> usize {
-        self.candidates.iter().take(1).flat_map(Candidate::offered).count()
+        match self.candidates.first() {
+            Some(first) => first.offered().count(),
+            None => 0,
+        }
     }
 
-    /// Whether all of its requests wait, and none would find its members free.
+    /// Returns whether the take would only leave all its requests waiting: none of them is a try,
+    /// which needs an answer, and none would find its members free.
     pub fn only_waits(&self, is_free: &mut dyn FnMut(u32) -> bool) -> bool {
         self.attempt().is_none() && self.first_share(&Spans::default(), is_free).is_none()
     }
 
-    /// Whether it is for waiters that want one member each. If no slots are held elsewhere,
-    /// [`choose`](Self::choose) then picks every member that it finds free.
+    /// Returns whether the plan is for waiters that want one member each. If no slots are held
+    /// elsewhere, [`choose`](Self::choose) then picks every member that it finds free.
     #[must_use]
     pub fn is_batch(&self) -> bool {
-        matches!(self.supply, Supply::Members { own_slots: 0, .. })
-            && self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
+        let has_only_members = matches!(self.supply, Supply::Members { own_slots: 0, .. });
+        has_only_members && self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
     }
 
+    /// Returns the share of the first request for which other daemons leave enough.
     fn first_share(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
-        self.candidates.iter().find_map(|candidate| candidate.share(&self.supply, elsewhere, is_free))
+        self.candidates.iter().find_map(|candidate| candidate.choose_share(&self.supply, elsewhere, is_free))
     }
 
-    /// One member for each request that finds one.
+    /// Chooses one free member for each request of the batches, at most [`BATCH_MAX`] in all, and
+    /// returns them as one share. Returns `None` if no member is free.
     fn batch_share(&self, members: &Members, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
-        let (mut share, mut asked) = (Share::default(), BTreeSet::new());
+        let mut share = Share::default();
+        let mut tested_places = BTreeSet::new();
         for candidate in &self.candidates {
-            let wanted = candidate.batch.len().min(BATCH_MAX - share.members.len());
-            // Two members can have the same place, and then only one of them may be held.
-            let offered = candidate.offered().map(|index| &members[index]);
-            let free = offered.filter(|it| asked.insert(it.place) && is_free(it.place));
-            share.members.extend(free.take(wanted).map(|it| it.member.clone()));
-        }
-        share.take = count(share.members.len());
-        (share.take > 0).then_some(share)
-    }
-
-    /// The queues between daemons that decide whether what was taken may be granted.
-    #[must_use]
-    pub fn queues_of(&self, taken: &Taken) -> BTreeSet<u32> {
-        match &self.supply {
-            Supply::Slots { .. } => BTreeSet::new(),
-            Supply::Members { members, .. } => {
-                places_of(taken).iter().flatten().flat_map(|it| members.queues_at(it)).collect()
+            let count_max = (share.members.len() + candidate.batch.len()).min(BATCH_MAX);
+            for index in candidate.offered() {
+                if share.members.len() == count_max {
+                    break;
+                }
+                // Two members can have the same place, and then only one of them may be held (I1).
+                let placed = &members[index];
+                let is_untested = tested_places.insert(placed.place);
+                if is_untested && is_free(placed.place) {
+                    share.members.push(placed.member.clone());
+                }
             }
         }
+        if share.members.is_empty() {
+            return None;
+        }
+        share.take = saturating_count(share.members.len());
+        Some(share)
     }
 
-    /// The queues of the members that it would try first.
+    /// Returns the queues between daemons that decide whether what was taken may be granted: those
+    /// of its members. Slots have none.
+    #[must_use]
+    pub fn queues_of(&self, taken: &Taken) -> BTreeSet<u32> {
+        let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
+        places_of(taken).iter().flatten().flat_map(|place| members.queues_at(place)).collect()
+    }
+
+    /// Returns the queues of the members that the take would test first.
     #[must_use]
     pub fn first_queues(&self) -> BTreeSet<u32> {
         let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
-        self.candidates
-            .iter()
-            .flat_map(Candidate::offered)
-            .take(BLOCK_MEMBERS)
-            .flat_map(|it| members[it].queues())
-            .collect()
+        let first_offered = self.candidates.iter().flat_map(Candidate::offered).take(BLOCK_MEMBERS);
+        first_offered.flat_map(|index| members[index].queues()).collect()
     }
 
-    /// Its requests.
-    pub(crate) fn askers(&self) -> impl Iterator<Item = Asker> {
+    /// Returns the requests of the candidates, without those that follow them in a batch.
+    pub(super) fn askers(&self) -> impl Iterator<Item = Asker> {
         self.candidates.iter().map(|candidate| candidate.asker)
     }
 
-    /// Its request that does not wait, if it has one.
+    /// Returns the plan's request that does not wait, if it has one.
     pub(crate) fn attempt(&self) -> Option<Asker> {
-        self.candidates.last().filter(|last| !last.waits).map(|last| last.asker)
+        let last = self.candidates.last()?;
+        if last.waits { None } else { Some(last.asker) }
     }
 
-    /// Divides what this plan has chosen among the requests that it is for, in their order.
-    pub(crate) fn divide(&self, chosen: &Share) -> Vec<(Asker, Share)> {
+    /// Divides what [`choose`](Self::choose) has chosen among the requests that it is for, in their
+    /// order. The take reports only what it has locked, so the offers show whose each member is.
+    pub(super) fn divide(&self, chosen: &Share) -> Vec<(Asker, Share)> {
         let Supply::Members { members, .. } = &self.supply else {
+            // A plan for slots has a single candidate.
             return vec![(self.candidates[0].asker, chosen.clone())];
         };
-        let mut left: Vec<usize> = chosen.members.iter().filter_map(|member| members.named(&member.name)).collect();
-        let mut parts = Vec::new();
+        let indexes: Vec<usize> = chosen.members.iter().filter_map(|member| members.named(&member.name)).collect();
+        if self.is_batch() {
+            return self.divide_batch(members, indexes);
+        }
         for candidate in &self.candidates {
-            let mut own = left.extract_if(.., |index| candidate.offered().any(|offered| offered == *index));
-            if !self.is_batch() && own.next().is_some() {
+            if indexes.iter().any(|index| candidate.is_offered(*index)) {
                 return vec![(candidate.asker, chosen.clone())];
             }
-            for (asker, index) in candidate.batch.iter().zip(own) {
+        }
+        Vec::new()
+    }
+
+    /// Gives each request of a batch one of the `unassigned` members that were offered to its
+    /// candidate, for as long as there are any.
+    fn divide_batch(&self, members: &Members, mut unassigned: Vec<usize>) -> Vec<(Asker, Share)> {
+        let mut parts = Vec::new();
+        for candidate in &self.candidates {
+            for asker in &candidate.batch {
+                let Some(found) = unassigned.iter().position(|index| candidate.is_offered(*index)) else { break };
+                // Removing the member keeps it from going to a second request (I1).
+                let index = unassigned.remove(found);
                 let mut share = Share::clone(&candidate.wanted);
                 share.members = vec![members[index].member.clone()];
                 parts.push((*asker, share));
@@ -157,68 +205,108 @@ impl Plan {
 }
 
 impl Candidate {
-    pub(crate) fn offered(&self) -> impl Iterator<Item = usize> {
-        self.offers.iter().flat_map(|(_, offer)| offer).copied()
+    /// Returns the indexes of all members that are offered to it, kind by kind.
+    pub(super) fn offered(&self) -> impl Iterator<Item = usize> {
+        self.offers.iter().flat_map(|offer| &offer.indexes).copied()
     }
 
-    /// Whether it is granted if other daemons hold nothing.
-    pub(crate) fn fits(&self, supply: &Supply) -> bool {
+    /// Returns whether the member with this index is offered to it, for any kind.
+    fn is_offered(&self, index: usize) -> bool {
+        self.offers.iter().any(|offer| offer.indexes.contains(&index))
+    }
+
+    /// Returns whether the request could be granted if other daemons held nothing.
+    pub(super) fn fits(&self, supply: &Supply) -> bool {
         match supply {
-            Supply::Slots { size, own } => own.count_within(&PLACES).saturating_add(self.wanted.take) <= *size,
-            Supply::Members { members, own_slots } => self.pick(members, *own_slots, &mut |_| true).is_some(),
+            Supply::Slots { size, own } => has_room(own, *size, self.wanted.take),
+            Supply::Members { members, own_slots } => self.pick_places(members, *own_slots, &mut |_| true).is_some(),
         }
     }
 
-    fn share(&self, supply: &Supply, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
+    /// Chooses the slots or members for this request, or returns `None` if too few are free. Other
+    /// daemons hold the places `elsewhere`, and `is_free` tests the place of a member.
+    fn choose_share(&self, supply: &Supply, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         let mut share = Share::clone(&self.wanted);
         match supply {
             Supply::Slots { size, own } => {
-                // Slots beyond the size count as well: the pool has shrunk.
-                let used = Some(own.with(elsewhere))
-                    .filter(|it| it.count_within(&PLACES).saturating_add(share.take) <= *size)?;
-                share.ranges = ranges(&used, *size, share.take);
+                let used = own.with(elsewhere);
+                if !has_room(&used, *size, share.take) {
+                    return None;
+                }
+                share.ranges = choose_ranges(&used, *size, share.take);
             }
             Supply::Members { members, own_slots } => {
-                let places = self.pick(members, own_slots + elsewhere.count_within(&SLOTS), is_free)?;
+                let held_slots = own_slots + elsewhere.count_within(&SLOTS);
+                let places = self.pick_places(members, held_slots, is_free)?;
                 share.members = self.members_at(members, &places);
             }
         }
         Some(share)
     }
 
-    /// The places that it gets, kind by kind. Whoever holds `slots` from the time when the pool had
-    /// a size uses some member, so that many more have to be free.
-    fn pick(&self, members: &Members, slots: u32, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Vec<u32>> {
-        let place = |index: usize| members[index].place;
-        let kinds = self.offers.iter().map(|(take, offer)| (*take, offer.iter().copied().map(place).collect()));
-        let spare = (slots > 0).then(|| (slots, self.offered().map(place).collect()));
-        assign(&Vec::from_iter(kinds.chain(spare)), is_free)
+    /// Picks free places among the offered members, and returns them kind by kind.
+    ///
+    /// Each of the `held_slots` from the time when the pool had a size stands for some member in
+    /// use, so that many more members have to be free. Their places come last, and are not granted.
+    fn pick_places(
+        &self,
+        members: &Members,
+        held_slots: u32,
+        is_free: &mut dyn FnMut(u32) -> bool,
+    ) -> Option<Vec<u32>> {
+        let mut kinds = Vec::with_capacity(self.offers.len() + 1);
+        for offer in &self.offers {
+            kinds.push((offer.take, offer.indexes.iter().map(|index| members[*index].place).collect()));
+        }
+        if held_slots > 0 {
+            kinds.push((held_slots, self.offered().map(|index| members[index].place).collect()));
+        }
+        assign(&kinds, is_free)
     }
 
-    /// The members at the picked places; those of each kind in the pool's order.
+    /// Returns the members at the places that [`Self::pick_places`] has picked: kind by kind, and
+    /// within a kind in the pool's order.
     fn members_at(&self, members: &Members, places: &[u32]) -> Vec<Member> {
-        let (mut places, mut found) = (places.iter(), Vec::new());
-        for (take, offer) in &self.offers {
-            let offered = |place: &u32| members.at(*place).find(|index| offer.contains(index));
-            let kind = places.by_ref().take(*take as usize).filter_map(offered).map(|index| &members[index]);
-            found.extend(BTreeMap::from_iter(kind.map(|it| (it.position, it.member.clone()))).into_values());
+        let mut places = places.iter();
+        let mut found = Vec::new();
+        for offer in &self.offers {
+            let mut by_position = BTreeMap::new();
+            for place in places.by_ref().take(offer.take as usize) {
+                // Several members can have this place; the one that was offered is meant.
+                if let Some(index) = members.at(*place).find(|index| offer.indexes.contains(index)) {
+                    by_position.insert(members[index].position, members[index].member.clone());
+                }
+            }
+            found.extend(by_position.into_values());
         }
         found
     }
 }
 
-/// Free slots in as few ranges as possible: the first gap that has room, or else the largest gaps.
-/// Scattered slots thus cost calls, and never keep a request waiting.
-fn ranges(used: &Spans, size: u32, take: u32) -> Vec<(u32, u32)> {
-    let gaps = used.gaps(SLOTS.start..SLOTS.start + size).map(|gap| (gap.start - SLOTS.start, gap.end - gap.start));
-    let mut gaps: Vec<(u32, u32)> = gaps.collect();
-    gaps.sort_by_key(|(_, length)| Reverse(take.min(*length)));
-    let (mut ranges, mut left) = (Vec::new(), take);
-    for (first, length) in gaps {
-        if left > 0 {
-            ranges.push((first, length.min(left)));
+/// Returns whether a pool of this size has room for `take` more slots beside the `used` places.
+/// Places beyond the size count as well: the pool has shrunk, and their holders still work.
+fn has_room(used: &Spans, size: u32, take: u32) -> bool {
+    used.count_within(&PLACES).saturating_add(take) <= size
+}
+
+/// Chooses `take` free slots in as few ranges as possible: the first gap that has room, or else the
+/// largest gaps. Scattered slots thus cost calls, and never keep a request waiting.
+///
+/// Returns the first slot and the length of each range, in ascending order.
+fn choose_ranges(used: &Spans, size: u32, take: u32) -> Vec<(u32, u32)> {
+    let mut gaps: Vec<Range<u32>> = used.gaps(SLOTS.start..SLOTS.start + size).collect();
+    // All gaps that have room compare equal, and the sort is stable, so the first of them leads.
+    gaps.sort_by_key(|gap| Reverse(take.min(gap.end - gap.start)));
+
+    let mut ranges = Vec::new();
+    let mut missing = take;
+    for gap in gaps {
+        if missing == 0 {
+            break;
         }
-        left = left.saturating_sub(length);
+        let length = missing.min(gap.end - gap.start);
+        ranges.push((gap.start - SLOTS.start, length));
+        missing -= length;
     }
     ranges.sort_unstable();
     ranges

@@ -5,115 +5,196 @@ use std::sync::Arc;
 use distrilock_protocol::pool::{Share, Taken};
 use distrilock_protocol::want::Mode;
 
-use super::member_queue::{Gate, MemberQueue};
+use super::gate::Gate;
+use super::member_queue::MemberQueue;
+use super::plan::{Candidate, Supply};
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::limits::{BATCH_MAX, COLLECT_FROM_HELD, COLLECT_UNTOLD_MS, DEFERRED_TRY_MS, POOL_STEP_MAX, POOL_TELL_MS};
 use crate::message::{Answer, Asker, FileOp, Outcome, Timer};
-use crate::pool::{Candidate, Plan, Pool, Supply, places_of};
+use crate::pool::{Plan, Pool, places_of};
 use crate::record::{File, Record};
 use crate::state::{Contention, Quantum};
 use crate::waiter::Waiter;
 
+/// How soon a large pool has to announce the changes of its queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Announcement {
+    /// It may collect them until [`Timer::Pool`] expires.
+    MayWait,
+    /// The time for collecting them is over.
+    Due,
+}
+
 impl<F> Record<F> {
-    /// Whether the first waiter wants the name as a pool.
+    /// Returns whether the first waiter wants the name as a pool.
     pub(crate) fn head_wants_pool(&self) -> bool {
         self.waiters.front().is_some_and(|head| head.wanted.is_some())
     }
 
-    /// Which requests may be granted now; `None` if none may.
+    /// Returns the conditions that a request for the pool must pass to be granted now, or `None`
+    /// if no request may be granted.
     pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
         let pool = self.waiters.pool.as_ref()?;
-        let is_open = pool.unchecked.is_empty() && (!pool.collects || self.has_tries()) && !self.defers(now_ms);
-        let yields = self.turn == Quantum::Yielding;
-        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms)).unwrap_or(i64::MAX);
-        is_open.then_some(Gate { admission: self.admission, fence_is_busy: self.fence_is_busy, yields, rank_max })
+        if !pool.unchecked.is_empty() {
+            return None;
+        }
+        // A try needs its answer at once, so it ends the collection of a batch.
+        if pool.collects && !self.has_tries() {
+            return None;
+        }
+        if self.defers(now_ms) {
+            return None;
+        }
+        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms));
+        Some(Gate {
+            admission: self.admission,
+            fence_is_busy: self.fence_is_busy,
+            yields: self.turn == Quantum::Yielding,
+            rank_max,
+        })
     }
 
-    /// What a take may grant now, if anything.
+    /// Plans the next take of either kind of pool. Returns `None` if no request can be granted.
     fn plan(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
         let pool = self.waiters.pool.as_deref_mut()?;
         if pool.members.is_some() { pool.plan_members(gate, now_ms) } else { self.plan_slots(gate) }
     }
 
-    /// In a pool with a size, nobody passes a waiter.
+    /// Plans a take of a pool with a size, for the first request that fits beside what this daemon
+    /// holds. A try that does not fit is skipped, but nobody passes a request that waits (I5).
     pub(crate) fn plan_slots(&self, gate: Gate) -> Option<Plan> {
         let pool = self.waiters.pool.as_ref()?;
-        let supply = Supply::Slots { size: pool.settings.as_ref()?.size(), own: pool.held().clone() };
-        for waiter in self.waiters.iter().take_while(|waiter| !waiter.is_parked && !gate.stops(waiter)) {
+        let size = pool.settings.as_ref()?.size();
+        let supply = Supply::Slots { size, own: pool.held().clone() };
+        for waiter in self.waiters.iter() {
+            if waiter.is_parked || gate.stops(waiter) {
+                return None;
+            }
             if let Some(wanted) = &waiter.wanted {
-                let (wanted, offers, batch) = (Arc::clone(&wanted.share), Vec::new(), Vec::new());
-                let candidate = Candidate { asker: waiter.asker(), waits: waiter.waits, wanted, offers, batch };
+                let candidate = Candidate {
+                    asker: waiter.asker(),
+                    waits: waiter.waits,
+                    wanted: Arc::clone(&wanted.share),
+                    offers: Vec::new(),
+                    batch: Vec::new(),
+                };
                 if candidate.fits(&supply) {
                     return Some(Plan { supply, candidates: vec![candidate] });
                 }
             }
             if waiter.waits {
-                break;
+                return None;
             }
         }
         None
     }
 
-    /// Members that other processes held may be free.
+    /// Has the next take test members again that other processes held: all of them in a small pool,
+    /// and as many as the pace allows in a large one.
     pub(crate) fn poll_members(&mut self, pace: Pace) {
-        let count = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
-        self.waiters.pool.iter_mut().flat_map(|pool| &mut pool.members).for_each(|members| members.poll(count));
-    }
-
-    /// Says who is first here in each queue of a pool. A large one waits until that `is_due`.
-    pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
-        let (is_due, awaits_batch) = (is_due || self.waiters.is_empty(), self.awaits_batch(cx.now_ms));
-        let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
-        // A request whose first take is under way does not wait yet.
-        let is_trying = self.file.is_in_flight() && pool.order.told().next().is_none();
-        match &mut pool.members {
-            Some(members) if members.states.members().is_large() => match members.untold() {
-                0 => {}
-                1..POOL_STEP_MAX if !is_due || awaits_batch => pool.arm(cx, POOL_TELL_MS),
-                _ => members.tell(cx, &mut pool.order),
-            },
-            Some(members) if !is_trying => members.tell(cx, &mut pool.order),
-            _ => {}
+        let count_max = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
+        if let Some(pool) = &mut self.waiters.pool
+            && let Some(members) = &mut pool.members
+        {
+            members.poll(count_max);
         }
     }
 
-    /// Whether the waiters have only just come, and their take is under way or about to begin.
-    fn awaits_batch(&self, now_ms: u64) -> bool {
-        let Some(pool) = self.waiters.pool.as_ref().filter(|it| it.order.told().next().is_none()) else { return false };
-        self.holders.len() >= COLLECT_FROM_HELD
-            && (pool.collects || self.file.is_in_flight() || self.contention.is_disturbed())
-            && self.waiters.front().is_some_and(|head| now_ms < head.since_ms + COLLECT_UNTOLD_MS)
+    /// Announces to the other daemons who is first here in each queue of a pool. Unless that
+    /// `is_due`, a large pool may collect its changes for a moment.
+    pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
+        self.announce_pool_heads(cx, if is_due { Announcement::Due } else { Announcement::MayWait });
     }
 
-    /// The take that comes next, if any. Otherwise the requests that do not wait are refused.
+    /// Announces to the other daemons who is first here in each queue of a pool with members, so
+    /// that their later requests do not overtake. A large pool may arm a timer to do it later.
+    pub(super) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
+        // After the last waiter has left, the pool's state may be gone before a timer expires.
+        let is_due = announcement == Announcement::Due || self.waiters.is_empty();
+        let awaits_batch = self.awaits_batch(cx.now_ms);
+        let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
+        let Some(members) = &mut pool.members else { return };
+
+        if !members.states.members().is_large() {
+            // A request whose first take is under way does not wait yet.
+            let is_first_take = self.file.is_in_flight() && !pool.order.has_announced();
+            if !is_first_take {
+                members.announce(cx, &mut pool.order);
+            }
+            return;
+        }
+
+        let pending = members.unannounced_count();
+        if pending == 0 {
+            return;
+        }
+        // Too many pending changes would make the step that announces them slow.
+        let may_wait = !is_due || awaits_batch;
+        if may_wait && pending < POOL_STEP_MAX {
+            pool.arm(cx, POOL_TELL_MS);
+        } else {
+            members.announce(cx, &mut pool.order);
+        }
+    }
+
+    /// Returns whether the waiters of a busy pool have only just come, and the take for their batch
+    /// is under way or about to begin. They are then not announced yet: daemons that knew of them
+    /// would take turns with this one, with one member in each take.
+    fn awaits_batch(&self, now_ms: u64) -> bool {
+        let Some(pool) = &self.waiters.pool else { return false };
+        if pool.order.has_announced() || self.holders.len() < COLLECT_FROM_HELD {
+            return false;
+        }
+        let is_take_near = pool.collects || self.file.is_in_flight() || self.contention.is_disturbed();
+        is_take_near && self.waiters.front().is_some_and(|head| now_ms < head.since_ms + COLLECT_UNTOLD_MS)
+    }
+
+    /// Returns the take to start now, and stores its plan. If there is none, this refuses the
+    /// requests that do not wait, unless their answer is still open.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
-        let (gate, is_contended) = (self.gate(cx.now_ms), self.contention.is_contended());
+        let gate = self.gate(cx.now_ms);
+        let is_contended = self.contention.is_contended();
         // While a process that holds nothing is in the way, nobody knows what is free.
         if is_contended && self.contention.is_disturbed() && gate.is_some() {
             return None;
         }
+
         let plan = gate.and_then(|gate| self.plan(gate, cx.now_ms));
-        let fence = plan.iter().flat_map(Plan::askers).any(|it| self.waiters.of(it).is_some_and(|waiter| waiter.fence));
+        let fence = plan.as_ref().is_some_and(|plan| self.needs_fence(plan));
         let is_long = self.pool().is_some_and(Pool::is_large);
-        match (self.waiters.pool.as_deref_mut(), plan) {
-            (Some(pool), _) if !pool.unchecked.is_empty() => return None,
-            (Some(pool), Some(plan)) if !is_contended || pool.tried.as_deref() != Some(&plan) => {
-                (pool.tried, pool.collects) = (Some(plan.into()), false);
-                pool.members.iter_mut().for_each(|members| members.states.hinted.clear());
-                self.contention.due();
-                return Some(FileOp::TakeFromPool { joins: !self.holders.is_empty(), fence, is_long });
+        if let Some(pool) = self.waiters.pool.as_deref_mut() {
+            // Tries are not refused either until all requests have been checked.
+            if !pool.unchecked.is_empty() {
+                return None;
             }
-            (Some(pool), None) => {
-                let polls = gate.is_some() && pool.members.as_ref().is_some_and(MemberQueue::needs_poll);
-                (pool.tried, self.contention) = (None, if polls { Contention::Refused } else { Contention::Clear });
+            if let Some(plan) = plan {
+                // A plan that was just refused waits for the next retry; a different one need not.
+                let was_just_refused = is_contended && pool.tried.as_deref() == Some(&plan);
+                if !was_just_refused {
+                    pool.tried = Some(Arc::new(plan));
+                    pool.collects = false;
+                    // This take begins after the wake-ups so far, so they cannot outdate it.
+                    if let Some(members) = &mut pool.members {
+                        members.states.woken_queues.clear();
+                    }
+                    self.contention.due();
+                    return Some(FileOp::TakeFromPool { joins: !self.holders.is_empty(), fence, is_long });
+                }
+            } else {
+                // A name is polled only while it is contended, and waiters for members that are
+                // held elsewhere depend on those polls (I7).
+                let needs_poll = gate.is_some() && pool.members.as_ref().is_some_and(MemberQueue::needs_poll);
+                pool.tried = None;
+                self.contention = if needs_poll { Contention::Refused } else { Contention::Clear };
             }
-            _ => {}
         }
+
         // The waiters may be held back only by the end of this daemon's turn, and there may be room
         // for a try behind them. The turn's timer settles the name again in a moment.
-        if gate.is_some_and(|gate| gate.yields) && self.waiters.has(|class| class.waits) {
+        let yields = gate.is_some_and(|gate| gate.yields);
+        if yields && self.waiters.has(|class| class.waits) {
             return None;
         }
         let holder = self.holders.front().cloned();
@@ -121,94 +202,153 @@ impl<F> Record<F> {
         None
     }
 
-    /// A take is complete.
+    /// Returns whether any request of a plan wants a fence, so that the take has to get one.
+    fn needs_fence(&self, plan: &Plan) -> bool {
+        plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence))
+    }
+
+    /// Handles the completion of a take: grants what it has locked, or refuses the requests that
+    /// its failure concerns. `joins` says whether sessions here held parts of the pool when the
+    /// take began, so that the file stays locked whatever the outcome.
     pub(crate) fn took_of_pool(&mut self, cx: &mut Context<'_, F>, file: Option<F>, joins: bool, outcome: &Outcome) {
-        let locked = joins || matches!(outcome, Outcome::Taken { .. });
-        self.file = if locked { File::locked(file, Mode::POOL) } else { File::idle(file) };
+        let is_locked = joins || matches!(outcome, Outcome::Taken { .. });
+        self.file = if is_locked { File::locked(file, Mode::POOL) } else { File::idle(file) };
+        // A take that joins nobody begins by dropping the locks of the previous holders (I9).
         if !joins {
             self.answer_releases(cx, false);
         }
-        let pool = self.waiters.pool.as_mut().expect("a take has its plan");
-        // After a wake-up, the same plan is worth another take.
-        let is_final = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_))
-            && pool.members.as_ref().is_none_or(|members| members.states.hinted.is_empty());
-        let plan = if is_final { pool.tried.clone() } else { pool.tried.take() };
-        let plan = plan.expect("a take has its plan");
+
+        let plan = self.plan_of_completed_take(outcome);
         if *outcome == Outcome::Disturbed {
-            return self.disturbed(cx);
+            self.disturbed(cx);
+            return;
         }
         self.contention = Contention::Clear;
-        let (refused, answer): (Vec<_>, _) = match outcome {
+        match outcome {
             Outcome::Taken { slots, fence } => {
-                for (asker, share) in plan.divide(slots.share().expect("a take of a pool chooses a share")) {
-                    self.took_share(cx, &plan, asker, share, fence.as_ref());
+                let chosen = slots.share().expect("a take of a pool chooses a share");
+                for (asker, share) in plan.divide(chosen) {
+                    self.grant_or_free(cx, &plan, asker, share, fence.as_ref());
                 }
-                return self.collect_batch(cx, &plan, slots);
+                self.collect_batch(cx, &plan, slots);
             }
-            Outcome::Lost(reason) if joins => return self.lose(cx, reason),
+            Outcome::Lost(reason) if joins => self.lose(cx, reason),
             Outcome::Refused => {
                 self.contention = Contention::Refused;
-                (plan.attempt().into_iter().collect(), Answer::BusyElsewhere)
+                if let Some(asker) = plan.attempt() {
+                    self.refuse_if_queued(cx, asker, Answer::BusyElsewhere);
+                }
             }
             Outcome::Disagrees(held) => {
                 self.contention = Contention::Refused;
-                return self.refuse_disagreeing(cx, *held, |waiter, _| waiter.wanted.is_some());
+                self.refuse_disagreeing(cx, *held, |waiter, _| waiter.wanted.is_some());
             }
-            Outcome::Failed(fault) => (plan.askers().collect(), Answer::Storage(fault.clone())),
+            Outcome::Failed(fault) => {
+                for asker in plan.askers() {
+                    self.refuse_if_queued(cx, asker, Answer::Storage(fault.clone()));
+                }
+            }
             outcome => panic!("{}: {outcome:?} is no outcome of a take", cx.name),
-        };
-        for waiter in refused.into_iter().filter_map(|asker| self.waiters.remove(asker)) {
-            cx.answer(waiter.asker(), answer.clone());
         }
     }
 
-    /// Delays the next take if a batch had room for more waiters.
+    /// Returns the plan of the take that has just completed. If other processes were in its way,
+    /// the plan also stays stored, so that [`Self::next_take`] does not repeat it at once.
+    fn plan_of_completed_take(&mut self, outcome: &Outcome) -> Arc<Plan> {
+        let pool = self.waiters.pool.as_mut().expect("a take has its plan");
+        let was_refused = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_));
+        // After a wake-up during the take, the same plan is worth another one.
+        let had_wake_up = pool.members.as_ref().is_some_and(|members| !members.states.woken_queues.is_empty());
+        let plan = if was_refused && !had_wake_up { pool.tried.clone() } else { pool.tried.take() };
+        plan.expect("a take has its plan")
+    }
+
+    /// Refuses a request of a completed take, unless it has left the queue in the meantime (I6).
+    fn refuse_if_queued(&mut self, cx: &mut Context<'_, F>, asker: Asker, answer: Answer) {
+        if let Some(waiter) = self.waiters.remove(asker) {
+            cx.answer(waiter.asker(), answer);
+        }
+    }
+
+    /// Delays the next take for a moment if this batch had room for more waiters. With many members
+    /// held, the kernel's list of locks makes each take slow, so fuller batches are worth the wait.
     fn collect_batch(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken) {
         let had_room = plan.is_batch() && (taken.count() as usize) < BATCH_MAX;
-        if let Some(pool) = self.waiters.pool.as_mut().filter(|_| had_room && self.holders.len() >= COLLECT_FROM_HELD) {
+        let takes_are_slow = self.holders.len() >= COLLECT_FROM_HELD;
+        if had_room
+            && takes_are_slow
+            && let Some(pool) = &mut self.waiters.pool
+        {
             pool.collects = true;
             pool.arm(cx, POOL_TELL_MS);
         }
     }
 
-    /// The request for which a share was taken, if it may still have it.
+    /// Returns the request for which a share was taken, if it may still have it. The request, the
+    /// queue and the settings can all have changed while the take was in flight.
     fn recipient(&mut self, now_ms: u64, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
-        // Those whom it was to join may have lost their shares, and be about to stop.
-        let gate = self.gate(now_ms).filter(|_| self.stopping.is_none())?;
-        let waiter = self.waiters.of(asker).filter(|waiter| !gate.stops(waiter))?.clone();
-        waiter.wanted.as_ref().filter(|it| (it.share.take, &it.share.labels) == (share.take, &share.labels))?;
+        let gate = self.gate(now_ms)?;
+        // The holders that it was to join may have lost their shares, and be about to stop.
+        if self.stopping.is_some() {
+            return None;
+        }
+        let waiter = self.waiters.of(asker)?;
+        if gate.stops(waiter) {
+            return None;
+        }
+        let wanted = &waiter.wanted.as_ref()?.share;
+        let wants_this_share = wanted.take == share.take && wanted.labels == share.labels;
+        if !wants_this_share {
+            return None;
+        }
+
+        let waiter = waiter.clone();
         let pool = self.waiters.pool.as_deref_mut()?;
         let may_have = match (&plan.supply, &mut pool.members) {
             (Supply::Members { .. }, Some(members)) => members.may_have(&waiter, share, &pool.order),
             (Supply::Slots { size, .. }, None) => {
-                *size <= self.pool()?.size() && self.plan_slots(gate)?.askers().eq([waiter.asker()])
+                // The take counted the slots in use against the size of its plan.
+                let has_shrunk = self.pool()?.size() < *size;
+                if has_shrunk {
+                    return None;
+                }
+                // The request must still be the next one (I5).
+                self.plan_slots(gate)?.askers().eq([waiter.asker()])
             }
+            // The pool has changed from a size to members, or the other way.
             _ => false,
         };
-        may_have.then_some(waiter)
+        if may_have { Some(waiter) } else { None }
     }
 
     /// Makes a try wait for a moment if it would overtake a waiter at another daemon, and returns
-    /// whether it does. A large request needs much to be free at once, which a stream of tries
+    /// whether it does so. A large request needs much to be free at once, which a stream of tries
     /// would never allow. Refusing the try would be wrong if that waiter is gone, and only a daemon
     /// that queues behind it finds that out.
     fn defer_try(&mut self, cx: &mut Context<'_, F>, request: &Waiter, plan: &Plan, taken: &Taken) -> bool {
-        let Some(pool) = self.waiters.pool.as_ref().filter(|_| !request.waits && !request.overtakes) else {
+        if request.waits || request.overtakes {
             return false;
-        };
-        let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
-        let is_behind = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms))
-            || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
-        if is_behind {
-            cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), DEFERRED_TRY_MS);
-            self.waiters.remove(waiter.asker());
-            self.enqueue(waiter);
         }
-        is_behind
+        let Some(pool) = &self.waiters.pool else { return false };
+
+        // Only a request that waits can be behind a remote waiter, so ask as if this one did.
+        let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
+        let is_behind_for_name = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms));
+        let is_behind =
+            is_behind_for_name || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
+        if !is_behind {
+            return false;
+        }
+        cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), DEFERRED_TRY_MS);
+        self.waiters.remove(waiter.asker());
+        self.enqueue(waiter);
+        true
     }
 
-    /// Grants what was taken for a request, or gives it back.
-    fn took_share(
+    /// Grants a share that a take has just locked (I3) to the request that it was taken for. If
+    /// that request cannot have it, the share is marked to be unlocked again. `fence` is the result
+    /// of taking a fence, if the take tried to.
+    fn grant_or_free(
         &mut self,
         cx: &mut Context<'_, F>,
         plan: &Plan,
@@ -216,14 +356,20 @@ impl<F> Record<F> {
         share: Share,
         fence: Option<&Result<u64, Fault>>,
     ) {
-        let waiter = self.recipient(cx.now_ms, plan, asker, &share);
-        let taken = &Taken::Pool(share.into());
-        let Some(wants_fence) = waiter.filter(|it| !self.defer_try(cx, it, plan, taken)).map(|it| it.fence) else {
-            return self.free(taken);
+        let recipient = self.recipient(cx.now_ms, plan, asker, &share);
+        let taken = Taken::Pool(Arc::new(share));
+        let Some(recipient) = recipient else {
+            self.free(&taken);
+            return;
         };
-        let fence = match fence.filter(|_| wants_fence) {
-            None if wants_fence => return self.free(taken),
-            None => None,
+        if self.defer_try(cx, &recipient, plan, &taken) {
+            self.free(&taken);
+            return;
+        }
+
+        // A request that wants a fence is never granted without one.
+        let fence = match fence {
+            _ if !recipient.fence => None,
             Some(Ok(fence)) => Some(*fence),
             Some(Err(fault)) => {
                 if fault.is_fence_busy() {
@@ -232,11 +378,19 @@ impl<F> Record<F> {
                     self.waiters.remove(asker);
                     cx.answer(asker, Answer::Storage(fault.clone()));
                 }
-                return self.free(taken);
+                self.free(&taken);
+                return;
+            }
+            None => {
+                self.free(&taken);
+                return;
             }
         };
+
         let waiter = self.waiters.remove(asker).expect("it was found just now");
-        self.waiters.pool.iter_mut().for_each(|pool| pool.hold(&places_of(taken)));
-        self.grant_to(cx, &waiter, taken.clone(), fence);
+        if let Some(pool) = &mut self.waiters.pool {
+            pool.hold(&places_of(&taken));
+        }
+        self.grant_to(cx, &waiter, taken, fence);
     }
 }

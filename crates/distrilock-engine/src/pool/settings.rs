@@ -15,8 +15,8 @@ use crate::record::Record;
 use crate::waiter::{Demand, Waiter};
 
 impl<F> Record<F> {
-    /// Takes what the settings say of the name. `idle` is what was known of its members when the
-    /// last session left.
+    /// Applies what the settings say of the name, and starts to check all requests against them.
+    /// `idle` is what was known of the pool's members when its last session left.
     pub(crate) fn set_pool(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -25,73 +25,110 @@ impl<F> Record<F> {
     ) {
         let pool = self.waiters.pool.get_or_insert_default();
         let members = settings.and_then(|settings| settings.members());
+
+        // The queues of members end with the members, so withdraw what was announced in them.
         if pool.members.is_some() != members.is_some() {
-            Vec::from_iter(pool.order.told()).into_iter().for_each(|queue| pool.order.tell(cx, queue, None));
+            let announced: Vec<u32> = pool.order.announced_queues().collect();
+            for queue in announced {
+                pool.order.announce(cx, queue, None);
+            }
         }
+
         pool.members = match (pool.members.take(), members) {
             (Some(queue), Some(members)) => Some(queue.with_members(members, pool.held())),
-            (_, members) => members.map(|members| MemberQueue::new(MemberStates::new(members, pool.held(), idle))),
+            (None, Some(members)) => Some(MemberQueue::new(MemberStates::new(members, pool.held(), idle))),
+            (_, None) => None,
         };
         pool.set_settings(settings);
         self.recheck_all(cx);
     }
 
+    /// Starts to check all requests against the settings. The pool grants nothing until the last
+    /// one has been checked.
     pub(crate) fn recheck_all(&mut self, cx: &mut Context<'_, F>) {
-        self.waiters.pool.get_or_insert_default().unchecked = self.waiters.tickets().into();
+        let tickets = self.waiters.tickets();
+        self.waiters.pool.get_or_insert_default().unchecked = tickets.into();
         self.recheck_some(cx);
     }
 
-    /// Checks the next few requests, and arms a timer for the rest.
+    /// Checks the next few requests against the settings, and arms a timer for the rest. A pool can
+    /// have thousands of waiters, and one input must not take long.
     pub(crate) fn recheck_some(&mut self, cx: &mut Context<'_, F>) {
         let Some(pool) = &mut self.waiters.pool else { return };
-        let tickets: Vec<u64> = pool.unchecked.drain(..POOL_STEP_MAX.min(pool.unchecked.len())).collect();
+        let count = POOL_STEP_MAX.min(pool.unchecked.len());
+        let tickets: Vec<u64> = pool.unchecked.drain(..count).collect();
         if !pool.unchecked.is_empty() {
             pool.arm(cx, 0);
         }
+
         for ticket in tickets {
+            // The request may have left since its ticket was listed.
             let Some(before) = self.waiters.at(ticket).cloned() else { continue };
-            match self.checked(cx, before.clone()) {
-                Some(waiter) if waiter.is_parked == before.is_parked => self.waiters.update(ticket, waiter),
-                moved => {
-                    self.waiters.remove(before.asker());
-                    moved.into_iter().for_each(|waiter| self.enqueue(waiter));
-                }
+            let Some(waiter) = self.check_against_settings(cx, before.clone()) else {
+                self.waiters.remove(before.asker());
+                continue;
+            };
+            if waiter.is_parked == before.is_parked {
+                self.waiters.update(ticket, waiter);
+            } else {
+                // Parking changes its rank, and so its position in the queue.
+                self.waiters.remove(before.asker());
+                self.enqueue(waiter);
             }
         }
     }
 
-    /// Adds a request of any mode, unless its pool refuses it.
+    /// Queues a new request of any mode, unless it wants a pool that refuses it.
     pub(crate) fn admit(&mut self, cx: &mut Context<'_, F>, waiter: Waiter) {
+        // The request must not queue behind remote waiters that may have left long ago.
         if let Some(pool) = &mut self.waiters.pool {
             let forgotten = pool.order.forget_unwatched();
             pool.wake(&forgotten);
         }
-        if let Some(waiter) = self.checked(cx, waiter) {
+        if let Some(waiter) = self.check_against_settings(cx, waiter) {
             self.enqueue(waiter);
         }
     }
 
-    /// A request as the settings have it queue; `None` if it has been refused.
-    fn checked(&mut self, cx: &mut Context<'_, F>, mut waiter: Waiter) -> Option<Waiter> {
-        let (Some(pool), Some(wanted)) = (&mut self.waiters.pool, &mut waiter.wanted) else { return Some(waiter) };
+    /// Checks a request against the settings of its pool, and returns it as it is to be queued:
+    /// parked if it waits and the pool cannot serve it. A request for the whole name is unchanged.
+    ///
+    /// If the pool could not serve it even without pauses, a try is refused at once, and a waiter
+    /// at its deadline. This function then answers the request and returns `None`.
+    fn check_against_settings(&mut self, cx: &mut Context<'_, F>, mut waiter: Waiter) -> Option<Waiter> {
+        let Some(pool) = &mut self.waiters.pool else { return Some(waiter) };
+        let Some(wanted) = &mut waiter.wanted else { return Some(waiter) };
         let settings = pool.settings.as_deref();
-        let is_served = settings.is_some_and(|it| it.serves(&wanted.share, wanted.identity.as_deref()));
+        let is_served = settings.is_some_and(|settings| settings.serves(&wanted.share, wanted.identity.as_deref()));
         let misfit = if is_served { None } else { Pool::misfit(settings, cx.name, &wanted.share) };
-        let deadline_ms = misfit.as_ref().map(|_| wanted.deadline_ms.unwrap_or(cx.now_ms + MISFIT_GRACE_MS));
-        if deadline_ms != wanted.deadline_ms {
-            *wanted = Arc::new(Demand { deadline_ms, ..Demand::clone(wanted) });
-        }
-        match misfit.zip(deadline_ms) {
-            Some((why, deadline_ms)) if !waiter.waits || deadline_ms <= cx.now_ms => {
-                cx.answer(waiter.asker(), Answer::Misfit(why.into()));
+
+        if let Some(reason) = misfit {
+            // The grace time counts from the first check that found the misfit.
+            let deadline_ms = wanted.deadline_ms.unwrap_or(cx.now_ms + MISFIT_GRACE_MS);
+            set_deadline(wanted, Some(deadline_ms));
+            if !waiter.waits || deadline_ms <= cx.now_ms {
+                cx.answer(waiter.asker(), Answer::Misfit(reason.into()));
                 return None;
             }
-            Some((_, deadline_ms)) if pool.deadline_ms.is_none_or(|armed_ms| deadline_ms < armed_ms) => {
+            let is_earliest = pool.deadline_ms.is_none_or(|armed_ms| deadline_ms < armed_ms);
+            if is_earliest {
                 pool.deadline_ms = Some(deadline_ms);
                 cx.arm(Timer::Misfit(cx.name.clone()), deadline_ms - cx.now_ms + 1);
             }
-            _ => {}
+        } else {
+            set_deadline(wanted, None);
         }
-        Some(Waiter { is_parked: waiter.waits && !is_served, by_member: pool.members.is_some(), ..waiter })
+
+        waiter.is_parked = waiter.waits && !is_served;
+        waiter.by_member = pool.members.is_some();
+        Some(waiter)
+    }
+}
+
+/// Sets or clears the moment at which a request that does not fit its pool is refused. The demand
+/// is shared, so it is copied, but only if the deadline changes.
+fn set_deadline(demand: &mut Arc<Demand>, deadline_ms: Option<u64>) {
+    if demand.deadline_ms != deadline_ms {
+        *demand = Arc::new(Demand { deadline_ms, ..Demand::clone(demand) });
     }
 }

@@ -3,8 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::gate::Gate;
 use super::member_order::MemberOrder;
-use super::member_queue::{Gate, MemberQueue};
+use super::member_queue::MemberQueue;
+use super::member_states::Status;
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::limits::FALLBACK_MS;
@@ -12,29 +14,31 @@ use crate::message::Timer;
 use crate::pool::{Plan, Pool};
 use crate::spans::Spans;
 
+/// What the engine keeps for a name that sessions hold or want as a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PoolState {
-    /// `None` if the settings have no such pool.
+    /// What the settings say of the pool; `None` if they have no such pool.
     pub(crate) settings: Option<Arc<Pool>>,
-    /// `None` unless it has members.
+    /// The requests, indexed by the members that they can use; `None` unless the pool has members.
     pub(crate) members: Option<MemberQueue>,
     pub(crate) order: MemberOrder,
-    /// The plan of the take in flight, or of the last one, which was refused.
+    /// The plan of the take in flight, or of the last one if that was refused.
     pub(crate) tried: Option<Arc<Plan>>,
     /// The tickets of the requests that have yet to be checked against the settings. Nothing is
     /// granted until then.
     pub(crate) unchecked: VecDeque<u64>,
-    /// Waiters are collected for a batch until [`Timer::Pool`] runs out, or a try comes.
+    /// Whether waiters are being collected for a batch. That ends when [`Timer::Pool`] expires, or
+    /// a try comes.
     pub(crate) collects: bool,
     /// Whether [`Timer::Pool`] is armed.
     pub(crate) is_armed: bool,
-    /// The earliest time for which a [`Timer::Misfit`] is armed.
+    /// The earliest moment on the engine's clock for which a [`Timer::Misfit`] is armed.
     pub(crate) deadline_ms: Option<u64>,
-    /// When a plan last began with a poll.
-    polled_ms: Option<u64>,
-    /// The places of all holders, so that no step has to go through them.
+    /// The moment on the engine's clock at which planning last polled, or else first planned.
+    polled_at_ms: Option<u64>,
+    /// The places of all holders, so that no step has to go through the holders.
     held: Spans,
-    /// Those of them that were taken before the pool last shrank, or lost its size.
+    /// The held places that were taken before the pool last shrank, or lost its size.
     held_before_shrink: Spans,
 }
 
@@ -43,20 +47,29 @@ impl PoolState {
         &self.held
     }
 
+    /// Records that a session of this daemon holds these places. The kernel does not report a
+    /// file's own locks, so only this record keeps the next take from choosing them again (I1).
     pub(crate) fn hold(&mut self, places: &Spans) {
         self.held = self.held.with(places);
-        self.members.iter_mut().for_each(|members| members.set_held(places, true));
+        if let Some(members) = &mut self.members {
+            members.set_status(places, Status::HeldHere);
+        }
     }
 
+    /// Records that no session of this daemon holds these places any more, so that a take may
+    /// choose them again.
     pub(crate) fn release(&mut self, places: &Spans) {
         self.held = self.held.without(places);
         if !self.held_before_shrink.is_empty() {
             self.held_before_shrink = self.held_before_shrink.without(places);
         }
-        self.members.iter_mut().for_each(|members| members.set_held(places, false));
+        if let Some(members) = &mut self.members {
+            members.set_status(places, Status::MaybeFree);
+        }
     }
 
-    /// Takes new settings. Slots that were counted against a larger size may not fit any more.
+    /// Stores new settings. If the pool has shrunk or lost its size, this remembers what is held:
+    /// those slots were counted against a larger size, and may not fit any more.
     pub(crate) fn set_settings(&mut self, settings: Option<&Arc<Pool>>) {
         let has_shrunk = match (self.settings.as_deref(), settings.map(Arc::as_ref)) {
             (Some(Pool::Size(old)), Some(Pool::Size(new))) => new < old,
@@ -69,35 +82,44 @@ impl PoolState {
         self.settings = settings.cloned();
     }
 
-    /// Whether the pool has shrunk since a holder took these places.
+    /// Returns whether the pool has shrunk since a holder took these places.
     pub(crate) fn has_shrunk_under(&self, places: &Spans) -> bool {
         places.iter().any(|span| self.held_before_shrink.contains(span.start))
     }
 
+    /// Plans the next take of a pool with members. Returns `None` if no request can be granted.
     pub(crate) fn plan_members(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
         let members = self.members.as_mut()?;
-        // Timers poll only between takes, and a busy pool may never be there.
-        if now_ms >= *self.polled_ms.get_or_insert(now_ms) + FALLBACK_MS {
-            self.polled_ms = Some(now_ms);
+        // Timers poll only between takes, and a busy pool may always have a take in flight. So
+        // planning polls as well, from time to time.
+        let polled_at_ms = *self.polled_at_ms.get_or_insert(now_ms);
+        if now_ms >= polled_at_ms + FALLBACK_MS {
+            self.polled_at_ms = Some(now_ms);
             members.poll(Pace::LOCAL.members);
         }
         members.plan(gate, &self.order, &self.held)
     }
 
-    /// Waiters at other daemons may no longer be first in these queues.
+    /// Has the next plan reconsider the first requests in these queues, because the waiters at
+    /// other daemons may no longer be ahead of them.
     pub(crate) fn wake(&mut self, queues: &[u32]) {
-        if let Some(members) = &mut self.members {
-            queues.iter().for_each(|queue| members.wake_queue(*queue));
+        let Some(members) = &mut self.members else { return };
+        for queue in queues {
+            members.wake_queue(*queue);
         }
     }
 
+    /// Forgets the waiters at other daemons whose entries have expired, and wakes the requests
+    /// that were behind them.
     pub(crate) fn expire_remote<F>(&mut self, cx: &mut Context<'_, F>) {
-        let expired = self.order.elapsed(cx);
+        let expired = self.order.expire(cx);
         self.wake(&expired);
     }
 
+    /// Arms [`Timer::Pool`] to expire after this duration, unless it is armed already.
     pub(crate) fn arm<F>(&mut self, cx: &mut Context<'_, F>, after_ms: u64) {
-        if !std::mem::replace(&mut self.is_armed, true) {
+        if !self.is_armed {
+            self.is_armed = true;
             cx.arm(Timer::Pool(cx.name.clone()), after_ms);
         }
     }
