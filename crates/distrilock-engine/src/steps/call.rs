@@ -9,20 +9,20 @@ use crate::message::Outcome;
 /// The result of a system call of [`local`](super::local) or [`nfs4`](super::nfs4).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CallResult {
-    /// It is done; for a question: yes.
+    /// The call has succeeded, or the answer to its question is yes.
     Yes,
-    /// Lock: another process is in the way; for a question: no.
+    /// Another process is in the way of the lock, or the answer to the call's question is no.
     No,
-    /// Check: the name means no file; open to read: there is none.
+    /// The name has no file: a check found none, or there was none to open.
     Gone,
-    /// Uses, lock number: another process has the file in this mode, which does not go with the
-    /// request.
+    /// For `Uses` and `LockNumber`: another process has the file in this mode, which does not go
+    /// with the request.
     Uses(Mode),
-    /// Lock slots: these are locked.
+    /// For `LockSlots`: these slots are locked.
     Slots(Taken),
-    /// Fence: the number.
+    /// For `Fence`: the number that was taken.
     Fence(u64),
-    /// Stamp: its age in milliseconds, if there is one.
+    /// For `Stamp`: the age of the stamp in milliseconds, if there is one.
     Stamp(Option<u64>),
     /// The system refused.
     Failed(Fault),
@@ -45,41 +45,62 @@ pub enum Next<C> {
 ///   Some       Some    WithTurn                  Nothing
 ///   WithTurn           WithTurn    Some          Nothing
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Locks {
     /// None (on NFS: none but the anchor).
     Nothing,
     /// At least one, in whichever mode.
     Some,
-    /// The byte of the process that takes slots, so that no other process can take any; and maybe
-    /// more.
+    /// The *turn*, and maybe more. The turn is the byte that a process locks while it takes slots,
+    /// so that no other process can take any.
     WithTurn,
 }
 
 impl Locks {
-    /// A lock on the file was granted, which is not the turn's byte.
-    pub(super) fn locked(&mut self) {
-        *self = (*self).max(Self::Some);
+    /// Returns the locks of a file that is locked in this mode, if any, when an operation begins.
+    pub(super) fn at_start(locked: Option<Mode>) -> Self {
+        if locked.is_some() { Self::Some } else { Self::Nothing }
+    }
+
+    /// Records that a lock other than the turn was granted.
+    pub(super) fn record_lock(&mut self) {
+        if *self == Self::Nothing {
+            *self = Self::Some;
+        }
     }
 }
 
-/// The outcome of a probe of a real lock, with what is known of the stamp.
-pub(super) fn stamped(result: CallResult) -> Outcome {
-    Outcome::Stamped(match result {
-        CallResult::Stamp(age_ms) => Ok(age_ms),
-        CallResult::Failed(fault) => Err(fault),
-        result => unreachable!("{result:?} is no stamp"),
-    })
+/// The outcome with which every operation starts out. It is the final one of an unlock or a
+/// deletion; the other operations replace it as soon as they have found something.
+pub(super) const INITIAL_OUTCOME: Outcome = Outcome::Unlocked { file_gone: false };
+
+/// Returns the outcome of giving slots back, from the result of the one call that this takes.
+pub(super) fn give_outcome(result: CallResult) -> Outcome {
+    match result {
+        CallResult::Failed(fault) => Outcome::Failed(fault),
+        _ => Outcome::Given,
+    }
 }
 
-/// The outcome with its fence, or the reason why there is none.
-pub(super) fn with_fence(end: Outcome, result: CallResult) -> Outcome {
+/// Returns the outcome of an operation that has found its lock real and has then read or written
+/// the stamp, with this result. A failure concerns only the stamp; the lock stays valid.
+pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
+    match result {
+        CallResult::Stamp(age_ms) => Outcome::Stamped(Ok(age_ms)),
+        CallResult::Failed(fault) => Outcome::Stamped(Err(fault)),
+        result => unreachable!("{result:?} is no stamp"),
+    }
+}
+
+/// Adds the result of taking a fence to the outcome of a successful try, take or probe. A failure
+/// concerns only the fence, so the outcome still says that the file is locked.
+pub(super) fn with_fence(outcome: Outcome, result: CallResult) -> Outcome {
     let fence = match result {
         CallResult::Fence(number) => Ok(number),
         CallResult::Failed(fault) => Err(fault),
         result => unreachable!("{result:?} is no fence"),
     };
-    match end {
+    match outcome {
         Outcome::Taken { slots, .. } => Outcome::Taken { slots, fence: Some(fence) },
         _ => Outcome::Fenced(fence),
     }

@@ -1,5 +1,5 @@
-//! The steps of each file operation, without taking them: which system calls it needs, in which
-//! order, and what their results mean. The daemon's `storage` makes the calls; the models
+//! Decides the steps of each file operation: which system calls it needs, in which order, and what
+//! their results mean. Nothing here makes a call. The daemon's `storage` makes them, and the models
 //! interleave them with those of other processes.
 
 pub mod call;

@@ -32,17 +32,31 @@ impl Step {
     /// The step that follows the locking of the file.
     pub const FIRST: Self = Self::List;
 
-    /// The step that follows this one's result.
+    /// Returns the step that follows this one, given its result: `yes` or no. A name is granted
+    /// only if every other daemon that may have listed it is alive, or has no holders that may
+    /// still work. The two final steps follow themselves.
     #[must_use]
     #[inline]
     pub fn next(self, yes: bool) -> Self {
-        match (self, yes) {
-            (Self::List, _) => Self::IsAlone,
-            (Self::IsAlone, true) | (Self::NextPeer, false) | (Self::Grant, _) => Self::Grant,
-            (Self::IsAlone | Self::IsDelayed, false) | (Self::IsAlive, true) => Self::NextPeer,
-            (Self::NextPeer, true) => Self::IsAlive,
-            (Self::IsAlive, false) => Self::IsDelayed,
-            (Self::IsDelayed, true) | (Self::Withhold, _) => Self::Withhold,
+        match self {
+            Self::List => Self::IsAlone,
+
+            Self::IsAlone if yes => Self::Grant,
+            Self::IsAlone => Self::NextPeer,
+
+            Self::NextPeer if yes => Self::IsAlive,
+            // No daemon is left whose death could have freed the file.
+            Self::NextPeer => Self::Grant,
+
+            // It is still alive after the file was locked here, so its death did not free the file.
+            Self::IsAlive if yes => Self::NextPeer,
+            Self::IsAlive => Self::IsDelayed,
+
+            // The dead daemon's holders may still work, and a grant would overlap with them.
+            Self::IsDelayed if yes => Self::Withhold,
+            Self::IsDelayed => Self::NextPeer,
+
+            Self::Grant | Self::Withhold => self,
         }
     }
 }

@@ -1,8 +1,11 @@
 //! Runs of the steps with a script of results, and with results at random.
 
+use super::state::RECHECKS_MAX;
 use super::*;
-use crate::fault::Operation;
+use crate::fault::{Fault, Operation};
+use crate::message::Outcome;
 use distrilock_protocol::ids::SessionId;
+use distrilock_protocol::want::Run;
 
 fn run(op: FileOp, open: bool, locked: Option<Mode>, script: &[(Call, CallResult)]) -> Outcome {
     let (mut steps, mut next) = Steps::begin(op, open, locked);
@@ -44,7 +47,7 @@ fn a_refusal_is_looked_at_twice() {
     let mut held = script.clone();
     held.push((Call::Held(mode), CallResult::Yes));
     assert_eq!(run(FileOp::Try(mode), true, None, &held), Outcome::Refused);
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..RECHECKS_MAX {
         script.extend([(Call::Held(mode), CallResult::No), (Call::Yield, CallResult::Yes)]);
         script.extend([(Call::Lock(mode), CallResult::No), (Call::Check, CallResult::Yes)]);
     }

@@ -20,8 +20,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::release::ETIMEDOUT;
 use super::*;
-use crate::fault::Operation;
+use crate::fault::{Fault, Operation};
+use crate::message::Outcome;
 use crate::model::explore;
 
 /// The parts of a file that locks differ on: byte 0, the rest of [0, 2^61), and byte 2^61.

@@ -1,6 +1,8 @@
 //! The calls of a probe and a peek.
 
+use super::state::DROPPED;
 use super::*;
+use crate::message::Outcome;
 use CallResult::{No, Yes};
 
 const MODES: [Mode; 3] = [Mode::Exclusive, Mode::Shared, Mode::Slots(3)];
