@@ -11,14 +11,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use distrilock_protocol::ids::SessionId;
+use distrilock_protocol::pool::Labels;
 use distrilock_protocol::want::Mode;
 
 use super::queue::{Holder, Kept, Queue};
-use super::selections::{Kinds, Selections, size};
+use super::selections::{Kinds, Selections, place_count};
 use crate::pool::{Pool, assign};
 
-/// Pairs of a place and an index.
-type ByPlace = BTreeSet<(u32, usize)>;
+/// The holders or the waiters that each member concerns, by its place in the lock file.
+#[derive(Debug, Default)]
+struct ByPlace {
+    /// Pairs of a place and the index of a holder or a waiter.
+    pairs: BTreeSet<(u32, usize)>,
+}
+
+impl ByPlace {
+    fn insert(&mut self, place: u32, index: usize) {
+        self.pairs.insert((place, index));
+    }
+
+    /// Removes an index from a place, and returns whether it was there.
+    fn remove(&mut self, place: u32, index: usize) -> bool {
+        self.pairs.remove(&(place, index))
+    }
+
+    /// Returns the indexes at a place, in ascending order.
+    fn at(&self, place: u32) -> impl Iterator<Item = usize> {
+        self.pairs.range((place, 0)..=(place, usize::MAX)).map(|(_, index)| *index)
+    }
+
+    /// Returns the lowest index at a place. Among waiters, that is the earliest one.
+    fn first_at(&self, place: u32) -> Option<usize> {
+        self.at(place).next()
+    }
+}
 
 /// The state of the search in the queue of a pool with members.
 #[derive(Debug)]
@@ -27,16 +53,17 @@ pub(super) struct MemberSearch<'a> {
     selections: Selections<'a>,
     /// The places that stuck sessions hold.
     held: ByPlace,
-    /// Whether some of these sessions do not say which members they have, so that they are counted.
-    counts: bool,
+    /// Whether some of these sessions do not say which members they have. What stuck sessions hold
+    /// is then also counted against the room of each waiter.
+    has_unknown_members: bool,
     /// The places that blocked heads keep from the waiters behind them.
     awaited: ByPlace,
     /// The other places that blocked heads could use.
     watched: ByPlace,
-    /// The heads that holders block whichever members they have, each after its room.
-    crowded_out: BTreeSet<(u32, usize)>,
+    /// The heads that holders block whichever members they have.
+    crowded_out: BTreeSet<CrowdedOut>,
     groups: Vec<Group>,
-    /// The group of each waiter, until that continues.
+    /// The index of each waiter's group; `None` once the waiter is known not to be stuck.
     group_of: Vec<Option<usize>>,
     /// The heads to examine.
     due: BTreeSet<usize>,
@@ -44,10 +71,27 @@ pub(super) struct MemberSearch<'a> {
     barrier: usize,
 }
 
+/// A head for which stuck holders leave no room. The one that tolerates the most sorts last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CrowdedOut {
+    /// How much others can hold while it is granted.
+    room: u32,
+    head: usize,
+}
+
+/// What the requests of a group have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey<'a> {
+    is_parked: bool,
+    take: u32,
+    room: Option<u32>,
+    labels: Option<&'a Labels>,
+}
+
 /// Equal requests.
 #[derive(Debug, Default)]
 struct Group {
-    /// Those that are stuck, but not behind the barrier.
+    /// Those that are stuck, but not behind the barrier. The first is the group's head.
     waiters: BTreeSet<usize>,
     /// The kinds of its head, once that is in `awaited` and `watched`.
     blocked: Option<Kinds>,
@@ -55,7 +99,16 @@ struct Group {
     last_choice: Option<Vec<u32>>,
 }
 
-/// Who keeps a waiter waiting.
+/// What the examination of a head has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Stuck sessions keep it from being granted.
+    Blocked,
+    /// It can continue, or at least it is not certain that it cannot.
+    MayContinue,
+}
+
+/// Who keeps a waiter waiting, by its index in the [`Queue`]. Holders sort before waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Blocker {
     Holder(usize),
@@ -63,6 +116,7 @@ pub(super) enum Blocker {
 }
 
 impl Blocker {
+    /// Returns the session of this holder or waiter in its queue.
     pub(super) fn session(self, queue: &Queue) -> SessionId {
         match self {
             Self::Holder(index) => queue.holders[index].session,
@@ -72,174 +126,277 @@ impl Blocker {
 }
 
 impl<'a> MemberSearch<'a> {
+    /// Starts the search in one queue, with every waiter assumed to be stuck. `is_stuck` says which
+    /// holders keep their members for now.
     pub(super) fn new(queue: &'a Queue, pool: &'a Pool, is_stuck: impl Fn(&Holder) -> bool) -> Self {
-        let (mut held, mut counts) = (ByPlace::new(), false);
-        for (index, holder) in queue.holders.iter().enumerate().filter(|(_, holder)| is_stuck(holder)) {
+        let mut held = ByPlace::default();
+        let mut has_unknown_members = false;
+        for (index, holder) in queue.holders.iter().enumerate() {
+            if !is_stuck(holder) {
+                continue;
+            }
             let places = holder.places();
-            counts |= places.is_empty();
-            held.extend(places.into_iter().map(|place| (place, index)));
+            if places.is_empty() {
+                has_unknown_members = true;
+            }
+            for place in places {
+                held.insert(place, index);
+            }
         }
-        let (mut numbers, mut group_of) = (BTreeMap::new(), Vec::new());
+
+        let mut group_indexes = BTreeMap::new();
+        let mut group_of = Vec::new();
         for waiter in &queue.waiters {
-            let key = (waiter.is_parked(), waiter.take, waiter.room, waiter.labels());
-            let next = numbers.len();
-            group_of.push(Some(*numbers.entry(key).or_insert(next)));
+            let key = GroupKey {
+                is_parked: waiter.is_parked(),
+                take: waiter.take,
+                room: waiter.room,
+                labels: waiter.labels(),
+            };
+            let new_index = group_indexes.len();
+            let group = *group_indexes.entry(key).or_insert(new_index);
+            group_of.push(Some(group));
         }
-        let mut members = Self {
+
+        let mut search = Self {
             queue,
             selections: Selections::new(pool),
             held,
-            counts,
-            awaited: ByPlace::new(),
-            watched: ByPlace::new(),
+            has_unknown_members,
+            awaited: ByPlace::default(),
+            watched: ByPlace::default(),
             crowded_out: BTreeSet::new(),
-            groups: numbers.values().map(|_| Group::default()).collect(),
+            groups: group_indexes.values().map(|_| Group::default()).collect(),
             group_of,
             due: BTreeSet::new(),
             barrier: 0,
         };
-        // Once the pool can serve these, they may be ahead of anybody.
-        (0..queue.waiters.len()).filter(|at| queue.waiters[*at].is_parked()).for_each(|at| members.join(at));
-        members
+        // Parked waiters are not behind the barrier: once the pool can serve them, they may be
+        // ahead of anybody.
+        for (index, waiter) in queue.waiters.iter().enumerate() {
+            if waiter.is_parked() {
+                search.join_group(index);
+            }
+        }
+        search
     }
 
-    /// A waiter for members that can continue, if there is one. It has to [`leave`](Self::leave).
+    /// Returns a waiter for members that can continue while stuck sessions hold `kept`, if there is
+    /// one. The caller then has to call [`remove_waiter`](Self::remove_waiter) for it.
     pub(super) fn next_to_continue(&mut self, kept: Kept) -> Option<usize> {
-        while let Some(waiter) = self.queue.waiters.get(self.barrier)
-            && (waiter.mode == Mode::POOL || self.group_of[self.barrier].is_none())
-        {
-            self.join(self.barrier);
-            self.barrier += 1;
-        }
-        while let Some(&(room, head)) = self.crowded_out.last()
-            && !kept.excludes(Mode::POOL, 0, Some(room))
+        self.advance_barrier();
+
+        // Holders may have turned out not to be stuck, which makes room for some heads.
+        while let Some(&CrowdedOut { room, head }) = self.crowded_out.last()
+            && !kept.excludes_from_pool(Some(room))
         {
             self.crowded_out.pop_last();
             self.due.insert(head);
         }
-        // In order, so that all earlier heads are known to be blocked.
+
+        // Heads are examined in their order, so that all earlier ones are known to be blocked.
         while let Some(head) = self.due.pop_first() {
-            if self.group_of[head].is_some_and(|group| !self.examine(head, group, kept)) {
+            if let Some(group) = self.group_of[head]
+                && self.examine(head, group, kept) == Verdict::MayContinue
+            {
                 return Some(head);
             }
         }
         None
     }
 
-    fn join(&mut self, waiter: usize) {
+    /// Moves the barrier up to the first stuck waiter that wants the whole name. The waiters that
+    /// it passes join their groups, and so can be examined.
+    fn advance_barrier(&mut self) {
+        while let Some(waiter) = self.queue.waiters.get(self.barrier) {
+            let is_stuck = self.group_of[self.barrier].is_some();
+            if is_stuck && waiter.mode != Mode::POOL {
+                break;
+            }
+            self.join_group(self.barrier);
+            self.barrier += 1;
+        }
+    }
+
+    /// Adds a stuck waiter to its group. If it is the only one there, it is due to be examined.
+    fn join_group(&mut self, waiter: usize) {
         let Some(group) = self.group_of[waiter] else { return };
         let waiters = &mut self.groups[group].waiters;
-        if waiters.insert(waiter) && waiters.len() == 1 {
+        let is_new = waiters.insert(waiter);
+        if is_new && waiters.len() == 1 {
             self.due.insert(waiter);
         }
     }
 
-    /// Returns whether a head is blocked, and if so, records what it waits for.
-    fn examine(&mut self, head: usize, group: usize, kept: Kept) -> bool {
+    /// Finds out whether stuck sessions block the head of a group. If so, this records what it
+    /// waits for, so that it is examined again when that comes within reach.
+    fn examine(&mut self, head: usize, group: usize, kept: Kept) -> Verdict {
         let waiter = &self.queue.waiters[head];
         let kinds = waiter.labels().and_then(|labels| self.selections.kinds(waiter.take, labels));
+        // A parked request that the pool cannot serve is refused in the end, so its wait ends.
         if kinds.is_none() && waiter.is_parked() {
-            return false;
+            return Verdict::MayContinue;
         }
-        if kept.excludes(Mode::POOL, 0, Some(self.room(head))) {
-            self.crowded_out.insert((self.room(head), head));
-            if !self.selections.spend(kinds.as_ref().map_or(0, size)) {
-                return true;
+
+        let room = self.room(head);
+        if kept.excludes_from_pool(Some(room)) {
+            self.crowded_out.insert(CrowdedOut { room, head });
+            // It is blocked either way; only the recording of its members needs the budget.
+            if let Some(kinds) = kinds
+                && self.selections.spend(place_count(&kinds))
+            {
+                self.record_blocked(head, group, kinds);
             }
-        } else if kinds.as_ref().is_none_or(|kinds| self.may_be_served(head, group, kinds)) {
-            return false;
+            return Verdict::Blocked;
         }
-        if let Some(kinds) = kinds.filter(|_| self.groups[group].blocked.is_none()) {
-            for place in places(&kinds) {
-                let keeps = !waiter.is_parked() && !self.selections.is_paused(place);
-                let set = if keeps { &mut self.awaited } else { &mut self.watched };
-                set.insert((place, head));
-            }
-            self.groups[group].blocked = Some(kinds);
+
+        // Without knowing which members it can use, nothing shows that it is stuck.
+        let Some(kinds) = kinds else { return Verdict::MayContinue };
+        if self.may_be_served(head, group, &kinds) {
+            return Verdict::MayContinue;
         }
-        true
+        self.record_blocked(head, group, kinds);
+        Verdict::Blocked
     }
 
+    /// Records which members a blocked head could use, unless that has been done. It keeps them
+    /// from the waiters behind it, except if it is parked or the member is paused.
+    fn record_blocked(&mut self, head: usize, group: usize, kinds: Kinds) {
+        if self.groups[group].blocked.is_some() {
+            return;
+        }
+        let is_parked = self.queue.waiters[head].is_parked();
+        for place in places_in(&kinds) {
+            if is_parked || self.selections.is_paused(place) {
+                self.watched.insert(place, head);
+            } else {
+                self.awaited.insert(place, head);
+            }
+        }
+        self.groups[group].blocked = Some(kinds);
+    }
+
+    /// Returns how much stuck sessions can hold before their number alone blocks a waiter. There is
+    /// no such limit if all their members are known, since the matching then decides.
     fn room(&self, waiter: usize) -> u32 {
-        self.queue.waiters[waiter].room.filter(|_| self.counts).unwrap_or(u32::MAX)
+        match self.queue.waiters[waiter].room {
+            Some(room) if self.has_unknown_members => room,
+            _ => u32::MAX,
+        }
     }
 
+    /// Returns whether enough members are within a head's reach. Once the budget is spent, the
+    /// answer is yes: that can hide a deadlock, but cannot make one up.
     fn may_be_served(&mut self, head: usize, group: usize, kinds: &Kinds) -> bool {
-        if let Some(last) = &self.groups[group].last_choice
-            && self.selections.spend(last.len())
-            && last.iter().all(|place| self.blocker(*place, head).is_none())
+        // The members that served the group's previous head are cheaper to test than a matching.
+        if let Some(last_choice) = &self.groups[group].last_choice
+            && self.selections.spend(last_choice.len())
+            && last_choice.iter().all(|place| self.blocker(*place, head).is_none())
         {
             return true;
         }
-        if !self.selections.spend(size(kinds)) {
+        if !self.selections.spend(place_count(kinds)) {
             return true;
         }
         self.groups[group].last_choice = assign(kinds, |place| self.blocker(place, head).is_none());
         self.groups[group].last_choice.is_some()
     }
 
+    /// Returns who keeps the member at a place out of a waiter's reach: a stuck holder, or else an
+    /// earlier stuck waiter that could use it.
     fn blocker(&self, place: u32, waiter: usize) -> Option<Blocker> {
-        let is_ahead = |other: &usize| *other < waiter && !self.queue.waiters[waiter].is_parked();
-        let ahead = || at(&self.awaited, place).next().filter(is_ahead).map(Blocker::Waiter);
-        at(&self.held, place).next().map(Blocker::Holder).or_else(ahead)
+        if let Some(holder) = self.held.first_at(place) {
+            return Some(Blocker::Holder(holder));
+        }
+        let first = self.awaited.first_at(place)?;
+        // A parked waiter may be ahead of anybody once the pool can serve it.
+        let is_ahead = first < waiter && !self.queue.waiters[waiter].is_parked();
+        if is_ahead { Some(Blocker::Waiter(first)) } else { None }
     }
 
-    /// A waiter is not stuck.
-    pub(super) fn leave(&mut self, waiter: usize) {
+    /// Removes a waiter that has turned out not to be stuck. If it was the head of its group, the
+    /// next one there becomes due, and so do the heads from which it has kept a member.
+    pub(super) fn remove_waiter(&mut self, waiter: usize) {
         let Some(group) = self.group_of[waiter].take() else { return };
         let group = &mut self.groups[group];
-        let is_head = group.waiters.first() == Some(&waiter);
+        let was_head = group.waiters.first() == Some(&waiter);
         group.waiters.remove(&waiter);
-        if is_head {
-            self.due.extend(group.waiters.first());
-            for place in group.blocked.take().iter().flat_map(places) {
-                self.watched.remove(&(place, waiter));
-                if self.awaited.remove(&(place, waiter)) && at(&self.held, place).next().is_none() {
-                    self.due.extend(at(&self.awaited, place).next().filter(|next| *next > waiter));
-                }
+        if !was_head {
+            return;
+        }
+        if let Some(&next_head) = group.waiters.first() {
+            self.due.insert(next_head);
+        }
+
+        let Some(kinds) = group.blocked.take() else { return };
+        for place in places_in(&kinds) {
+            self.watched.remove(place, waiter);
+            let was_awaited = self.awaited.remove(place, waiter);
+            // The member comes within the next head's reach only if no stuck session holds it, and
+            // this waiter was the first for it.
+            if was_awaited
+                && self.held.first_at(place).is_none()
+                && let Some(next) = self.awaited.first_at(place)
+                && next > waiter
+            {
+                self.due.insert(next);
             }
         }
     }
 
-    /// A holder is not stuck.
-    pub(super) fn release(&mut self, holder: usize) {
+    /// Removes a holder that has turned out not to be stuck. For each of its members, the first
+    /// head that awaits it becomes due, and so do all that watch it.
+    pub(super) fn remove_holder(&mut self, holder: usize) {
         for place in self.queue.holders[holder].places() {
-            self.held.remove(&(place, holder));
-            self.due.extend(at(&self.awaited, place).take(1).chain(at(&self.watched, place)));
+            self.held.remove(place, holder);
+            if let Some(first) = self.awaited.first_at(place) {
+                self.due.insert(first);
+            }
+            self.due.extend(self.watched.at(place));
         }
     }
 
-    /// The waiter whose blockers are those of this one.
+    /// Returns the head of a waiter's group, whose blockers are also this waiter's. A waiter that
+    /// is not in its group, as behind the barrier, stands for itself.
     pub(super) fn head_of(&self, waiter: usize) -> usize {
-        let group = self.group_of[waiter].map(|group| &self.groups[group].waiters);
-        group.filter(|group| group.contains(&waiter)).and_then(|group| group.first().copied()).unwrap_or(waiter)
+        let Some(group) = self.group_of[waiter] else { return waiter };
+        let waiters = &self.groups[group].waiters;
+        match waiters.first() {
+            Some(&head) if waiters.contains(&waiter) => head,
+            _ => waiter,
+        }
     }
 
-    /// Enough sessions to keep a stuck waiter waiting; `None` if that is not a matter of members.
+    /// Returns stuck holders and waiters that are enough to keep a stuck waiter waiting. Returns
+    /// `None` if it does not matter which members they have or want; the rules for an ordinary name
+    /// then explain the wait.
     pub(super) fn blockers(&self, waiter: usize, kept: Kept) -> Option<Vec<Blocker>> {
-        if self.queue.waiters[waiter].mode != Mode::POOL || kept.excludes(Mode::POOL, 0, Some(self.room(waiter))) {
+        let wants_whole_name = self.queue.waiters[waiter].mode != Mode::POOL;
+        if wants_whole_name || kept.excludes_from_pool(Some(self.room(waiter))) {
             return None;
         }
-        let (group, head) = (&self.groups[self.group_of[waiter]?], self.head_of(waiter));
-        if !group.waiters.contains(&waiter) {
+        let group = &self.groups[self.group_of[waiter]?];
+        let is_behind_barrier = !group.waiters.contains(&waiter);
+        if is_behind_barrier {
             return Some(vec![Blocker::Waiter(self.barrier)]);
         }
-        let mut all = Vec::new();
+
+        let head = self.head_of(waiter);
+        let mut of_all_kinds = Vec::new();
         for (take, places) in group.blocked.as_deref()? {
             let blockers: Vec<_> = places.iter().filter_map(|place| self.blocker(*place, head)).collect();
-            if places.len() - blockers.len() < *take as usize {
+            // One kind that has too few members within reach is reason enough.
+            let within_reach = places.len() - blockers.len();
+            if within_reach < *take as usize {
                 return Some(blockers);
             }
-            all.extend(blockers);
+            of_all_kinds.extend(blockers);
         }
-        Some(all)
+        Some(of_all_kinds)
     }
 }
 
-fn at(set: &ByPlace, place: u32) -> impl Iterator<Item = usize> {
-    set.range((place, 0)..=(place, usize::MAX)).map(|(_, index)| *index)
-}
-
-fn places(kinds: &Kinds) -> impl Iterator<Item = u32> {
+/// Returns the places of the members that match any of these kinds.
+fn places_in(kinds: &Kinds) -> impl Iterator<Item = u32> {
     kinds.iter().flat_map(|(_, places)| places).copied()
 }

@@ -13,7 +13,7 @@ use crate::pool::{Pool, places_of};
 
 /// A request for a pool with a higher rank than this has no place in the order for now: it needs a
 /// paused member, or the pool cannot serve it.
-const PARKED: i64 = BEHIND_ALL / 2;
+const PARKED_ABOVE_RANK: i64 = BEHIND_ALL / 2;
 
 /// One name that sessions wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Holder {
     pub slots: u32,
     /// Which members of a pool it has, if that is known.
     pub members: Option<HeldMembers>,
-    /// When it was granted.
+    /// The moment on the engine's clock at which it was granted.
     pub since_ms: u64,
 }
 
@@ -65,20 +65,30 @@ pub struct Waiting {
     pub room: Option<u32>,
     /// What it wants of a pool, if that is known.
     pub wanted: Option<Arc<Share>>,
-    /// When it came.
+    /// The moment on the engine's clock at which it came.
     pub since_ms: u64,
     /// Its place in the order of all requests.
     pub rank: i64,
 }
 
 impl Holder {
+    /// Copies from a granted claim what the search for deadlocks needs.
     pub(crate) fn of(claim: &Claim) -> Self {
-        let Claim { session, since_ms, .. } = *claim;
-        let members = share_of(claim).filter(|share| !share.members.is_empty()).map(HeldMembers::Granted);
-        Self { session, mode: claim.mode(), slots: claim.slots.count(), members, since_ms }
+        let members = match share_of(claim) {
+            Some(share) if !share.members.is_empty() => Some(HeldMembers::Granted(share)),
+            _ => None,
+        };
+        Self {
+            session: claim.session,
+            mode: claim.mode(),
+            slots: claim.slots.count(),
+            members,
+            since_ms: claim.since_ms,
+        }
     }
 
-    /// The places of its members, as far as they are known.
+    /// Returns the places of its members in the lock file. The list is empty if it holds no
+    /// members, or if they are not known.
     #[must_use]
     pub fn places(&self) -> Vec<u32> {
         match self.members.clone() {
@@ -90,68 +100,100 @@ impl Holder {
 }
 
 impl Waiting {
+    /// Copies from the claim of a waiting request what the search for deadlocks needs. `pool` is
+    /// what the settings say of the name, if it is a pool.
     pub(crate) fn of(claim: &Claim, request: RequestId, rank: i64, pool: Option<&Pool>) -> Self {
         let Claim { session, extent, since_ms, .. } = *claim;
         let wanted = share_of(claim);
-        let room = pool.zip(wanted.as_ref()).and_then(|(pool, wanted)| pool.room_beside(wanted));
+        let room = match (pool, &wanted) {
+            (Some(pool), Some(wanted)) => pool.room_beside(wanted),
+            _ => None,
+        };
         Self { session, request, mode: extent.mode(), take: extent.slots(), room, wanted, since_ms, rank }
     }
 
-    /// Its `where`, if it wants a pool and that is known.
+    /// Returns the labels by which it selects members (its `where`), if it wants a pool and they
+    /// are known.
     #[must_use]
     pub fn labels(&self) -> Option<&Labels> {
         self.wanted.as_ref().map(|wanted| &wanted.labels)
     }
 
+    /// Returns whether it stands behind all others because its pool cannot serve it at present.
     pub(super) fn is_parked(&self) -> bool {
-        self.mode == Mode::POOL && self.rank > PARKED
+        self.mode == Mode::POOL && self.rank > PARKED_ABOVE_RANK
     }
 }
 
+/// Returns the part of a pool that a claim holds or wants, if it is for a pool.
 fn share_of(claim: &Claim) -> Option<Arc<Share>> {
     if let Taken::Pool(share) = &claim.slots { Some(Arc::clone(share)) } else { None }
 }
 
-/// What stuck sessions keep of a name.
+/// The totals of a name's holders that will not release it, because they are stuck or enclose a
+/// stuck session.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Kept {
+    /// How many such holders there are, in any mode.
     pub(super) holders: usize,
+    /// How many of them hold the name exclusively.
     exclusive: usize,
+    /// How many of them share it.
     shared: usize,
+    /// How many of them hold a part of it as a pool.
     of_pool: usize,
+    /// How many slots or members they have together.
     slots: u64,
 }
 
 impl Kept {
+    /// Counts a holder that will not release the name.
     pub(super) fn add(&mut self, holder: &Holder) {
         self.holders += 1;
-        self.exclusive += usize::from(holder.mode == Mode::Exclusive);
-        self.shared += usize::from(holder.mode == Mode::Shared);
-        self.of_pool += usize::from(holder.mode == Mode::POOL);
         self.slots += u64::from(holder.slots);
+        match holder.mode {
+            Mode::Exclusive => self.exclusive += 1,
+            Mode::Shared => self.shared += 1,
+            Mode::POOL => self.of_pool += 1,
+            Mode::Slots(_) => {}
+        }
     }
 
+    /// Stops counting a holder that was added, because it will release the name after all.
     pub(super) fn remove(&mut self, holder: &Holder) {
         self.holders -= 1;
-        self.exclusive -= usize::from(holder.mode == Mode::Exclusive);
-        self.shared -= usize::from(holder.mode == Mode::Shared);
-        self.of_pool -= usize::from(holder.mode == Mode::POOL);
         self.slots -= u64::from(holder.slots);
+        match holder.mode {
+            Mode::Exclusive => self.exclusive -= 1,
+            Mode::Shared => self.shared -= 1,
+            Mode::POOL => self.of_pool -= 1,
+            Mode::Slots(_) => {}
+        }
     }
 
-    /// Whether that keeps the name from a waiter.
-    pub(super) fn from(self, waiter: &Waiting) -> bool {
+    /// Returns whether these holders alone keep the name from a waiter.
+    pub(super) fn blocks(self, waiter: &Waiting) -> bool {
         self.excludes(waiter.mode, waiter.take, waiter.room)
     }
 
+    /// Returns whether these holders alone keep the name from a request in this mode that wants
+    /// `take` slots. For a pool, `room` is how much others can hold beside it, if that is known.
     pub(super) fn excludes(self, mode: Mode, take: u32, room: Option<u32>) -> bool {
         match mode {
             Mode::Exclusive => self.holders > 0,
-            // A poll does not show that another daemon's holders have slots by now, so a reader can
-            // wait for them instead of being refused.
+            // Holders of slots count as well. A poll does not show that another daemon's holders
+            // have slots by now, so a shared request can be waiting for them instead of refused.
             Mode::Shared => self.holders > self.shared,
-            Mode::POOL => self.holders > self.of_pool || room.is_some_and(|room| self.slots > room.into()),
-            Mode::Slots(of) => self.exclusive > 0 || self.slots + u64::from(take) > of.into(),
+            Mode::POOL => self.excludes_from_pool(room),
+            Mode::Slots(slot_count) => self.exclusive > 0 || self.slots + u64::from(take) > u64::from(slot_count),
         }
+    }
+
+    /// Returns whether these holders keep out a request for a pool, whichever members they have:
+    /// because one holds the name in another mode, or because they have more than `room` together.
+    pub(super) fn excludes_from_pool(self, room: Option<u32>) -> bool {
+        let is_held_in_other_mode = self.holders > self.of_pool;
+        let leaves_no_room = room.is_some_and(|room| self.slots > u64::from(room));
+        is_held_in_other_mode || leaves_no_room
     }
 }

@@ -16,57 +16,88 @@ const VISITS_MAX: usize = 1 << 21;
 /// For each kind in a request: how many members it takes, and the places of those that match.
 pub(super) type Kinds = Rc<[(u32, Vec<u32>)]>;
 
-/// Looks each selection up once.
+/// What a request asks of the pool. Requests that agree in this can use the same members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Wanted<'a> {
+    take: u32,
+    labels: &'a Labels,
+}
+
+/// A cache of the members of one pool that each request can use, with the budget for that work.
 #[derive(Debug)]
 pub struct Selections<'a> {
     pool: &'a Pool,
-    known: BTreeMap<(u32, &'a Labels), Option<Kinds>>,
+    /// The kinds of each request that was looked up; `None` if the pool cannot serve it.
+    known: BTreeMap<Wanted<'a>, Option<Kinds>>,
+    /// How many places have been visited, out of [`VISITS_MAX`].
     visits: usize,
 }
 
 impl<'a> Selections<'a> {
-    /// Starts with the whole budget.
+    /// Creates an empty cache with the whole budget.
     #[must_use]
     pub fn new(pool: &'a Pool) -> Self {
         Self { pool, known: BTreeMap::new(), visits: 0 }
     }
 
-    /// Whether these holders' shares keep a request waiting that the pool could serve without them.
+    /// Returns whether the shares of these holders alone block a request that the pool could serve
+    /// without them. If the budget does not cover the question, the answer is no.
     pub fn leave_no_room(&mut self, holders: &[Holder], take: u32, labels: &'a Labels) -> bool {
         if self.pool.members().is_none() {
-            let held: u64 = holders.iter().map(|holder| u64::from(holder.slots)).sum();
-            return self.pool.room_beside(&Share::wanted(take, labels.clone())).is_some_and(|room| held > room.into());
+            let held_slots: u64 = holders.iter().map(|holder| u64::from(holder.slots)).sum();
+            let room = self.pool.room_beside(&Share::wanted(take, labels.clone()));
+            return room.is_some_and(|room| held_slots > u64::from(room));
         }
+
         let held: BTreeSet<u32> = holders.iter().flat_map(Holder::places).collect();
         let Some(kinds) = self.kinds(take, labels) else { return false };
-        kinds.iter().any(|(_, places)| places.len() < held.len() + take as usize)
-            && self.spend(size(&kinds))
-            && assign(&kinds, |place| !held.contains(&place)).is_none()
-    }
-
-    /// The kinds of a request; `None` if the pool cannot serve it, or the budget is spent.
-    pub(super) fn kinds(&mut self, take: u32, labels: &'a Labels) -> Option<Kinds> {
-        if !self.known.contains_key(&(take, labels)) && take <= self.pool.size() && self.spend(0) {
-            let kinds = Kinds::from(self.pool.places_for(&Share::wanted(take, labels.clone())));
-            self.visits += size(&kinds);
-            self.known.insert((take, labels), assign(&kinds, |_| true).map(|_| kinds));
+        // No matching is needed if each kind has enough members whichever ones are held.
+        let each_kind_has_plenty = kinds.iter().all(|(_, places)| places.len() >= held.len() + take as usize);
+        if each_kind_has_plenty {
+            return false;
         }
-        self.known.get(&(take, labels))?.clone()
+        if !self.spend(place_count(&kinds)) {
+            return false;
+        }
+        assign(&kinds, |place| !held.contains(&place)).is_none()
     }
 
-    /// Whether the member at a place is paused or reserved.
+    /// Returns the kinds of a request with the places of their members, looking them up only once.
+    /// Returns `None` if the pool cannot serve the request, or the budget is spent.
+    pub(super) fn kinds(&mut self, take: u32, labels: &'a Labels) -> Option<Kinds> {
+        let wanted = Wanted { take, labels };
+        if let Some(known) = self.known.get(&wanted) {
+            return known.clone();
+        }
+        if take > self.pool.size() || !self.is_within_budget() {
+            return None;
+        }
+        let kinds = Kinds::from(self.pool.places_for(&Share::wanted(take, labels.clone())));
+        self.visits += place_count(&kinds);
+        let can_be_served = assign(&kinds, |_| true).is_some();
+        let kinds = if can_be_served { Some(kinds) } else { None };
+        self.known.insert(wanted, kinds.clone());
+        kinds
+    }
+
+    /// Returns whether the member at a place is paused or reserved.
     pub(super) fn is_paused(&self, place: u32) -> bool {
-        self.pool.members().is_some_and(|members| members.at(place).any(|it| members[it].service != Service::Open))
+        let Some(members) = self.pool.members() else { return false };
+        members.at(place).any(|index| members[index].service != Service::Open)
     }
 
-    /// Counts visits of places. Returns whether the budget covers them.
+    /// Charges visits of places to the budget, and returns whether it covers them.
     pub(super) fn spend(&mut self, visits: usize) -> bool {
         self.visits = self.visits.saturating_add(visits);
+        self.is_within_budget()
+    }
+
+    fn is_within_budget(&self) -> bool {
         self.visits <= VISITS_MAX
     }
 }
 
-/// How many places these kinds list.
-pub(super) fn size(kinds: &Kinds) -> usize {
+/// Returns how many places these kinds list together, which is what a matching of them is charged.
+pub(super) fn place_count(kinds: &Kinds) -> usize {
     kinds.iter().map(|(_, places)| places.len()).sum()
 }

@@ -154,7 +154,7 @@ fn stuck_by_definition(queues: &[Queue], nesting: &Nesting) -> BTreeSet<SessionI
                 .iter()
                 .filter(|it| stuck.contains(&it.session) || encloses(it.session))
                 .for_each(|it| kept.add(it));
-            !kept.from(&queue.waiters[place])
+            !kept.blocks(&queue.waiters[place])
                 && !queue.waiters[..place].iter().any(|ahead| stuck.contains(&ahead.session))
         };
         let places = queues.iter().flat_map(|queue| (0..queue.waiters.len()).map(move |place| (queue, place)));

@@ -1,0 +1,202 @@
+//! [`Search`]: decides which sessions are stuck.
+//!
+//! It begins by assuming that every session that waits is stuck, and then takes out those that can
+//! continue. Each one that is taken out releases its locks in the end, which may let others
+//! continue. The sessions that remain are certain to be stuck.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use distrilock_protocol::ids::SessionId;
+use distrilock_protocol::want::Mode;
+
+use super::members::MemberSearch;
+use super::queue::{Kept, Queue};
+use crate::pool::Pools;
+
+/// For sessions that wait: all sessions that keep their locks until it has ended.
+pub type Nesting = BTreeMap<SessionId, Vec<SessionId>>;
+
+/// Where a waiter or a holder stands in a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    /// The index of the queue.
+    pub(super) queue: usize,
+    /// The index among that queue's waiters, or among its holders.
+    pub(super) index: usize,
+}
+
+/// Which sessions are stuck, as far as is known: all that wait, until they are shown to continue.
+#[derive(Debug)]
+pub(super) struct Search<'a> {
+    pub(super) queues: &'a [Queue],
+    nesting: &'a Nesting,
+    /// The *keepers*: sessions that will not release what they hold. Each has the stuck sessions
+    /// that cause this, which are itself or those that it encloses.
+    pub(super) keepers: BTreeMap<SessionId, BTreeSet<SessionId>>,
+    /// Where each stuck session waits.
+    pub(super) stuck: BTreeMap<SessionId, Vec<Position>>,
+    /// Where each session holds a name.
+    holds: BTreeMap<SessionId, Vec<Position>>,
+    /// For each queue, what keepers hold of its name.
+    pub(super) kept: Vec<Kept>,
+    /// For each queue, the index of the first waiter that is not known to continue.
+    pub(super) first_stuck: Vec<usize>,
+    /// The searches in the queues of pools with members, by the indexes of those queues.
+    pub(super) member_searches: BTreeMap<usize, MemberSearch<'a>>,
+}
+
+impl<'a> Search<'a> {
+    /// Indexes a snapshot, and assumes that every session that waits is stuck. The result means
+    /// nothing until [`Self::settle`] has been called.
+    pub(super) fn new(queues: &'a [Queue], pools: &'a Pools, nesting: &'a Nesting) -> Self {
+        let mut search = Self {
+            queues,
+            nesting,
+            keepers: BTreeMap::new(),
+            stuck: BTreeMap::new(),
+            holds: BTreeMap::new(),
+            kept: vec![Kept::default(); queues.len()],
+            first_stuck: vec![0; queues.len()],
+            member_searches: BTreeMap::new(),
+        };
+        search.index_sessions();
+        search.count_kept();
+        search.prepare_pools(pools);
+        search
+    }
+
+    /// Records where each session waits and holds. Each that waits counts as stuck, and makes
+    /// itself and the sessions that enclose it keep their locks.
+    fn index_sessions(&mut self) {
+        for (queue_index, queue) in self.queues.iter().enumerate() {
+            for (index, waiter) in queue.waiters.iter().enumerate() {
+                self.stuck.entry(waiter.session).or_default().push(Position { queue: queue_index, index });
+            }
+            for (index, holder) in queue.holders.iter().enumerate() {
+                self.holds.entry(holder.session).or_default().push(Position { queue: queue_index, index });
+            }
+        }
+        for &session in self.stuck.keys() {
+            for keeper in keepers_for(self.nesting, session) {
+                self.keepers.entry(keeper).or_default().insert(session);
+            }
+        }
+    }
+
+    /// Adds up, for each name, what the sessions hold that will not release it.
+    fn count_kept(&mut self) {
+        for (queue, kept) in self.queues.iter().zip(&mut self.kept) {
+            for holder in &queue.holders {
+                if self.keepers.contains_key(&holder.session) {
+                    kept.add(holder);
+                }
+            }
+        }
+    }
+
+    /// Starts a search of its own in each pool with members, where waiters can pass each other. In
+    /// other queues, parked waiters are not stuck: they are refused unless their pool changes.
+    fn prepare_pools(&mut self, pools: &'a Pools) {
+        let mut parked = Vec::new();
+        for (queue_index, queue) in self.queues.iter().enumerate() {
+            // Without stuck holders, everybody continues in any order.
+            if self.kept[queue_index].holders == 0 {
+                continue;
+            }
+            if let Some(pool) = pools.get(&queue.name)
+                && pool.members().is_some()
+            {
+                let members = MemberSearch::new(queue, pool, |holder| self.keepers.contains_key(&holder.session));
+                self.member_searches.insert(queue_index, members);
+            } else {
+                parked.extend(queue.waiters.iter().filter(|waiter| waiter.is_parked()));
+            }
+        }
+        for waiter in parked {
+            // The queues that this affects need no list, since settling begins with all of them.
+            self.mark_not_stuck(waiter.session, &mut Vec::new());
+        }
+    }
+
+    /// Takes out all sessions that can continue, given that those in `moving` can. A queue is
+    /// examined again only when less of it is kept than before, or one of its waiters can continue.
+    pub(super) fn settle(&mut self, moving: impl IntoIterator<Item = SessionId>) {
+        let mut due_queues: Vec<usize> = (0..self.queues.len()).collect();
+        for session in moving {
+            self.mark_not_stuck(session, &mut due_queues);
+            // It may release its locks even if it encloses a stuck session.
+            self.release_locks_of(session, &mut due_queues);
+        }
+        while let Some(queue) = due_queues.pop() {
+            self.advance_front(queue, &mut due_queues);
+            if let Some(members) = self.member_searches.get_mut(&queue)
+                && let Some(waiter) = members.next_to_continue(self.kept[queue])
+            {
+                // This makes the queue due again, so its other waiters get their turn.
+                self.mark_not_stuck(self.queues[queue].waiters[waiter].session, &mut due_queues);
+            }
+        }
+    }
+
+    /// Takes out the waiters at the front of a queue, up to the first stuck one that keepers block.
+    /// It also stops at a stuck waiter for members, about which the pool's own search decides.
+    fn advance_front(&mut self, queue: usize, due_queues: &mut Vec<usize>) {
+        while let Some(waiter) = self.queues[queue].waiters.get(self.first_stuck[queue]) {
+            if self.stuck.contains_key(&waiter.session) {
+                let wants_members = waiter.mode == Mode::POOL && self.member_searches.contains_key(&queue);
+                if wants_members || self.kept[queue].blocks(waiter) {
+                    return;
+                }
+                self.mark_not_stuck(waiter.session, due_queues);
+            }
+            self.first_stuck[queue] += 1;
+        }
+    }
+
+    /// Records that a session can continue, so that its waits block nobody. It and the sessions
+    /// that enclose it release their locks, unless another stuck session makes them keep those. The
+    /// queues that this affects are added to `due_queues`.
+    fn mark_not_stuck(&mut self, session: SessionId, due_queues: &mut Vec<usize>) {
+        let Some(waits) = self.stuck.remove(&session) else { return };
+        for wait in waits {
+            if let Some(members) = self.member_searches.get_mut(&wait.queue) {
+                members.remove_waiter(wait.index);
+            }
+            due_queues.push(wait.queue);
+        }
+        for keeper in keepers_for(self.nesting, session) {
+            let Some(causes) = self.keepers.get_mut(&keeper) else { continue };
+            let was_cause = causes.remove(&session);
+            if was_cause && causes.is_empty() {
+                self.release_locks_of(keeper, due_queues);
+            }
+        }
+    }
+
+    /// Records that a session will release what it holds, so that its locks block nobody for good.
+    /// The queues of those locks are added to `due_queues`.
+    fn release_locks_of(&mut self, session: SessionId, due_queues: &mut Vec<usize>) {
+        // Only the locks of keepers have been counted.
+        if self.keepers.remove(&session).is_none() {
+            return;
+        }
+        let Some(holds) = self.holds.get(&session) else { return };
+        for hold in holds {
+            self.kept[hold.queue].remove(&self.queues[hold.queue].holders[hold.index]);
+            if let Some(members) = self.member_searches.get_mut(&hold.queue) {
+                members.remove_holder(hold.index);
+            }
+            due_queues.push(hold.queue);
+        }
+    }
+}
+
+/// Returns the sessions that keep their locks while this one is stuck: those that enclose it, and
+/// then the session itself.
+fn keepers_for(nesting: &Nesting, session: SessionId) -> impl Iterator<Item = SessionId> {
+    let enclosing: &[SessionId] = match nesting.get(&session) {
+        Some(enclosing) => enclosing,
+        None => &[],
+    };
+    enclosing.iter().copied().chain([session])
+}
