@@ -7,9 +7,9 @@ use std::io::{self, ErrorKind};
 /// so.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Fault {
-    /// Why.
+    /// Why the operation failed.
     pub cause: Cause,
-    /// The path it was about; empty if it was about a descriptor.
+    /// The path of the file; empty if the operation knew only a descriptor.
     pub path: Box<str>,
 }
 
@@ -41,7 +41,7 @@ pub enum Cause {
     MarkMissing,
     /// The mark is another file than before, or is lower.
     MarkReplaced,
-    /// A call on a local file system does not come back.
+    /// A call on a local file system does not return.
     DiskSilent,
     /// The stamp of the name contains something that no daemon writes.
     ForeignStamp,
@@ -53,7 +53,7 @@ pub enum Cause {
     ServerSlow,
     /// The lock file is marked dead, and nothing may delete it from a client of NFS 4.0.
     DeadFile,
-    /// The name means another file each time it is looked at, so that nothing can be said about it.
+    /// The name means another file at each check, so that nothing can be said about it.
     Replaced,
 }
 
@@ -80,6 +80,7 @@ pub enum Operation {
 }
 
 impl fmt::Display for Operation {
+    /// Writes the words that precede the path in a fault's sentence.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Create => "create",
@@ -113,7 +114,8 @@ const ENOLCK: i32 = 37;
 const ELOOP: i32 = 40;
 
 impl Cause {
-    /// The system refused a call, as std reports it.
+    /// Creates the cause for a failed system call from std's error. An error without a number
+    /// counts as `EIO`.
     #[must_use]
     pub fn io(operation: Operation, error: &io::Error) -> Self {
         Self::System { operation, errno: error.raw_os_error().unwrap_or(EIO) }
@@ -121,19 +123,19 @@ impl Cause {
 }
 
 impl Fault {
-    /// The system refused a call.
+    /// Creates the fault for a system call that failed with this error number.
     #[must_use]
     pub fn system(operation: Operation, path: impl Into<Box<str>>, errno: i32) -> Self {
         Self { cause: Cause::System { operation, errno }, path: path.into() }
     }
 
-    /// The same, as std reports it.
+    /// Creates the fault for a failed system call from std's error.
     #[must_use]
     pub fn io(operation: Operation, path: impl Into<Box<str>>, error: &io::Error) -> Self {
         Self { cause: Cause::io(operation, error), path: path.into() }
     }
 
-    /// The error number, if the system refused a call.
+    /// Returns the error number, if the system refused a call.
     #[must_use]
     pub fn errno(&self) -> Option<i32> {
         match self.cause {
@@ -142,12 +144,14 @@ impl Fault {
         }
     }
 
-    /// Whether no fence could be taken only because another process is in the middle of taking one.
+    /// Returns whether no fence could be taken only because another process is in the middle of
+    /// taking one, so that a later try can succeed.
     pub(crate) fn is_fence_busy(&self) -> bool {
         matches!(self.cause, Cause::FenceBusy | Cause::MarkBusy)
     }
 
-    /// What was being done.
+    /// Returns what was being done, which begins the fault's sentence. Each of our own causes
+    /// implies one operation.
     #[must_use]
     pub fn operation(&self) -> Operation {
         match self.cause {
@@ -165,9 +169,9 @@ impl Fault {
         }
     }
 
-    /// The reason, for use within a line. Clients of version 0.1 read it, so our own causes keep
-    /// the texts of the errors that once represented them: EBUSY, EBADMSG, ETIMEDOUT, EUCLEAN,
-    /// ESTALE.
+    /// Returns why the operation failed, as the lower-case end of a sentence. Clients of version
+    /// 0.1 read it, so our own causes use the texts of the errors that those clients know for them:
+    /// EBUSY, EBADMSG, ETIMEDOUT, EUCLEAN, ESTALE.
     #[must_use]
     pub fn reason(&self) -> String {
         let words = match self.cause {
@@ -186,7 +190,7 @@ impl Fault {
         words.into()
     }
 
-    /// What to do about it, for a log line or a refusal.
+    /// Returns what an operator can do about the fault, for a log line or a refusal.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self.cause {
@@ -218,7 +222,7 @@ impl Fault {
                 "the disk under the lock directory does not answer: check it, and the kernel's log; the daemon goes on by \
                  itself once it answers"
             }
-            Cause::ServerSilent => SILENT,
+            Cause::ServerSilent => SILENT_SERVER_REMEDY,
             Cause::ServerSlow => {
                 "the file server answers too slowly for its lease: check the network and the server's load"
             }
@@ -233,18 +237,25 @@ impl Fault {
     }
 }
 
-const SILENT: &str =
+/// What an operator can do when the file server does not answer.
+const SILENT_SERVER_REMEDY: &str =
     "the file server does not answer: check the network and the server; the daemon continues by itself once it answers";
 
-/// The system's sentence for an error number, in lower case.
+/// Returns the system's text for an error number in a form that can end a sentence: with a
+/// lower-case first letter, and without the "(os error N)" that std appends.
 fn system_reason(errno: i32) -> String {
-    let text = io::Error::from_raw_os_error(errno).to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut characters = text.chars();
-    let first = characters.next().map(|first| first.to_ascii_lowercase());
-    first.into_iter().chain(characters).collect()
+    let mut text = io::Error::from_raw_os_error(errno).to_string();
+    if let Some(suffix_start) = text.find(" (os error") {
+        text.truncate(suffix_start);
+    }
+    if let Some(first_letter) = text.get_mut(..1) {
+        first_letter.make_ascii_lowercase();
+    }
+    text
 }
 
+/// Returns what an operator can do about a system call in the lock directory that failed with this
+/// error number. Errors go by std's kind where there is a stable one, and otherwise by number.
 fn system_remedy(errno: i32) -> &'static str {
     match (io::Error::from_raw_os_error(errno).kind(), errno) {
         (ErrorKind::NotFound, _) => {
@@ -268,12 +279,13 @@ fn system_remedy(errno: i32) -> &'static str {
         (_, ENOLCK) => {
             "the file system has no locks left, or does not support them: hold fewer locks on this host (docs/operating/nfs.md)"
         }
-        (ErrorKind::TimedOut, _) => SILENT,
+        (ErrorKind::TimedOut, _) => SILENT_SERVER_REMEDY,
         _ => "check the file system under the lock directory, and the kernel's log",
     }
 }
 
 impl fmt::Display for Fault {
+    /// Writes `OPERATION PATH: REASON`, the form that clients of the original daemon know.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.operation())?;
         if !self.path.is_empty() {

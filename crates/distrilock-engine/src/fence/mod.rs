@@ -1,4 +1,9 @@
 //! Which fence follows which, and when a daemon may count fences in memory (decision 38).
+//!
+//! A fence is a fencing token: a number that only increases for its name. The name's lock file
+//! holds a number that is never below a fence granted from that file. The *mark*, one number for
+//! the whole lock directory, is never below any granted fence, so that fences also increase after a
+//! lock file has been deleted.
 
 #[cfg(test)]
 mod model;
@@ -6,20 +11,28 @@ mod model;
 use crate::fault::Cause;
 use crate::limits::{BLOCK_FENCES_MAX, FENCES_AHEAD, FENCES_BEFORE_BLOCKS, MARK_MAX};
 
-/// Returns the next fence, and the least value that the mark must have before that fence is
-/// granted.
+/// Returns the next fence, and the least value that the directory's mark must have before that
+/// fence is granted. `last` is the number in the name's lock file, if it has one, and `mark` is the
+/// current mark, which is never below any fence that was granted.
 ///
 /// # Errors
-/// If the numbers cannot be trusted: the mark is never below a fence that was granted, and no
-/// daemon comes near the highest number.
+/// If the numbers cannot be trusted: the lock file's is above the mark, or the mark is near the
+/// highest number, which no daemon reaches by counting.
 pub fn following(last: Option<u64>, mark: u64) -> Result<(u64, u64), Cause> {
-    match last {
-        Some(last) if last > mark => Err(Cause::FenceAboveMark),
-        _ if mark > MARK_MAX => Err(Cause::MarkAtEnd),
-        None => Ok((mark + 1, mark + 1)),
-        Some(last) if last < mark => Ok((last + 1, mark)),
-        Some(last) => Ok((last + 1, last + FENCES_AHEAD)),
+    if last.is_some_and(|last| last > mark) {
+        return Err(Cause::FenceAboveMark);
     }
+    // This also keeps the additions below from overflowing.
+    if mark > MARK_MAX {
+        return Err(Cause::MarkAtEnd);
+    }
+    let Some(last) = last else {
+        // An earlier file of this name may have granted any fence up to the mark.
+        return Ok((mark + 1, mark + 1));
+    };
+    // A mark that has to be raised goes further than needed, which saves the next fences a write.
+    let needed_mark = if last < mark { mark } else { last + FENCES_AHEAD };
+    Ok((last + 1, needed_mark))
 }
 
 /// Fences that a daemon is about to reserve. It may grant them once the mark, and then the lock
@@ -35,15 +48,18 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// The `count` fences that follow the last one: fewer at the end of the numbers, but at least
-    /// one.
+    /// Computes a reservation of the next `count` fences, given the number `last` in the lock file
+    /// and the current mark. It has fewer fences at the end of the numbers, but at least one.
     ///
     /// # Errors
     /// Those of [`following`].
     pub fn after(last: Option<u64>, mark: u64, count: u64) -> Result<Self, Cause> {
-        let (first, mark) = following(last, mark)?;
-        let end = (first - 1).saturating_add(count).min(MARK_MAX).max(first);
-        Ok(Self { first, end, mark: if end > mark { end + FENCES_AHEAD } else { mark } })
+        let (first, mark_for_first) = following(last, mark)?;
+        let wanted_end = (first - 1).saturating_add(count);
+        let end = wanted_end.min(MARK_MAX).max(first);
+        // The mark has to cover every fence of the reservation, not only the first.
+        let mark = if end > mark_for_first { end + FENCES_AHEAD } else { mark_for_first };
+        Ok(Self { first, end, mark })
     }
 }
 
@@ -52,31 +68,40 @@ impl Reservation {
 /// twice: as long as it has this one, nobody else has taken a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Block {
-    /// The first of the fences that this daemon has taken in a row.
-    since: u64,
-    /// The last of them.
+    /// The first of the fences that this daemon has taken in a row, possibly from an earlier block.
+    streak_start: u64,
+    /// The last fence that it has taken.
     taken: u64,
+    /// The highest fence of the block, which this daemon has written into the lock file.
     end: u64,
 }
 
 impl Block {
-    /// How many fences to reserve when the lock file has `last`: as many as this daemon has taken
-    /// in a row, so that it never skips more numbers than it has used.
+    /// Returns how many fences to reserve when the lock file has the number `last`. After a few
+    /// single fences, that is as many as this daemon has taken in a row up to its `previous` block,
+    /// so that it never skips more numbers than it has used.
     #[must_use]
     pub fn count_after(previous: Option<Self>, last: Option<u64>) -> u64 {
-        let in_a_row = previous.filter(|block| block.is_current(last)).map_or(0, |block| block.taken - block.since + 1);
-        if in_a_row < FENCES_BEFORE_BLOCKS { 1 } else { in_a_row.min(BLOCK_FENCES_MAX) }
+        let streak = match previous {
+            Some(block) if block.is_current(last) => block.taken - block.streak_start + 1,
+            _ => 0,
+        };
+        if streak < FENCES_BEFORE_BLOCKS { 1 } else { streak.min(BLOCK_FENCES_MAX) }
     }
 
-    /// A reservation is on the disk, in the place of `last`, and its first fence is taken.
+    /// Creates the block for a reservation that has replaced the number `last` on the disk. Its
+    /// first fence counts as taken. It continues the streak of the `previous` block unless another
+    /// process has taken a fence since.
     #[must_use]
     pub fn new(reservation: Reservation, previous: Option<Self>, last: Option<u64>) -> Self {
-        let Reservation { first, end, .. } = reservation;
-        let since = previous.filter(|block| block.is_current(last)).map_or(first, |block| block.since);
-        Self { since, taken: first, end }
+        let streak_start = match previous {
+            Some(block) if block.is_current(last) => block.streak_start,
+            _ => reservation.first,
+        };
+        Self { streak_start, taken: reservation.first, end: reservation.end }
     }
 
-    /// Whether any of its fences is left.
+    /// Returns whether any of its fences is left.
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.taken < self.end
@@ -85,12 +110,19 @@ impl Block {
     /// Takes the next fence, if one is left and nobody else has taken any. The caller has locked
     /// the lock file, and has then read `last` in it.
     pub fn take(&mut self, last: Option<u64>) -> Option<u64> {
-        (self.has_more() && self.is_current(last)).then(|| {
-            self.taken += 1;
-            self.taken
-        })
+        if !self.has_more() {
+            return None;
+        }
+        // Another process has taken a higher fence, so the rest of this block would go backwards.
+        if !self.is_current(last) {
+            return None;
+        }
+        self.taken += 1;
+        Some(self.taken)
     }
 
+    /// Returns whether the number `last` in the lock file is still the one that this block wrote,
+    /// which shows that no other process has taken a fence since.
     fn is_current(&self, last: Option<u64>) -> bool {
         last == Some(self.end)
     }
