@@ -1,5 +1,9 @@
 //! What follows from a change of the settings for waiters and holders (decision 40).
 
+pub(super) mod member_queues;
+mod pools;
+mod reservations;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;

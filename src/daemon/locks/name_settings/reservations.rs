@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::{LockInput, Locks, Shards, Source};
 use crate::base::sync::locked;
+use crate::daemon::locks::{LockInput, Locks, Shards, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::limits::SWEPT_AT_ONCE;
 use distrilock_engine::{Input, Mode, Pass, SessionId};
@@ -24,7 +24,7 @@ impl Locks {
 
     /// Adds its pass to an acquire. Call it under the name's shard: [`Locks::renew_passes`] then
     /// finds every request that has seen older settings.
-    pub(super) fn with_pass(&self, input: LockInput) -> LockInput {
+    pub(in crate::daemon::locks) fn with_pass(&self, input: LockInput) -> LockInput {
         let (asked, want, wait, labels) = match input {
             _ if !self.name_settings.any() => return input,
             Input::Acquire { asked, want, wait } => (asked, want, wait, Labels::new()),
@@ -49,7 +49,7 @@ impl Locks {
 
     /// Gives each request the pass of the current settings, where those or the `old` ones have
     /// reservations.
-    pub(super) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
+    pub(in crate::daemon::locks) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
         let _turn = locked(&self.renewing);
         let new = self.name_settings.current();
         for shard in Shards::all().filter(|_| old.has_reservations() || new.has_reservations()) {

@@ -6,9 +6,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use super::peers::Peers;
 use crate::base::checksum::fnv1a;
 use crate::base::sync::locked;
+use crate::daemon::locks::peers::Peers;
 use distrilock_engine::pool::{Plan, Pool, Pools, places_of};
 use distrilock_engine::{Input, Taken};
 use distrilock_protocol::name::LockName;
@@ -18,7 +18,7 @@ const PREFIX: &str = "_member-";
 
 /// What this daemon has to do with the queues of pools.
 #[derive(Debug, Default)]
-pub(super) struct MemberQueues {
+pub(in crate::daemon::locks) struct MemberQueues {
     /// The pools, by the hashes of their names.
     pools: Mutex<HashMap<u32, (LockName, Arc<Pool>)>>,
     /// For each pool, the places of the members that its file has locked.
@@ -26,20 +26,20 @@ pub(super) struct MemberQueues {
 }
 
 impl MemberQueues {
-    pub(super) fn set_pools(&self, pools: &Pools) {
+    pub(in crate::daemon::locks) fn set_pools(&self, pools: &Pools) {
         let by_hash = pools.iter().map(|(name, pool)| (hash(name), (name.clone(), Arc::clone(pool)))).collect();
         *locked(&self.pools) = by_hash;
     }
 
     /// A file has locked something, which may be members.
-    pub(super) fn taken(&self, pool: &LockName, taken: &Taken) {
+    pub(in crate::daemon::locks) fn taken(&self, pool: &LockName, taken: &Taken) {
         if taken.share().is_some_and(|share| !share.members.is_empty()) {
             locked(&self.taken).entry(pool.clone()).or_default().extend(places_of(taken).iter().flatten());
         }
     }
 
     /// The file of a pool has unlocked places: wakes the daemons that wait for those members.
-    pub(super) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, given: Range<u32>) {
+    pub(in crate::daemon::locks) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, given: Range<u32>) {
         let mut taken = locked(&self.taken);
         let Some(places) = taken.get_mut(pool) else { return };
         let free: Vec<u32> = places.range(given).copied().collect();
@@ -57,7 +57,7 @@ impl MemberQueues {
     }
 
     /// If an input is news of one of these queues: its pool, and the input for that.
-    pub(super) fn redirect<F>(&self, input: &Input<F>) -> Option<(LockName, Input<F>)> {
+    pub(in crate::daemon::locks) fn redirect<F>(&self, input: &Input<F>) -> Option<(LockName, Input<F>)> {
         let (Input::RemoteWaiter(name, _) | Input::Hint(name)) = input else { return None };
         let (pool, queue) = self.parse(name)?;
         Some(match input {
@@ -67,7 +67,7 @@ impl MemberQueues {
     }
 
     /// The pool and the number of a queue, if this is the name of one.
-    pub(super) fn parse(&self, name: &LockName) -> Option<(LockName, u32)> {
+    pub(in crate::daemon::locks) fn parse(&self, name: &LockName) -> Option<(LockName, u32)> {
         let (hash, queue) = name.as_str().strip_prefix(PREFIX)?.split_once('-')?;
         let pool = locked(&self.pools).get(&u32::from_str_radix(hash, 16).ok()?)?.0.clone();
         Some((pool, u32::from_str_radix(queue, 16).ok()?))
@@ -76,7 +76,12 @@ impl MemberQueues {
 
 /// Who waits at other daemons for what a take has taken; if anybody does, also for what the next
 /// take would try.
-pub(super) fn remote_waiters<F>(peers: &dyn Peers, pool: &LockName, plan: &Plan, taken: &Taken) -> Option<Input<F>> {
+pub(in crate::daemon::locks) fn remote_waiters<F>(
+    peers: &dyn Peers,
+    pool: &LockName,
+    plan: &Plan,
+    taken: &Taken,
+) -> Option<Input<F>> {
     let waiter = |queue: &u32| peers.remote_waiter(&queue_name(pool, *queue), &|| true).map(|it| (*queue, Some(it)));
     let queues = plan.queues_of(taken);
     let mut waiters: Vec<_> = queues.iter().filter_map(waiter).collect();
@@ -87,7 +92,7 @@ pub(super) fn remote_waiters<F>(peers: &dyn Peers, pool: &LockName, plan: &Plan,
     Some(Input::RemoteMembers(pool.clone(), waiters))
 }
 
-pub(super) fn queue_name(pool: &LockName, queue: u32) -> LockName {
+pub(in crate::daemon::locks) fn queue_name(pool: &LockName, queue: u32) -> LockName {
     LockName::parse(format!("{PREFIX}{:x}-{queue:x}", hash(pool)).as_bytes())
         .expect("it has only bytes of names, and fits")
 }

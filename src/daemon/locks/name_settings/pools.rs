@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Locks;
+use crate::daemon::locks::Locks;
 use crate::daemon::pools::settings_table::SettingsTable;
 use distrilock_engine::Input;
 use distrilock_engine::pool::{Pool, Pools, Service};
