@@ -16,19 +16,33 @@ use distrilock_engine::SessionId;
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 
-/// Looks once a second, for as long as the daemon lives.
+/// What the check of one hold has shown about its session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    /// This hold is within the limit, but another one of the session may not be.
+    WithinLimit,
+    /// The session has no limit, or has been revoked. Its other holds need no check.
+    SessionDone,
+}
+
+/// Revokes the sessions that have held a lock for longer than their `hold_max`. It checks once a
+/// second, for as long as the daemon lives.
 pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
     loop {
         sleep(until_next_second()).await;
-        let Some(least) = access.hold_max_least() else { continue };
-        // A session may hold many locks, and is looked at once.
-        let mut known = HashSet::new();
-        for held in locks.shards.held_before(now_ms().saturating_sub(millis(least))) {
+        let Some(shortest_limit) = access.hold_max_least() else { continue };
+        // A session may hold many locks. The first one that is found over the limit revokes it.
+        let mut done_sessions = HashSet::new();
+        // A hold that is younger than the shortest limit of all cannot exceed any.
+        let granted_before_ms = now_ms().saturating_sub(millis(shortest_limit));
+        for holds in locks.shards.held_before(granted_before_ms) {
             let mut slice = TimeSlice::begin();
-            for (name, session, since_ms) in held {
-                // Of its locks, the first that was held for too long decides.
-                if !known.contains(&session) && judge(&locks, &access, &name, session, since_ms) {
-                    known.insert(session);
+            for (name, session, since_ms) in holds {
+                if !done_sessions.contains(&session) {
+                    let finding = enforce_limit(&locks, &access, &name, session, since_ms);
+                    if finding == Finding::SessionDone {
+                        done_sessions.insert(session);
+                    }
                 }
                 if slice.is_over() {
                     tokio::task::yield_now().await;
@@ -39,18 +53,22 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
     }
 }
 
-/// Ends the session if it has held the lock for too long. Returns whether its other locks need no
-/// look any more.
-fn judge(locks: &Arc<Locks>, access: &Access, name: &LockName, session: SessionId, since_ms: u64) -> bool {
+/// Revokes a session if its hold of `name`, which began at the monotonic moment `since_ms`, has
+/// exceeded the `hold_max` of its identity. The holder keeps its locks until it has had time to
+/// stop.
+fn enforce_limit(locks: &Arc<Locks>, access: &Access, name: &LockName, session: SessionId, since_ms: u64) -> Finding {
     let description = locks.mailboxes.description(session);
     let identity = description.identity.unwrap_or_default();
-    let Some(hold_max) = access.hold_max(&identity).filter(|_| description.revocation.is_none()) else { return true };
+    let Some(hold_max) = access.hold_max(&identity) else { return Finding::SessionDone };
+    if description.revocation.is_some() {
+        return Finding::SessionDone;
+    }
     let held = Duration::from_millis(now_ms().saturating_sub(since_ms));
     if held <= hold_max {
-        return false;
+        return Finding::WithinLimit;
     }
     let reason = format!("it has held {name} for longer than {} s", hold_max.as_secs_f64());
     let revocation = Revocation::new(Cause::Order, "the access rules (hold_max)".into(), reason, KICK_AFTER_MS.into());
     locks.revoke(vec![session], revocation);
-    true
+    Finding::SessionDone
 }

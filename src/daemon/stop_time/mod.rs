@@ -1,4 +1,7 @@
-//! [`Revocation`]: why a session has to end, and until when it keeps its locks.
+//! Computes for how long a holder keeps its locks once it has to stop, so that the next holder
+//! starts only afterwards. [`Revocation`] says why a session has to end, and when.
+//!
+//! Moments are in milliseconds on the monotonic clock that all processes of the host share.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -7,52 +10,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::clock::now_ms;
 
-/// The times of a client that has asked for a lock delay.
+/// The times that a client has declared in order to get a lock delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClientTiming {
-    /// The longest silence that it tolerates, in milliseconds.
+    /// How many milliseconds of the daemon's silence the client tolerates before it gives up its
+    /// locks.
     pub silence_ms: u32,
     /// How long its program takes to stop, in milliseconds.
     pub stop_ms: u32,
-    /// No proxy is in between, and the client closes only when its work has stopped.
+    /// Whether no proxy is in between, and the client closes the connection only when its work has
+    /// stopped.
     pub is_direct: bool,
-    /// The client has named an address, and the daemon sees a different one.
+    /// Whether the client has named an address, and the daemon sees a different one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proxied: bool,
-    /// When its last bytes arrived, on the clock that all processes share. It counts the silence
-    /// from a request that it sent no later.
+    /// The moment at which its last bytes arrived. The client counts the silence from a request
+    /// that it sent no later than that.
     pub heard_ms: u64,
-    /// The lock delay that it has been granted at most, in milliseconds. It is 0 in a hand-over
+    /// The longest lock delay that it has been granted, in milliseconds. It is 0 in a hand-over
     /// from a release up to 0.5.
     #[serde(default)]
     pub delay_max_ms: u64,
 }
 
 impl ClientTiming {
-    /// How long its work may go on after the daemon last heard it, if it takes `stop_ms` to stop.
-    /// The rate of each clock may be off by 0.1 % (docs/internals/mechanisms.md, "Timing").
+    /// Returns for how many milliseconds the client's work may go on after the daemon last heard
+    /// from it: the silence that it tolerates, plus `stop_ms` to stop.
     #[must_use]
     pub(crate) fn delay_ms(&self, stop_ms: u64) -> u64 {
-        let ms = u64::from(self.silence_ms) + stop_ms;
-        ms + ms.div_ceil(500)
+        let on_client_clock_ms = u64::from(self.silence_ms) + stop_ms;
+        // The rate of each of the two clocks may be off by 0.1 %, which makes one part in 500
+        // (docs/internals/mechanisms.md, "Timing").
+        let clock_error_ms = on_client_clock_ms.div_ceil(500);
+        on_client_clock_ms + clock_error_ms
     }
 
-    /// When it has stopped at the latest, if nothing reaches it any more.
+    /// Returns the moment by which the client's work has stopped if no message reaches it any more,
+    /// and it takes `stop_ms` milliseconds to stop.
     #[must_use]
     pub(crate) fn stopped_at_ms(&self, stop_ms: u64) -> u64 {
         self.heard_ms + self.delay_ms(stop_ms)
     }
 }
 
-/// Why a session has to end, as far as that decides how long it has.
+/// Why a session has to end, as far as that decides how much time it gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
-    /// Somebody has named a time, which counts whatever the holder needs. Earlier releases know
-    /// nothing else.
+    /// Somebody has named a time, which applies whatever the holder needs. Earlier releases know no
+    /// other cause.
     #[default]
     NamedTime,
-    /// A kick without a time, or an access rule: the holder gets its stop time at least.
+    /// A kick without a time, or an access rule. The holder gets at least its stop time.
     Order,
     /// A newer request replaces one of the session, which has named its stop time itself.
     Replacement,
@@ -62,15 +71,15 @@ pub(crate) enum Cause {
     Connection,
 }
 
-/// The end of a session. The session has some time to stop its work, and keeps its locks until
-/// then. Moments are in milliseconds on the clock that all processes share.
+/// The order to end a session. The session gets some time to stop its work, and keeps its locks
+/// until then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revocation {
     /// Who has ordered it.
     pub by: String,
     /// Why.
     pub reason: String,
-    /// When the session ends, as its client is told.
+    /// The moment at which the session ends, as its client is told.
     until_ms: u64,
     /// Whether a newer request replaces one of the session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -78,29 +87,33 @@ pub(crate) struct Revocation {
     /// What decides how long the session has.
     #[serde(default)]
     pub cause: Cause,
-    /// A kick or a stop has come on top of a replacement, which is therefore extended no more.
+    /// Whether a kick or a stop has come on top of a replacement, which can therefore not be
+    /// extended any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_final: bool,
-    /// How long the client may take to stop, from when it learns of this.
+    /// How many milliseconds the client may take to stop, from when it learns of the revocation.
     #[serde(default)]
     stop_ms: u64,
-    /// When it has stopped even if it never learns of this; 0 if nobody waits for that.
+    /// The moment by which the client has stopped even if it never learns of the revocation. It is
+    /// 0 if nobody waits for that.
     #[serde(default)]
     stopped_ms: u64,
     /// The proxy or NAT that the broken connection came through.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
-    /// It may take back time that an earlier revocation has given. That is decided when it arrives,
-    /// so it is not handed over.
+    /// Whether it may take back time that an earlier revocation has given. That is decided when it
+    /// arrives, so this is not handed over.
     #[serde(skip)]
     overrules: bool,
 }
 
 impl Revocation {
-    /// The end of a session, that many milliseconds from now.
+    /// Creates a revocation that ends a session `after_ms` milliseconds from now. `by` names who
+    /// has ordered it.
     #[must_use]
     pub(crate) fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
-        let (until_ms, replaced) = (now_ms().saturating_add(after_ms), cause == Cause::Replacement);
+        let until_ms = now_ms().saturating_add(after_ms);
+        let replaced = cause == Cause::Replacement;
         Self {
             by,
             reason,
@@ -115,97 +128,121 @@ impl Revocation {
         }
     }
 
-    /// The same, but able to end an earlier revocation sooner. That is for a kick, and for the
-    /// holder's own word that it has stopped.
+    /// Allows this revocation to cut an earlier one short. That is only for a kick, and for the
+    /// holder's own report that it has stopped.
     #[must_use]
     pub(crate) fn overruling(self) -> Self {
         Self { overrules: true, ..self }
     }
 
-    /// Whether it takes the place of an earlier one. The client may rely on the time that it was
-    /// told, so nothing that happens by itself shortens it.
+    /// Returns whether this revocation takes the place of an `earlier` one: only if it may
+    /// overrule, and ends sooner. The client may rely on the time that it was told, so nothing
+    /// automatic shortens that.
     #[must_use]
     pub(crate) fn replaces(&self, earlier: &Self) -> bool {
         self.overrules && self.end_ms() < earlier.end_ms()
     }
 
-    /// One that nobody has ordered.
+    /// Creates a revocation that the daemon has decided on itself, and that ends a session
+    /// `after_ms` milliseconds from now.
     #[must_use]
     pub(crate) fn of_daemon(cause: Cause, reason: &str, after_ms: u64) -> Self {
         Self::new(cause, "the daemon".into(), reason.into(), after_ms)
     }
 
-    /// Extends the times for a client, which may not be reached, and then works until its own
-    /// deadline. That is waited for up to `delay_max_ms`, or the delay that it has been granted.
+    /// Returns this revocation with its times extended to what a client has declared in its
+    /// `timing`. The revocation may never reach the client, which then works until its own
+    /// deadline.
+    ///
+    /// The daemon waits for that no longer than `delay_max_ms`, or the lock delay that the client
+    /// has been granted if that is longer.
     #[must_use]
     pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
         let mut fitted = self.clone();
-        let Some(timing) = timing.filter(|_| self.cause != Cause::NamedTime) else { return fitted };
+        let Some(timing) = timing else { return fitted };
+        // A time that somebody has named applies whatever the holder needs.
+        if self.cause == Cause::NamedTime {
+            return fitted;
+        }
         let delay_max_ms = delay_max_ms.max(timing.delay_max_ms);
         if self.cause == Cause::Order {
-            fitted.stop_ms = self.stop_ms.max(u64::from(timing.stop_ms).min(delay_max_ms));
+            // The holder gets the stop time that it has declared, if that is longer than the
+            // order's.
+            let declared_stop_ms = u64::from(timing.stop_ms).min(delay_max_ms);
+            fitted.stop_ms = self.stop_ms.max(declared_stop_ms);
             fitted.until_ms += fitted.stop_ms - self.stop_ms;
         }
-        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(now_ms() + delay_max_ms);
+        let latest_ms = now_ms() + delay_max_ms;
+        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(latest_ms);
         fitted
     }
 
-    /// Returns the revocation as it stands once the client has said that it is stopping.
+    /// Returns the revocation as it stands once the client has said that it is stopping. The client
+    /// has evidently been reached, so the daemon need not wait for its deadline, but only for its
+    /// stop time from now.
     #[must_use]
     pub(crate) fn acknowledged(&self) -> Self {
         Self { stopped_ms: self.stopped_ms.min(now_ms() + self.stop_ms), ..self.clone() }
     }
 
-    /// When the session ends, as its client is told.
+    /// Returns the moment at which the session ends, as its client is told. The real end,
+    /// [`Revocation::end_ms`], may be later.
     #[must_use]
     pub(crate) fn until_ms(&self) -> u64 {
         self.until_ms
     }
 
-    /// How long the client is told that it still has, in milliseconds.
+    /// Returns how many milliseconds the client is told that it still has.
     #[must_use]
     pub(crate) fn left_ms(&self) -> u64 {
         self.until_ms.saturating_sub(now_ms())
     }
 
-    /// Whether the holder may put the end off. Nobody has asked for a newer job to start beside an
-    /// older one, so a replacement waits for work that cannot be killed.
+    /// Returns whether the holder may postpone the end. Only a replacement allows that: nobody has
+    /// asked for the newer job to start beside the older one, so it waits for work that cannot be
+    /// killed.
     #[must_use]
     pub(crate) fn may_be_extended(&self) -> bool {
         self.cause == Cause::Replacement && !self.is_final
     }
 
-    /// Returns the revocation as it stands once the client has said that its work still goes on.
-    /// It then has as long as if its connection had broken just now.
+    /// Returns the revocation as it stands once the client has said that its work still goes on. If
+    /// it may be extended, the client gets as much time as if its connection had broken just now.
     #[must_use]
     pub(crate) fn extended(&self, timing: Option<ClientTiming>) -> Self {
         let mut extended = self.clone();
         if self.may_be_extended() {
-            let more_ms = timing.map_or(self.stop_ms, |timing| timing.delay_ms(self.stop_ms));
+            let more_ms = match timing {
+                Some(timing) => timing.delay_ms(self.stop_ms),
+                None => self.stop_ms,
+            };
             extended.stopped_ms = now_ms() + more_ms;
         }
         extended
     }
 
-    /// The same, but its holder can put the end off no more.
+    /// Returns a copy whose end the holder cannot postpone any more.
     #[must_use]
     pub(crate) fn made_final(&self) -> Self {
         Self { is_final: true, ..self.clone() }
     }
 
-    /// How long the client had when it began, in milliseconds.
+    /// Returns how many milliseconds the client may take to stop, from when it learns of the
+    /// revocation.
     #[must_use]
     pub(crate) fn stop_ms(&self) -> u64 {
         self.stop_ms
     }
 
-    /// When the session ends.
+    /// Returns the moment at which the session really ends: the later of the time that its client
+    /// is told, and the time by which the client has stopped even if it was never reached.
     #[must_use]
     pub(crate) fn end_ms(&self) -> u64 {
         self.until_ms.max(self.stopped_ms)
     }
 
-    /// When the session ends, as an `Instant`. Calls may differ by up to a millisecond.
+    /// Returns [`Revocation::end_ms`] as an `Instant`, for timers. The results of two calls may
+    /// differ by up to a millisecond.
     #[must_use]
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.end_ms().saturating_sub(now_ms()))
@@ -213,6 +250,7 @@ impl Revocation {
 }
 
 impl fmt::Display for Revocation {
+    /// Says who has ended the session, and why.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ended the session: {}", self.by, self.reason)
     }
@@ -223,7 +261,7 @@ impl fmt::Display for Revocation {
 pub(crate) struct Delay {
     /// Why.
     pub cause: DelayCause,
-    /// In milliseconds on the clock that all processes share.
+    /// The moment at which the session ends at the latest.
     pub until_ms: u64,
     /// The proxy or NAT that the broken connection came through.
     pub proxy: Option<String>,
@@ -239,6 +277,7 @@ pub(crate) enum DelayCause {
 }
 
 impl From<&Revocation> for Delay {
+    /// Describes the lock delay that a revocation causes.
     fn from(revocation: &Revocation) -> Self {
         let cause = if revocation.cause == Cause::Connection { DelayCause::Connection } else { DelayCause::Revoked };
         Self { cause, until_ms: revocation.end_ms(), proxy: revocation.proxy.clone() }
