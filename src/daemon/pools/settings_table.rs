@@ -15,125 +15,159 @@ use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
 pub(crate) struct SettingsTable {
     /// How many changes the settings have had.
     pub revision: u64,
+    /// The settings of each name or pattern.
     names: BTreeMap<String, NameSettings>,
     /// Those of the names that are patterns.
     patterns: Vec<String>,
     /// The pools that list a member, by the name of the member.
     pools_by_member: BTreeMap<String, Vec<String>>,
-    /// For each pool with members.
+    /// For each pool with members, an index of their labels.
     labels: BTreeMap<String, LabelIndex>,
     /// For each name or pattern with reservations, all identities that they allow.
     allowed: BTreeMap<String, BTreeSet<String>>,
+    /// Why the settings cannot be read, if this is only the last known table.
     fault: Option<String>,
 }
 
 impl SettingsTable {
-    /// These settings at a time in milliseconds since 1970.
+    /// Builds the table, with its indexes, from the settings of all names. Pauses that have ended
+    /// by the wall-clock time `now_unix_ms` are left out, and so are names that have nothing else.
     #[must_use]
     pub(crate) fn new(revision: u64, names: impl IntoIterator<Item = NameSettings>, now_unix_ms: u64) -> Self {
-        let current = |mut settings: NameSettings| {
+        let mut table = Self { revision, ..Self::default() };
+        for mut settings in names {
             settings.pauses.retain(|pause| pause.until_unix_ms.is_none_or(|until_ms| until_ms > now_unix_ms));
-            (settings.is_defined() || !settings.pauses.is_empty()).then(|| (settings.name.clone(), settings))
-        };
-        let names: BTreeMap<_, _> = names.into_iter().filter_map(current).collect();
-        let patterns = names.keys().filter(|name| is_pattern(name)).cloned().collect();
-        let mut pools_by_member = BTreeMap::<String, Vec<String>>::new();
-        for pool in names.values() {
-            for member in &pool.members {
-                pools_by_member.entry(member.name.clone()).or_default().push(pool.name.clone());
+            if settings.is_defined() || !settings.pauses.is_empty() {
+                table.names.insert(settings.name.clone(), settings);
             }
         }
-        let allowed = |it: &NameSettings| BTreeSet::from_iter(it.pauses.iter().flat_map(|pause| &pause.allow).cloned());
-        let allowed = names.values().map(|it| (it.name.clone(), allowed(it))).filter(|it| !it.1.is_empty()).collect();
-        let pools = names.values().filter(|it| !it.members.is_empty());
-        let labels = pools.map(|it| (it.name.clone(), LabelIndex::new(&it.members))).collect();
-        Self { revision, names, patterns, pools_by_member, labels, allowed, fault: None }
+        for (name, settings) in &table.names {
+            if is_pattern(name) {
+                table.patterns.push(name.clone());
+            }
+            for member in &settings.members {
+                table.pools_by_member.entry(member.name.clone()).or_default().push(name.clone());
+            }
+            if !settings.members.is_empty() {
+                table.labels.insert(name.clone(), LabelIndex::new(&settings.members));
+            }
+            let allowed: BTreeSet<String> = settings.pauses.iter().flat_map(|pause| &pause.allow).cloned().collect();
+            if !allowed.is_empty() {
+                table.allowed.insert(name.clone(), allowed);
+            }
+        }
+        table
     }
 
-    /// Marks the table as the last known one: the settings cannot be read for this reason.
+    /// Marks the table as only the last known one, because the settings cannot be read for the
+    /// reason `fault`. `None` removes that mark.
     #[must_use]
     pub(crate) fn with_fault(self, fault: Option<String>) -> Self {
         Self { fault, ..self }
     }
 
-    /// Why the settings are unknown, with the remedy. Any name may then be paused.
+    /// Returns why the settings cannot be read, with the remedy, or `None` if they can. While they
+    /// cannot, any name may be paused.
     #[must_use]
     pub(crate) fn fault(&self) -> Option<&str> {
         self.fault.as_deref()
     }
 
-    /// The settings of a name, or of a pattern as it is written.
+    /// Returns the settings of exactly this name, or of a pattern as it is written. It matches no
+    /// patterns.
     #[must_use]
     pub(crate) fn get(&self, name: &str) -> Option<&NameSettings> {
         self.names.get(name)
     }
 
-    /// All settings, in the order of their names.
+    /// Returns all settings, in the order of their names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &NameSettings> {
         self.names.values()
     }
 
-    /// Those after a name.
+    /// Returns the settings of the names after `after`, in order, or all of them for `None`.
     pub(crate) fn after(&self, after: Option<&str>) -> impl Iterator<Item = &NameSettings> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.names.range::<str, _>((start, Bound::Unbounded)).map(|(_, settings)| settings)
     }
 
-    /// Whether it says nothing about any name.
+    /// Returns whether the settings are known to say nothing about any name.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.fault.is_none()
     }
 
-    /// The pause of a lock: of its own and those of patterns, the one that ends last.
+    /// Returns the pause of a whole lock that ends last, among its own and those of matching
+    /// patterns.
     #[must_use]
     pub(crate) fn pause(&self, lock: &LockName) -> Option<Pause> {
         self.pauses_of(lock).into_iter().next()
     }
 
-    /// All pauses of a whole lock, its own and those of patterns. The one that ends last is first.
+    /// Returns all pauses of a whole lock: its own, and those of matching patterns, each marked
+    /// with its pattern. The one that ends last is first.
     #[must_use]
     pub(crate) fn pauses_of(&self, lock: &LockName) -> Vec<Pause> {
-        let with_pattern = |(name, pause): (&str, &Pause)| {
+        let mut pauses = Vec::new();
+        for (name, pause) in self.pauses(lock) {
             let mut pause = pause.clone();
-            pause.pattern = is_pattern(name).then(|| name.to_owned());
-            pause
-        };
-        let mut pauses: Vec<Pause> = self.pauses(lock).map(with_pattern).collect();
+            pause.pattern = if is_pattern(name) { Some(name.to_owned()) } else { None };
+            pauses.push(pause);
+        }
+        // A pause without an end counts as ending last. Among equal ends, the lock's own pauses
+        // come first.
         pauses.sort_by_key(|pause| (Reverse(pause.until_unix_ms.unwrap_or(u64::MAX)), pause.pattern.is_some()));
         pauses
     }
 
+    /// Returns the index of the labels of a pool's members, if it has members.
     pub(crate) fn labels_of(&self, pool: &LockName) -> Option<&LabelIndex> {
         self.labels.get(pool.as_str())
     }
 
-    /// The names of the pools that have a member of this name, in order.
+    /// Returns the names of the pools that have a member of this name, in order.
     #[must_use]
     pub(crate) fn pools_of_member(&self, member: &str) -> &[String] {
         self.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The pauses of a whole lock, each with the name or the pattern that has it.
+    /// Returns the pauses of a whole lock, as opposed to those of its members, each with the name
+    /// or pattern that has it. Those of matching patterns come first.
     fn pauses<'a>(&'a self, lock: &'a LockName) -> impl Iterator<Item = (&'a str, &'a Pause)> {
-        let matcher = (!self.patterns.is_empty()).then(|| name_pattern::matcher(lock.as_str()));
-        let fits = move |pattern: &&str| matcher.as_ref().is_some_and(|fits| fits(pattern));
-        let names = self.patterns.iter().map(String::as_str).filter(fits).chain([lock.as_str()]);
-        let settings = names.filter_map(move |name| self.get(name));
-        settings.flat_map(|it| it.pauses_of(None).iter().map(move |pause| (it.name.as_str(), pause)))
+        // Building a matcher decodes the lock's name, which is needless without patterns.
+        let matcher = if self.patterns.is_empty() { None } else { Some(name_pattern::matcher(lock.as_str())) };
+        let matches_lock = move |pattern: &&str| matcher.as_ref().is_some_and(|matches| matches(pattern));
+        let matching_patterns = self.patterns.iter().map(String::as_str).filter(matches_lock);
+        let names = matching_patterns.chain([lock.as_str()]);
+        names.filter_map(move |name| self.get(name)).flat_map(|settings| {
+            let pauses_of_whole_name = settings.pauses_of(None);
+            pauses_of_whole_name.iter().map(move |pause| (settings.name.as_str(), pause))
+        })
     }
 
-    /// When the next pause ends by itself, in milliseconds since 1970.
+    /// Returns the wall-clock time at which the next pause ends by itself, in milliseconds since
+    /// 1970.
     #[must_use]
     pub(crate) fn next_end_unix_ms(&self) -> Option<u64> {
         self.iter().flat_map(|settings| &settings.pauses).filter_map(|pause| pause.until_unix_ms).min()
     }
 
+    /// Returns whether this table allows a lock to be granted: to nobody, only to identities that
+    /// its reservations allow, after a check of each request against its settings, or freely.
     pub(super) fn admission(&self, lock: &LockName) -> Admission {
-        let has_plain_pause = self.pauses(lock).map(|(_, pause)| pause.allow.is_empty()).max();
-        if self.fault.is_some() || has_plain_pause == Some(true) {
-            Admission::Closed
-        } else if has_plain_pause.is_some() {
+        // If the settings cannot be read, any name may be paused.
+        if self.fault.is_some() {
+            return Admission::Closed;
+        }
+        let mut has_reservation = false;
+        for (_, pause) in self.pauses(lock) {
+            // A request has to pass every pause, so one that allows nobody closes the lock.
+            if pause.allow.is_empty() {
+                return Admission::Closed;
+            }
+            has_reservation = true;
+        }
+        if has_reservation {
             Admission::Reserved
         } else if self.names.contains_key(lock.as_str()) {
             Admission::Checked
@@ -142,28 +176,42 @@ impl SettingsTable {
         }
     }
 
-    /// Of the pauses of a whole lock that stop this identity, the one that ends last.
+    /// Returns the pause that ends last among those of a whole lock that stop this identity. `None`
+    /// stands for a session without an identity.
     #[must_use]
     pub(crate) fn pause_for(&self, lock: &LockName, identity: Option<&str>) -> Option<Pause> {
         self.pauses_of(lock).into_iter().find(|pause| pause.stops(identity))
     }
 
+    /// Returns whether any pause is a reservation, that is, lets certain identities pass.
     pub(crate) fn has_reservations(&self) -> bool {
         !self.allowed.is_empty()
     }
 
-    /// Whether a pause of a lock, or of one of its members, lets anybody pass.
+    /// Returns whether a pause of a lock, or of one of its members, lets certain identities pass.
     pub(crate) fn is_reserved(&self, lock: &LockName) -> bool {
         self.allowed.contains_key(lock.as_str()) || self.pauses(lock).any(|(_, pause)| !pause.allow.is_empty())
     }
 
+    /// Returns what the reservations of a lock allow an identity: whether it passes the pauses of
+    /// the whole lock, and whether it may be granted reserved members.
     pub(crate) fn pass(&self, lock: &LockName, identity: &str) -> Pass {
-        let whole = self.pauses(lock).map(|(_, pause)| !pause.stops(Some(identity))).min() == Some(true);
-        let is_named = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
-        Pass { whole, identity: is_named.then(|| identity.into()), overtakes: false }
+        let mut is_paused = false;
+        let mut is_stopped = false;
+        for (_, pause) in self.pauses(lock) {
+            is_paused = true;
+            if pause.stops(Some(identity)) {
+                is_stopped = true;
+            }
+        }
+        // The engine compares the identity with the reservations of members, so it needs it only if
+        // a pause of this name lists it.
+        let is_listed = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
+        let identity = if is_listed { Some(identity.into()) } else { None };
+        Pass { whole: is_paused && !is_stopped, identity, overtakes: false }
     }
 
-    /// Whether only some hosts may hold a lock.
+    /// Returns whether a lock has a list of hosts, so that only those may hold it.
     #[must_use]
     pub(crate) fn has_hosts(&self, lock: &LockName) -> bool {
         self.get(lock.as_str()).is_some_and(|settings| !settings.hosts.is_empty())

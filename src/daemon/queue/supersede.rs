@@ -1,50 +1,92 @@
-//! Requests that replace older ones, and the places that those leave, on their way to and from
-//! other daemons.
+//! Carries `replace` between daemons. Each daemon writes on its page of the queue which of its
+//! requests replace older ones, and which queue places its replaced waiters have left.
+//!
+//! Times on a page are on the clock that the daemons have in common, which is `ahead_ms`
+//! milliseconds ahead of this host's monotonic clock.
 
 use super::backoff::KEEP_UP_MS;
 use super::page::{News, QueuePage, WrittenSupersede};
 use crate::daemon::locks::Locks;
 use crate::daemon::locks::replacements::{Supersede, Vacated};
 
-/// How many such requests fit into their half of a page.
-const AT_ONCE: usize = 10;
+/// How many entries fit into the half of a page that is meant for them.
+const ENTRIES_PER_PAGE: usize = 10;
 
-/// Both as they are written, on a clock that is `ahead_ms` ahead. If there are too many, they take
-/// turns at the front, each long enough for daemons of release 0.3, which read only the page.
+/// Converts this daemon's replacing requests and vacated places into entries for its page. `now_ms`
+/// is the monotonic time, and the page's clock is `ahead_ms` ahead of that.
 pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64, ahead_ms: i64) -> Vec<News> {
-    let time = |own_ms| ahead_ms.saturating_add_unsigned(own_ms);
-    let newer = newer.into_iter().map(|Supersede { key, since_ms, all, by, sequence }| {
-        let written = (key, time(since_ms), all, by, since_ms);
+    let mut news = Vec::with_capacity(newer.len() + vacated.len());
+    for Supersede { key, since_ms, all, by, sequence } in newer {
+        let request: WrittenSupersede = (key, to_page_clock(since_ms, ahead_ms), all, by, since_ms);
         match sequence {
-            Some(sequence) => News::Numbered(written, sequence),
-            None => News::Newer(written),
+            Some(sequence) => news.push(News::Numbered(request, sequence)),
+            None => news.push(News::Newer(request)),
         }
-    });
-    let vacated = vacated.into_iter().map(|it| News::Vacated((it.key, time(it.heir_ms), time(it.place_ms))));
-    let mut news: Vec<News> = newer.chain(vacated).collect();
-    let turn = usize::try_from(now_ms / (2 * KEEP_UP_MS)).unwrap_or_default();
-    let first = turn.checked_rem(news.len().div_ceil(AT_ONCE)).unwrap_or_default() * AT_ONCE;
-    news.rotate_left(first);
+    }
+    for Vacated { key, heir_ms, place_ms } in vacated {
+        news.push(News::Vacated((key, to_page_clock(heir_ms, ahead_ms), to_page_clock(place_ms, ahead_ms))));
+    }
+    rotate_onto_page(&mut news, now_ms);
     news
 }
 
-/// Passes on the places on a page, and replaces the requests here that are older than one on it.
+/// Lets groups of entries take turns at the front if there are more than fit on a page. Daemons of
+/// release 0.3 read only the page, and not its overflow, so each group stays there long enough for
+/// two of their readings.
+fn rotate_onto_page(news: &mut [News], now_ms: u64) {
+    if news.is_empty() {
+        return;
+    }
+    let group_count = news.len().div_ceil(ENTRIES_PER_PAGE);
+    let turn = usize::try_from(now_ms / (2 * KEEP_UP_MS)).unwrap_or_default();
+    let front_group = turn % group_count;
+    news.rotate_left(front_group * ENTRIES_PER_PAGE);
+}
+
+/// Acts on another daemon's page: passes its vacated places on to their heirs here, and lets its
+/// requests replace the older ones here. `now_ms` is the monotonic time, and the page's clock is
+/// `ahead_ms` ahead of that.
 pub(super) fn hear(locks: &Locks, page: &QueuePage, now_ms: u64, ahead_ms: i64) {
-    // A place may be older than this host's clock.
-    let own_ms = |time_ms: i64| u64::try_from(time_ms.saturating_sub(ahead_ms)).unwrap_or_default();
     for &(key, heir_ms, place_ms) in &page.vacated {
-        locks.inherit(Vacated { key, heir_ms: own_ms(heir_ms), place_ms: own_ms(place_ms) });
+        let heir_ms = to_own_clock(heir_ms, ahead_ms);
+        let place_ms = to_own_clock(place_ms, ahead_ms);
+        locks.inherit(Vacated { key, heir_ms, place_ms });
     }
-    let numbered = page.numbered.iter().map(|(newer, sequence)| (newer, Some(*sequence)));
-    for (newer, sequence) in page.newer.iter().map(|newer| (newer, None)).chain(numbered) {
-        let (key, time_ms, all, by, came_ms): WrittenSupersede = newer.clone();
-        let since_ms = own_ms(time_ms);
-        // The page may be that of the previous process, whose idea of the clock was slightly
-        // different. What claims to be of the future would replace newer requests, too.
-        if !locks.replacements.has(key, sequence, came_ms) && since_ms <= now_ms + KEEP_UP_MS {
-            locks.replace_older(&Supersede { key, since_ms, all, by, sequence });
-        }
+    for request in &page.newer {
+        hear_request(locks, request, None, now_ms, ahead_ms);
     }
+    for (request, sequence) in &page.numbered {
+        hear_request(locks, request, Some(*sequence), now_ms, ahead_ms);
+    }
+}
+
+/// Lets one request from a page replace the older requests here, unless it is this daemon's own, or
+/// claims to have arrived in the future.
+fn hear_request(locks: &Locks, request: &WrittenSupersede, sequence: Option<u64>, now_ms: u64, ahead_ms: i64) {
+    let (key, on_page_clock_ms, all, by, on_writer_clock_ms) = request.clone();
+    // The page may be that of this daemon's previous process, whose estimate of the common clock
+    // was slightly different. A request that it has handed over could then replace itself.
+    if locks.replacements.has(key, sequence, on_writer_clock_ms) {
+        return;
+    }
+    // A request from the future would replace newer requests too.
+    let since_ms = to_own_clock(on_page_clock_ms, ahead_ms);
+    if since_ms > now_ms + KEEP_UP_MS {
+        return;
+    }
+    locks.replace_older(&Supersede { key, since_ms, all, by, sequence });
+}
+
+/// Converts a moment on this host's monotonic clock to the clock of the pages, which is `ahead_ms`
+/// ahead.
+fn to_page_clock(own_ms: u64, ahead_ms: i64) -> i64 {
+    ahead_ms.saturating_add_unsigned(own_ms)
+}
+
+/// Converts a moment on the clock of the pages, which is `ahead_ms` ahead, to this host's monotonic
+/// clock. A queue place may date from before this host started, and then becomes 0.
+fn to_own_clock(page_ms: i64, ahead_ms: i64) -> u64 {
+    u64::try_from(page_ms.saturating_sub(ahead_ms)).unwrap_or(0)
 }
 
 #[cfg(test)]
