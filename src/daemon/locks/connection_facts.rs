@@ -1,4 +1,6 @@
-//! [`ConnectionFacts`]: what is known of a session's connection.
+//! [`ConnectionFacts`]: what is known of a session's connection. The keeper, the process that keeps
+//! the lock files locked if the daemon dies, learns from here which sockets belong to holders and
+//! how long to wait for each.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -10,22 +12,33 @@ use crate::daemon::stop_time::ClientTiming;
 use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::Timing;
 
+/// The value of `socket` until the session has one.
+const NO_SOCKET: RawFd = -1;
+
+/// The value of `heard_ms` until the client has sent `timing`.
+const NO_TIMING: u64 = 0;
+
 /// What is known of a session's connection. The session writes it, and anybody may read it.
 #[derive(Debug)]
 pub(crate) struct ConnectionFacts {
-    /// When it connected, on the clock that all processes share.
+    /// When the session connected, as a moment on the monotonic clock that all processes share.
     since_ms: AtomicU64,
+    /// How many locks the session holds.
     locks: AtomicU32,
+    /// A [`Dialect`], as its number.
     dialect: AtomicU8,
+    /// A [`ConnectionKind`], as its number.
     transport: AtomicU8,
-    /// The number of its socket, or -1.
+    /// The descriptor of its socket, or [`NO_SOCKET`].
     socket: AtomicI32,
-    /// Its lock delay if the daemon dies, in milliseconds.
+    /// Its lock delay: for how many milliseconds its locks stay held if the daemon dies.
     delay_ms: AtomicU32,
-    /// The parts of [`ClientTiming`]; `heard_ms` is 0 unless the client has sent `timing`.
+    /// This and the next three fields are the parts of [`ClientTiming`]. They are valid unless this
+    /// one is [`NO_TIMING`].
     heard_ms: AtomicU64,
     silence_ms: AtomicU32,
     stop_ms: AtomicU32,
+    /// A [`Route`], as its number.
     route: AtomicU8,
     /// Whether one of its waits has a time limit.
     has_deadline: AtomicBool,
@@ -52,12 +65,12 @@ pub(crate) enum ConnectionKind {
     WebSocket,
 }
 
-/// All of them, each in the place of its number.
+/// All kinds, each at the index of its number.
 const CONNECTION_KINDS: [ConnectionKind; 4] =
     [ConnectionKind::Tcp, ConnectionKind::Tls, ConnectionKind::Unix, ConnectionKind::WebSocket];
 
 impl ConnectionKind {
-    /// The word for lists and metrics.
+    /// Returns the word for this kind in listings and metrics.
     #[must_use]
     pub(crate) fn word(self) -> &'static str {
         match self {
@@ -70,15 +83,16 @@ impl ConnectionKind {
 }
 
 impl Default for ConnectionFacts {
+    /// Describes a session that has connected just now, and of which nothing else is known yet.
     fn default() -> Self {
         Self {
             since_ms: AtomicU64::new(now_ms()),
             locks: AtomicU32::new(0),
             dialect: AtomicU8::new(0),
             transport: AtomicU8::new(0),
-            socket: AtomicI32::new(-1),
+            socket: AtomicI32::new(NO_SOCKET),
             delay_ms: AtomicU32::new(0),
-            heard_ms: AtomicU64::new(0),
+            heard_ms: AtomicU64::new(NO_TIMING),
             silence_ms: AtomicU32::new(0),
             stop_ms: AtomicU32::new(0),
             route: AtomicU8::new(Route::Unknown as u8),
@@ -88,7 +102,8 @@ impl Default for ConnectionFacts {
 }
 
 impl ConnectionFacts {
-    /// It is set before the engine has such a wait, and cleared after the engine has ended it.
+    /// Records whether one of the session's waits has a time limit. Set it before the engine gets
+    /// such a wait, and clear it after the engine has ended that wait.
     pub(crate) fn set_has_deadline(&self, has_deadline: bool) {
         self.has_deadline.store(has_deadline, Ordering::Release);
     }
@@ -97,76 +112,97 @@ impl ConnectionFacts {
         self.has_deadline.load(Ordering::Acquire)
     }
 
-    /// The session is connected in this way.
+    /// Records how the session is connected.
     pub(crate) fn connected(&self, transport: ConnectionKind) {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
-    /// The previous process knows when it connected.
+    /// Sets the monotonic moment at which the session connected, if the previous process has handed
+    /// it over.
     pub(crate) fn connected_at(&self, since_ms: u64) {
         self.since_ms.store(since_ms, Ordering::Relaxed);
     }
 
-    /// When it connected, in milliseconds on the clock that all processes share.
+    /// Returns when the session connected, as a moment on the monotonic clock that all processes
+    /// share.
     #[must_use]
     pub(crate) fn since_ms(&self) -> u64 {
         self.since_ms.load(Ordering::Relaxed)
     }
 
-    /// The session's client speaks this.
+    /// Records which dialect of the protocol the client speaks.
     pub(crate) fn speaks(&self, dialect: Dialect) {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
 
-    /// This is the session's socket, which stays open until the session holds nothing any more.
-    /// Until its client sends `timing`, it has this lock delay if the daemon dies.
+    /// Records the session's socket, which has to stay open until the session holds nothing any
+    /// more. `delay_ms` is the lock delay that applies if the daemon dies, until the client sends
+    /// `timing`.
     pub(crate) fn has_socket(&self, socket: RawFd, delay_ms: u64) {
         self.socket.store(socket, Ordering::Relaxed);
         self.set_delay(delay_ms);
     }
 
-    /// The session's socket has another number from now on. The old one must still be open.
+    /// Records that the session's socket has another descriptor. The old one must still be open.
     pub(crate) fn replace_socket(&self, socket: RawFd) {
         let old = self.socket.swap(socket, Ordering::Relaxed);
-        // In this order, so that the keeper knows the holder at every moment.
+        // The keeper learns the new descriptor before it forgets the old one, so that it knows the
+        // holder whenever the daemon dies.
         self.tell_keeper();
         keep(old, None);
     }
 
-    /// The client has sent `timing`. Returns whether its connection is direct.
+    /// Records the times that the client has declared with `timing`. Its lock delay is limited to
+    /// `delay_max_ms`. Returns whether the connection is direct, that is, without a proxy or NAT.
     pub(crate) fn declare(&self, timing: &Timing, delay_max_ms: u64) -> bool {
         let socket = self.socket.load(Ordering::Relaxed);
+        // If the client names no address, the connection counts as neither direct nor proxied.
         let is_direct = timing.address.as_ref().is_some_and(|address| is_direct(socket, address));
-        let (silence_ms, stop_ms) = (timing.silence_ms, timing.stop_ms);
         let is_proxied = timing.address.is_some() && !is_direct;
-        self.set_timing(ClientTiming { silence_ms, stop_ms, is_direct, is_proxied, heard_ms: now_ms(), delay_max_ms });
+        self.set_timing(ClientTiming {
+            silence_ms: timing.silence_ms,
+            stop_ms: timing.stop_ms,
+            is_direct,
+            is_proxied,
+            heard_ms: now_ms(),
+            delay_max_ms,
+        });
         is_direct
     }
 
-    /// The client has these times.
+    /// Stores a client's times, and sets the lock delay that follows from them.
     pub(crate) fn set_timing(&self, timing: ClientTiming) {
         self.silence_ms.store(timing.silence_ms, Ordering::Relaxed);
         self.stop_ms.store(timing.stop_ms, Ordering::Relaxed);
-        let route = match (timing.is_direct, timing.is_proxied) {
-            (true, _) => Route::Direct,
-            (false, true) => Route::Proxied,
-            (false, false) => Route::Unknown,
+        let route = if timing.is_direct {
+            Route::Direct
+        } else if timing.is_proxied {
+            Route::Proxied
+        } else {
+            Route::Unknown
         };
         self.route.store(route as u8, Ordering::Relaxed);
-        self.heard_ms.store(timing.heard_ms.max(1), Ordering::Release);
-        self.set_delay(timing.delay_ms(timing.stop_ms.into()).min(timing.delay_max_ms));
+        // This store publishes the three above to `timing`, so it comes after them and must differ
+        // from `NO_TIMING`.
+        self.heard_ms.store(timing.heard_ms.max(NO_TIMING + 1), Ordering::Release);
+        let needed_delay_ms = timing.delay_ms(timing.stop_ms.into());
+        self.set_delay(needed_delay_ms.min(timing.delay_max_ms));
     }
 
-    /// It has this lock delay if the daemon dies, in milliseconds.
+    /// Sets for how many milliseconds the session's locks stay held if the daemon dies, and tells
+    /// the keeper.
     pub(crate) fn set_delay(&self, delay_ms: u64) {
         self.delay_ms.store(u32::try_from(delay_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }
 
-    /// The client's times, if it has sent `timing`.
+    /// Returns the client's times, or `None` if it has not sent `timing`.
     pub(crate) fn timing(&self) -> Option<ClientTiming> {
         let heard_ms = self.heard_ms.load(Ordering::Acquire);
-        (heard_ms > 0).then(|| ClientTiming {
+        if heard_ms == NO_TIMING {
+            return None;
+        }
+        Some(ClientTiming {
             silence_ms: self.silence_ms.load(Ordering::Relaxed),
             stop_ms: self.stop_ms.load(Ordering::Relaxed),
             is_direct: self.has_route(Route::Direct),
@@ -176,25 +212,29 @@ impl ConnectionFacts {
         })
     }
 
-    /// Its lock delay if the daemon dies, in milliseconds.
+    /// Returns for how many milliseconds the session's locks stay held if the daemon dies.
     pub(crate) fn delay_ms(&self) -> u64 {
         self.delay_ms.load(Ordering::Relaxed).into()
     }
 
-    /// Bytes of the client have arrived.
+    /// Records that bytes of the client have just arrived: its deadline is counted from then. This
+    /// does nothing for a client that has not sent `timing`.
     pub(crate) fn heard(&self) {
-        if self.heard_ms.load(Ordering::Relaxed) > 0 {
+        if self.heard_ms.load(Ordering::Relaxed) != NO_TIMING {
             self.heard_ms.store(now_ms(), Ordering::Relaxed);
         }
     }
 
-    /// The end of the connection says nothing of the client any more.
+    /// Stops treating the connection as direct, for example because it has broken. Its end then no
+    /// longer proves that the client has stopped, so the keeper has to wait for the whole lock
+    /// delay.
     pub(crate) fn is_no_longer_direct(&self) {
         self.route.store(Route::Unknown as u8, Ordering::Relaxed);
         self.tell_keeper();
     }
 
-    /// The session holds so many locks. This has to be said before its client learns of a grant.
+    /// Records how many locks the session holds. Call it before the client learns of a grant, so
+    /// that the keeper waits for this holder if the daemon dies right afterwards.
     pub(crate) fn holds(&self, locks: usize) {
         self.locks.store(u32::try_from(locks).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
@@ -204,22 +244,28 @@ impl ConnectionFacts {
         self.route.load(Ordering::Relaxed) == route as u8
     }
 
+    /// Tells the keeper whether this session's socket belongs to a holder, and if so how to wait
+    /// for it when the daemon dies. This makes no system call.
     fn tell_keeper(&self) {
-        let (delay_ms, is_direct) = (self.delay_ms.load(Ordering::Relaxed), self.has_route(Route::Direct));
-        keep(self.socket.load(Ordering::Relaxed), (self.locks() > 0).then_some(Kept::Holder { delay_ms, is_direct }));
+        let delay_ms = self.delay_ms.load(Ordering::Relaxed);
+        let is_direct = self.has_route(Route::Direct);
+        let socket = self.socket.load(Ordering::Relaxed);
+        let kept = if self.locks() > 0 { Some(Kept::Holder { delay_ms, is_direct }) } else { None };
+        keep(socket, kept);
     }
 
-    /// How many locks it holds.
+    /// Returns how many locks the session holds.
     #[must_use]
     pub(crate) fn locks(&self) -> u32 {
         self.locks.load(Ordering::Relaxed)
     }
 
-    /// What it speaks, and how it is connected.
+    /// Returns which dialect the client speaks, and how it is connected.
     #[must_use]
     pub(crate) fn kind(&self) -> (Dialect, ConnectionKind) {
-        let index = |index: &AtomicU8| usize::from(index.load(Ordering::Relaxed));
-        (Dialect::ALL[index(&self.dialect)], CONNECTION_KINDS[index(&self.transport)])
+        let dialect = usize::from(self.dialect.load(Ordering::Relaxed));
+        let transport = usize::from(self.transport.load(Ordering::Relaxed));
+        (Dialect::ALL[dialect], CONNECTION_KINDS[transport])
     }
 }
 

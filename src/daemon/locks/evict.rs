@@ -1,4 +1,5 @@
-//! Released files give way when descriptors, space or a file server's locks run out.
+//! Evicts released files, which linger in case their names are wanted again, when descriptors,
+//! space or a file server's locks run out.
 
 use std::io;
 use std::sync::Arc;
@@ -12,27 +13,40 @@ use crate::limits::{SHED_PAUSE, SHEDS_PER_CALL_MAX};
 use distrilock_engine::Input;
 
 impl Locks {
-    /// Closes and deletes the released file that is oldest in some shard. Returns false if there is
-    /// none.
+    /// Closes and deletes one released file: the oldest one of the first shard that has any.
+    /// Returns false if there is none.
     pub(crate) fn shed(self: &Arc<Self>) -> bool {
-        Shards::all().any(|shard| self.submit_to_shard(shard, Input::Shed, Source::Daemon))
+        for shard in Shards::all() {
+            let has_started_deletion = self.submit_to_shard(shard, Input::Shed, Source::Daemon);
+            if has_started_deletion {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Sheds a file if that helps with this error. A released file has a descriptor, an inode and
-    /// perhaps a block; on a file server, also a lock, and a place among the files that this host
-    /// may have open.
+    /// Evicts one released file if that can help with the error of a failed call. Returns whether
+    /// it did, so that the call is worth repeating.
     pub(super) fn shed_for(self: &Arc<Self>, errno: Option<i32>) -> bool {
-        matches!(errno, Some(EMFILE | ENFILE | ENOSPC | EDQUOT | ENOLCK)) && self.shed()
+        // A released file uses a descriptor, an inode and perhaps a block. On a file server it also
+        // uses a lock, and counts among the files that this host may have open.
+        let is_shortage = matches!(errno, Some(EMFILE | ENFILE | ENOSPC | EDQUOT | ENOLCK));
+        is_shortage && self.shed()
     }
 
-    /// Repeats file calls of the daemon's own for as long as closing a released file may help. The
-    /// caller's thread has to be one that may wait.
+    /// Runs `calls`, which work on the daemon's own files. While they fail for lack of something
+    /// that released files use up, this evicts one such file and runs them again, up to
+    /// [`SHEDS_PER_CALL_MAX`] times. Call it only on a thread that may block.
     pub(crate) fn with_room<T>(self: &Arc<Self>, mut calls: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         for _ in 0..SHEDS_PER_CALL_MAX {
-            match calls() {
-                Err(error) if self.shed_for(error.raw_os_error()) => {}
-                result => return result,
+            let error = match calls() {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            if !self.shed_for(error.raw_os_error()) {
+                return Err(error);
             }
+            // On a network file system a storage thread deletes the file, which takes a while.
             if self.storage.files.network().is_some() {
                 thread::sleep(SHED_PAUSE);
             }

@@ -1,6 +1,7 @@
-//! The fast path of a request that nobody is in the way of (decision 30): the session's own thread
-//! locks or unlocks the file while it has the shard, and there is nothing to post or to carry out.
-//! It creates and deletes files without the shard, since that can wait for the disk.
+//! The fast path for a request that nobody competes with (decision 30). The session's own thread
+//! locks or unlocks the file while it holds the shard's mutex, and there are no notices to post and
+//! no effects to run. It creates and deletes files without the mutex, because that can wait for the
+//! disk.
 
 use std::sync::Arc;
 
@@ -14,34 +15,56 @@ use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, Se
 use distrilock_protocol::name::LockName;
 
 impl Locks {
-    /// Grants a name to a session exclusively, with a `fence` or without, if it can be had at once.
-    /// Returns `None` if nothing has happened.
+    /// Grants a name to a session exclusively, if it is free and nobody else wants it. Returns
+    /// `None` if nothing was granted: the caller then has to take the slow path.
     pub(crate) fn grant_at_once(
         self: &Arc<Self>,
         name: &LockName,
-        fence: bool,
+        wants_fence: bool,
         session: SessionId,
         mailbox: &Mailbox,
     ) -> Option<Locked> {
-        let shard = self.fast_shard(name).filter(|_| !self.has_remote_waiter(name))?;
+        let shard = self.fast_shard(name)?;
+        // The fast path would overtake a request that waits at another daemon.
+        if self.has_remote_waiter(name) {
+            return None;
+        }
         let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            // A notice may say that the session has lost the lock, and comes first. Notices about a
-            // name are posted only while its shard is locked, as it is here.
-            let lock = |file: &mut OpenFile| {
-                let locked = match (mailbox.is_empty(), fence) {
-                    (false, _) => None,
-                    (true, false) => file.lock_at_once(now_ms).then_some(Locked { fence: None }),
-                    (true, true) => file.lock_with_fence_at_once(now_ms).map(|fence| Locked { fence: Some(fence) }),
+            engine.grant_at_once(name, session, now_ms, |file| {
+                // An unread notice may say that the session has lost this lock, and has to reach
+                // the client before a new grant. None can arrive after this check: notices about a
+                // name are posted only under its shard's mutex, which is held here.
+                if !mailbox.is_empty() {
+                    return None;
+                }
+                let locked = if wants_fence {
+                    Locked { fence: Some(file.lock_with_fence_at_once(now_ms)?) }
+                } else if file.lock_at_once(now_ms) {
+                    Locked { fence: None }
+                } else {
+                    return None;
                 };
-                locked.filter(|_| self.storage.files.admit_at_once(name, file))
-            };
-            engine.grant_at_once(name, session, now_ms, lock)
+                // The file lock alone does not allow a grant. If storage does not admit the file,
+                // it unlocks it again, and the slow path finds out why.
+                if !self.storage.files.admit_at_once(name, file) {
+                    return None;
+                }
+                Some(locked)
+            })
         });
-        if granted.is_some() || fence { granted } else { self.grant_new(shard, name, session, mailbox) }
+        if granted.is_some() {
+            return granted;
+        }
+        // The name may be new. But a new file has no reserved fences, and getting one may block.
+        if wants_fence {
+            return None;
+        }
+        self.grant_new(shard, name, session, mailbox)
     }
 
-    /// Creates and locks the file of a name that the engine does not know, and grants the name.
-    /// A failure is left to the slow path, which tries again and reports it.
+    /// Creates and locks the file of a name that the engine has no record of, and grants the name
+    /// exclusively. Returns `None` if nothing was granted. A failure is left to the slow path,
+    /// which tries again and reports it.
     #[inline(never)]
     fn grant_new(
         self: &Arc<Self>,
@@ -50,60 +73,93 @@ impl Locks {
         session: SessionId,
         mailbox: &Mailbox,
     ) -> Option<Locked> {
-        let is_open = || self.name_settings.admission(name) == Admission::Open;
-        let op = is_open().then(|| self.shards.lock(shard).begin_new(name))??;
+        if !self.has_no_settings(name) {
+            return None;
+        }
+        // The engine marks the operation as in flight, so nobody starts another one on the name
+        // (I4) while the file is created without the shard's mutex.
+        let op = self.shards.lock(shard).begin_new(name)?;
         let (mut file, outcome) = self.storage.files.perform(name, op, None);
         let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            if outcome != Outcome::Locked || !is_open() || self.has_remote_waiter(name) || !mailbox.is_empty() {
+            if outcome != Outcome::Locked {
                 return None;
             }
-            Some((engine.grant_new(name, session, now_ms, &mut file)?, Locked { fence: None }))
+            // While the mutex was free, the name may have been paused, a waiter at another daemon
+            // may have become known, or a notice may have arrived that has to precede the grant.
+            let is_still_allowed = self.has_no_settings(name) && !self.has_remote_waiter(name) && mailbox.is_empty();
+            if !is_still_allowed {
+                return None;
+            }
+            let past = engine.grant_new(name, session, now_ms, &mut file)?;
+            Some((past, Locked { fence: None }))
         });
         if granted.is_none() {
+            // The operation is still in flight, and the file may be locked. The engine takes over
+            // from here, as after any other try.
             let done = Input::Done { name: name.clone(), file, outcome, leaves_file: false };
             self.submit_to_shard(shard, done, Source::Daemon);
         }
         granted
     }
 
-    /// Releases a name that a session holds exclusively, if nobody waits for it. `looks`: the
-    /// client wants to know whether somebody has deleted the file. Returns false if nothing has
-    /// happened.
-    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, looks: bool) -> bool {
+    /// Releases a name that a session holds exclusively, if nobody waits for it. `checks_file` says
+    /// that the client wants to know whether somebody has deleted the lock file. Returns false if
+    /// nothing was released: the caller then has to take the slow path.
+    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, looks);
-            engine.release_at_once(name, session, now_ms, unlock).map(|past| (past, ()))
+            let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, checks_file);
+            let past = engine.release_at_once(name, session, now_ms, unlock)?;
+            Some((past, ()))
         });
-        let is_released = released.is_some();
-        if is_released {
-            self.freed(name);
+        if released.is_some() {
+            self.wake_remote_waiters(name);
+            return true;
         }
-        is_released || !looks && self.release_new(shard, name, session)
+        // Only the slow path can tell the client that the file was deleted.
+        if checks_file {
+            return false;
+        }
+        self.release_new(shard, name, session)
     }
 
-    /// Releases a name whose file is not among those that linger, and may have to be deleted.
+    /// Releases an exclusive lock whose file is not yet among those that linger (stay open after a
+    /// release). The file may have to be deleted, so the calls are made without the shard's mutex.
+    /// Returns false if the session is not the name's only user.
     #[inline(never)]
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
         let begun = self.shards.lock(shard).begin_release(name, session, now_ms());
         let Some((past, holder, op, file)) = begun else { return false };
         self.record_and_log(name, past, || holder);
-        let done = self.complete(Task { shard, name: name.clone(), op, file });
+        // The file is unlocked before this returns, and so before the release is answered (I9).
+        let done = self.run_file_operation(Task { shard, name: name.clone(), op, file });
         self.submit_to_shard(shard, done, Source::Daemon);
         true
     }
 
-    /// The shard of a name, unless file calls may wait for a server.
+    /// Returns the shard of a name, or `None` on a network file system. There is no fast path
+    /// there, because any file call may wait for the server.
     fn fast_shard(&self, name: &LockName) -> Option<ShardIndex> {
-        self.storage.files.network().is_none().then(|| self.shards.index_of(name))
+        if self.storage.files.network().is_some() {
+            return None;
+        }
+        Some(self.shards.index_of(name))
     }
 
+    /// Returns whether no setting, such as a pause or a list of hosts, applies to a name. Only such
+    /// a name may be granted on the fast path.
+    fn has_no_settings(&self, name: &LockName) -> bool {
+        self.name_settings.admission(name) == Admission::Open
+    }
+
+    /// Returns whether a request is known to wait for a name at another daemon.
     fn has_remote_waiter(&self, name: &LockName) -> bool {
         self.consulted_peers().is_some_and(|peers| peers.has_remote_waiter(name))
     }
 
-    /// Lets the engine decide. Counts what has happened, and keeps it for the history; returns
-    /// `None` if nothing has.
+    /// Calls `decide` with the locked shard and the monotonic time. If it grants or releases the
+    /// name, it returns that event and a result: the event is counted and recorded, and the result
+    /// is passed on.
     fn decide_at_once<T>(
         &self,
         shard: ShardIndex,
@@ -117,11 +173,7 @@ impl Locks {
         drop(engine);
         self.shards.changed(shard);
         let (past, result) = decided?;
-        self.record_and_log(name, past, || {
-            let claim = Claim::new(session, Mode::Exclusive.into(), now_ms);
-            let Past::Ended { held_ms, waited_ms, .. } = past else { return claim };
-            Claim { since_ms: now_ms.saturating_sub(held_ms), waited_ms, ..claim }
-        });
+        self.record_and_log(name, past, || exclusive_claim(session, past, now_ms));
         Some(result)
     }
 
@@ -129,10 +181,21 @@ impl Locks {
     #[inline]
     fn record_and_log(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) {
         if let Some(event) = self.record_past(name, past, claim) {
-            let goes_on = self.telemetry.history.log(vec![event]);
-            debug_assert!(!goes_on, "one event is not many");
+            let needs_main_thread = self.telemetry.history.log(vec![event]);
+            debug_assert!(!needs_main_thread, "one event is not many");
         }
     }
+}
+
+/// Builds the history's description of an exclusive hold that has begun or ended at `now_ms`. On
+/// the fast path the engine returns only the event, from which the start of the hold follows.
+fn exclusive_claim(session: SessionId, past: Past, now_ms: u64) -> Claim {
+    let mut claim = Claim::new(session, Mode::Exclusive.into(), now_ms);
+    if let Past::Ended { held_ms, waited_ms, .. } = past {
+        claim.since_ms = now_ms.saturating_sub(held_ms);
+        claim.waited_ms = waited_ms;
+    }
+    claim
 }
 
 #[cfg(test)]

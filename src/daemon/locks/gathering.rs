@@ -1,5 +1,6 @@
-//! [`Gatherings`]: the lock that each request for several locks waits for. Listings show it, and a
-//! change of the settings finds the requests to notify. Nothing is decided here.
+//! [`Gatherings`]: a request for several locks acquires them one after another, and this records
+//! which one it is waiting for. Listings show that, and a change of the settings finds the requests
+//! to notify. Nothing is decided here.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,16 +16,18 @@ pub(crate) struct Gatherings(Arc<Mutex<BTreeMap<Key, Arc<Progress>>>>);
 
 type Key = (SessionId, RequestId);
 
-/// How far a request has come.
+/// How many of its locks a request has acquired.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// In the order in which they are acquired.
+    /// All its locks, in the order in which they are acquired.
     pub(super) locks: Box<[LockName]>,
+    /// How many of them, from the first one on, it has.
     granted: AtomicUsize,
 }
 
 impl Progress {
-    /// The lock that the request waits for, if it has some of the others.
+    /// Returns the lock that the request is waiting for, but only if it already has some of the
+    /// others.
     pub(super) fn awaited(&self) -> Option<&LockName> {
         match self.granted.load(Ordering::Relaxed) {
             0 => None,
@@ -42,35 +45,39 @@ pub(crate) struct Gathering {
 }
 
 impl Gatherings {
-    /// Adds a request that has the first `granted` of its locks.
+    /// Adds a request that has the first `granted` of its locks. It stays until the result is
+    /// dropped.
     pub(crate) fn add(&self, key: Key, locks: Box<[LockName]>, granted: usize) -> Gathering {
-        let progress = Arc::new(Progress { locks, granted: granted.into() });
+        let progress = Arc::new(Progress { locks, granted: AtomicUsize::new(granted) });
         locked(&self.0).insert(key, Arc::clone(&progress));
         Gathering { all: self.clone(), key, progress }
     }
 
-    /// All requests, each with its progress.
+    /// Returns all requests, each with its progress.
     pub(super) fn all(&self) -> Vec<(Key, Arc<Progress>)> {
         locked(&self.0).iter().map(|(key, progress)| (*key, Arc::clone(progress))).collect()
     }
 
-    /// What the request waits for that has reserved this name for a session.
+    /// Returns the lock that a session's request for several locks, `name` among them, is waiting
+    /// for. Listings use this to explain why `name` is reserved for the session.
     pub(crate) fn waits_for(&self, session: SessionId, name: &LockName) -> Option<LockName> {
         let all = locked(&self.0);
-        let mut of_session = all.range((session, RequestId(0))..=(session, RequestId(u64::MAX)));
-        let (_, progress) = of_session.find(|(_, progress)| progress.locks.contains(name))?;
-        progress.locks.get(progress.granted.load(Ordering::Relaxed)).cloned()
+        let mut requests_of_session = all.range((session, RequestId(0))..=(session, RequestId(u64::MAX)));
+        let (_, progress) = requests_of_session.find(|(_, progress)| progress.locks.contains(name))?;
+        let granted = progress.granted.load(Ordering::Relaxed);
+        progress.locks.get(granted).cloned()
     }
 }
 
 impl Gathering {
-    /// The request has so many of its locks now.
+    /// Records that the request has the first `granted` of its locks.
     pub(crate) fn set_granted(&self, granted: usize) {
         self.progress.granted.store(granted, Ordering::Relaxed);
     }
 }
 
 impl Drop for Gathering {
+    /// Removes the request from the [`Gatherings`].
     fn drop(&mut self) {
         locked(&self.all.0).remove(&self.key);
     }

@@ -1,4 +1,4 @@
-//! What the engine has goes to the next process of the daemon.
+//! Passes the engine's locks from one process of the daemon to the next, across a restart.
 
 use std::sync::Arc;
 
@@ -8,19 +8,27 @@ use crate::daemon::storage::OpenFile;
 use distrilock_engine::{Handed, Input};
 
 impl Locks {
-    /// Takes out all that the next process needs. Nobody may be granted anything after that.
+    /// Takes the locks and their open files out of all shards, for the next process. Nothing may be
+    /// granted afterwards.
     pub(crate) fn hand_over(&self) -> Vec<Handed<OpenFile>> {
         self.shards.each().flat_map(|mut shard| shard.hand_over()).collect()
     }
 
-    /// Continues with a name of the previous process.
+    /// Puts a lock that the previous process has handed over into the engine, and runs the effects
+    /// that follow. Sessions leave the lock unless their mailboxes are open, so reopen those
+    /// first.
     pub(crate) fn take_over(self: &Arc<Self>, lock: Handed<OpenFile>) {
-        lock.holders.iter().for_each(|holder| self.member_queues.taken(&lock.name, &holder.slots));
+        // If holders have members of a pool, their release has to wake other daemons.
+        for holder in &lock.holders {
+            self.member_queues.record_taken(&lock.name, &holder.slots);
+        }
         let shard = self.shards.index_of(&lock.name);
         self.run_effects(shard, Source::Daemon, |engine, effects| {
             engine.input(Input::Now(clock::now_ms()), effects);
             let name = lock.name.clone();
             engine.take_over(lock, |session| self.mailboxes.is_open(session), effects);
+            // This comes second, because the engine ignores the admission of a name that it has no
+            // record of.
             self.feed_admission(engine, &name, effects);
         });
     }

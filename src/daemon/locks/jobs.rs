@@ -1,5 +1,8 @@
-//! [`Jobs`]: which sessions enclose which (docs/internals/decisions/0035). What is kept here can
-//! move a request up in its queue or have it refused, and never grants anything.
+//! [`Jobs`]: which sessions enclose which (decision 35). A job is a tree of sessions, as when one
+//! `distrilock run` starts another: the outer session has a key, and the inner one names that key.
+//!
+//! What is kept here can move a request up in its queue or have it refused. It never grants
+//! anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,18 +19,20 @@ use distrilock_protocol::limits::PRIORITY_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Encloses;
 
-/// Stands for a key or an identity on every host, and does not give it away.
+/// A hash of a job's key or of an identity. It is the same on every host, and does not reveal the
+/// text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Fingerprint(u64);
 
 impl Fingerprint {
+    /// Returns the fingerprint of a text: the first eight bytes of its SHA-256 hash.
     pub(crate) fn of(text: &str) -> Self {
         let hash = Sha256::digest(text);
-        Self(u64::from_be_bytes(std::array::from_fn(|place| hash[place])))
+        Self(u64::from_be_bytes(std::array::from_fn(|index| hash[index])))
     }
 }
 
-/// A session's place in its job. Boards and the hand-over contain this text.
+/// A session's position in its job. Boards and the hand-over contain it in serialized form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) identity: Fingerprint,
@@ -43,14 +48,16 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Enclosing {
     pub(crate) session: SessionId,
-    /// Whether it keeps its locks until the other one has ended.
+    /// Whether it is certain to keep its locks until the inner session has ended.
     pub(crate) is_certain: bool,
-    /// Whether the other one has its identity. Keys get into logs, along with the environment.
+    /// Whether the inner session has the same identity. The key alone proves little, because keys
+    /// get into logs along with the environment.
     pub(crate) is_same_identity: bool,
 }
 
 impl Member {
-    /// How its session encloses that of `inner`, which names its key.
+    /// Describes how `session`, to which `self` belongs, encloses `inner`. The caller has checked
+    /// that `inner` names its key.
     pub(crate) fn around(&self, session: SessionId, inner: &Self) -> Enclosing {
         let is_certain = matches!(self.key, Some((_, Encloses::All)));
         Enclosing { session, is_certain, is_same_identity: self.identity == inner.identity }
@@ -58,11 +65,17 @@ impl Member {
 }
 
 impl Enclosing {
-    /// Whether a request of the session within it may go before all waiters. Another identity gains
-    /// nothing that a priority would not give it.
+    /// Returns whether a request of the inner session, whose identity is `who`, may go before all
+    /// waiters for `lock`.
     pub(crate) fn lets_pass(self, access: &Access, who: &Identity, lock: &LockName, extent: Extent) -> bool {
-        let want = Some(Want { priority: PRIORITY_MAX, extent, ..Want::from(extent.mode()) });
-        self.is_same_identity || access.check(who, None, Demand { right: Right::Lock, lock: Some(lock), want }).is_ok()
+        if self.is_same_identity {
+            return true;
+        }
+        // Another identity may only have come across the key. It must gain nothing that it could
+        // not get by asking for the highest priority.
+        let want = Want { priority: PRIORITY_MAX, extent, ..Want::from(extent.mode()) };
+        let demand = Demand { right: Right::Lock, lock: Some(lock), want: Some(want) };
+        access.check(who, None, demand).is_ok()
     }
 }
 
@@ -78,52 +91,67 @@ pub(crate) struct Jobs {
 #[derive(Debug, Default)]
 struct Known {
     members: BTreeMap<SessionId, Arc<Member>>,
+    /// The session that has each key.
     by_key: BTreeMap<Fingerprint, SessionId>,
 }
 
 impl Default for Jobs {
+    /// Starts without sessions, and draws this process's random number.
     fn default() -> Self {
         Self { daemon: rand::random(), known: Mutex::default(), changes: AtomicU64::new(0) }
     }
 }
 
 impl Jobs {
+    /// Returns a session's position in its job, if it has sent `job`.
     pub(crate) fn member(&self, session: SessionId) -> Option<Arc<Member>> {
         locked(&self.known).members.get(&session).cloned()
     }
 
-    /// Records a session's place; `None`: it has ended.
+    /// Records a session's position in its job, in place of any earlier one. `None` removes a
+    /// session that has ended.
     pub(crate) fn set(&self, session: SessionId, member: Option<Member>) {
         let mut known = locked(&self.known);
-        if let Some((key, _)) = known.members.remove(&session).and_then(|old| old.key) {
-            known.by_key.remove(&key);
+        if let Some(old_member) = known.members.remove(&session)
+            && let Some((old_key, _)) = old_member.key
+        {
+            known.by_key.remove(&old_key);
         }
         if let Some(member) = member {
-            known.by_key.extend(member.key.map(|(key, _)| (key, session)));
+            if let Some((key, _)) = member.key {
+                known.by_key.insert(key, session);
+            }
             known.members.insert(session, Arc::new(member));
         }
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The sessions that have a key.
+    /// Returns the sessions that have a key, and so may enclose others.
     pub(crate) fn enclosing_any(&self) -> Vec<SessionId> {
         locked(&self.known).by_key.values().copied().collect()
     }
 
-    /// How often all this has changed.
+    /// Returns how often [`Jobs::set`] has been called. A reader compares two such counts to learn
+    /// whether its copy is out of date.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// The sessions of this daemon that enclose this one. One that was told to stop waits for
-    /// nobody.
+    /// Returns the sessions of this daemon that enclose `session`.
     pub(crate) fn enclosing(&self, session: SessionId, mailboxes: &Mailboxes) -> Vec<Enclosing> {
         let known = locked(&self.known);
         let Some(inner) = known.members.get(&session) else { return Vec::new() };
-        let sessions = inner.within.iter().filter_map(|key| known.by_key.get(key)).filter(|outer| **outer != session);
-        let mut enclosing: Vec<Enclosing> =
-            sessions.filter_map(|outer| Some(known.members.get(outer)?.around(*outer, inner))).collect();
+        let mut enclosing = Vec::new();
+        for key in &inner.within {
+            if let Some(&outer_session) = known.by_key.get(key)
+                && outer_session != session
+                && let Some(outer) = known.members.get(&outer_session)
+            {
+                enclosing.push(outer.around(outer_session, inner));
+            }
+        }
         drop(known);
+        // A session that has been told to stop does not wait for the sessions within it.
         enclosing.retain(|outer| mailboxes.delay(outer.session).is_none());
         enclosing
     }

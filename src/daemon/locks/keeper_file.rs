@@ -1,4 +1,6 @@
-//! Creates this daemon's keeper file, and tries again until that succeeds.
+//! Creates this daemon's keeper file, and tries again until that succeeds. The file tells other
+//! daemons how long to wait for this one's holders if it is killed together with its keeper, and
+//! which revision of the settings it has confirmed.
 
 use std::io;
 use std::sync::Arc;
@@ -7,40 +9,49 @@ use super::Locks;
 use crate::daemon::telemetry::problem::Problem;
 
 impl Locks {
-    /// Creates the file when the daemon starts, with the delay that holders need by default.
+    /// Creates the keeper file when the daemon starts. `delay_ms` is the lock delay that holders
+    /// need by default. A failure is reported as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay_ms: u64) {
         let own = Arc::new(self.storage.files.keeper_file(delay_ms));
         let created = self.storage.files.create_keeper_file(&own);
-        // Not earlier: the file would lack a revision that is confirmed during its creation.
+        // Other threads get the file only after its creation. Otherwise it would lack a revision of
+        // the settings that is confirmed while it is being created.
         self.keeper_file.set(Arc::clone(&own)).expect("the daemon starts only once");
-        if self.record_creation(created) {
+        self.report_keeper_file_creation(&created);
+        if created.is_ok() {
             own.sync_soon();
         }
     }
 
-    /// Replaces the file, or creates it at last. This may wait for the disk or a file server.
+    /// Creates the keeper file again: in place of the existing one, or because earlier attempts
+    /// have failed. This may wait for the disk or a file server.
     pub(crate) fn renew_keeper_file(self: &Arc<Self>) {
         let Some(own) = self.keeper_file.get() else { return };
-        if self.record_creation(self.with_room(|| self.storage.files.create_keeper_file(own))) {
+        let created = self.with_room(|| self.storage.files.create_keeper_file(own));
+        self.report_keeper_file_creation(&created);
+        if created.is_ok() {
             own.write_and_sync();
         }
     }
 
-    /// Returns whether the file was created. A failure is a problem until the next success.
-    fn record_creation(&self, created: io::Result<()>) -> bool {
-        let failure = created.err();
-        if let Some(error) = failure.as_ref().filter(|_| !self.lacks_keeper_file()) {
+    /// Reports a failure to create the keeper file as a problem of the daemon, or clears that
+    /// problem after a success. Of several failures in a row, only the first gets a warning.
+    fn report_keeper_file_creation(&self, created: &io::Result<()>) {
+        let Err(error) = created else {
+            self.telemetry.problems.set(Problem::KeeperFile, None);
+            return;
+        };
+        let has_failed_before = self.lacks_keeper_file();
+        if !has_failed_before {
             tracing::warn!(
                 "cannot create the keeper file: {error}; if this daemon is killed together with its keeper, a successor \
                  of an earlier release does not wait for the holders"
             );
         }
-        let details = failure.as_ref().map(|error| format!("it cannot be created: {error}"));
-        self.telemetry.problems.set(Problem::KeeperFile, details);
-        failure.is_none()
+        self.telemetry.problems.set(Problem::KeeperFile, Some(format!("it cannot be created: {error}")));
     }
 
-    /// Whether the last attempt to create the file has failed.
+    /// Returns whether the last attempt to create the keeper file has failed.
     pub(crate) fn lacks_keeper_file(&self) -> bool {
         self.telemetry.problems.details(Problem::KeeperFile).is_some()
     }

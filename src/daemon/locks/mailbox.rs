@@ -51,22 +51,23 @@ pub(crate) enum Notice {
     Ready(Ticket),
     /// A request for several locks waits for one that is paused, or one of its pools has changed.
     SettingsChanged(RequestId),
-    /// There is a new snapshot for those who watch.
+    /// There is a new snapshot for the sessions that watch.
     NewSnapshot,
-    /// Somebody ends the session.
+    /// The session has to end, after its holder has had time to stop.
     Revoked(Arc<Revocation>),
     /// A newer request replaces one of the session.
     Replaced(Box<Replacement>),
-    /// A request of the session takes the place of one that came at this time.
+    /// A request of the session inherits the queue place of a replaced one, which arrived at this
+    /// monotonic moment.
     Inherited(RequestId, u64),
     /// What the lock directory says about a request of the session.
     Checked(RequestId, Box<Verdict>),
-    /// The session has never asked anything, and others need its place.
+    /// The session has never sent a request, and has to make room for new ones.
     Unused,
     /// The daemon grants nothing new.
     Draining,
-    /// The access rules were read anew, and what they do not allow any more is taken away: of the
-    /// locks after this name.
+    /// The access rules were reloaded, and the session loses what they no longer allow. If there is
+    /// a name, the check continues with the locks after it.
     RulesChanged(Option<LockName>),
     /// The next process of the daemon will continue the session.
     HandOver,
@@ -88,15 +89,15 @@ pub(crate) struct Replacement {
     pub(crate) by: Arc<str>,
 }
 
-/// What the records of the newest requests say (`peers::newest`).
+/// The result of checking a request against the records of the newest requests (see `sequence`).
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// An acquire may wait. These recorded arrivals, by their keys, say nothing about it: they are
-    /// of the future, so of another clock.
+    /// An acquire may wait. The listed arrivals, each with its key, must be ignored for it: they
+    /// lie in the future, so they come from another clock.
     MayWait(Vec<(u64, i64)>),
     /// An acquire is recorded, and may have its locks.
     MayHold,
-    /// A lock is held in a mode that does not go with the one that was asked for.
+    /// A lock is held in a mode that is incompatible with the requested one.
     Disagrees(LockName, Answer),
     /// The request is refused because of this lock, with this word and this message.
     Refused(LockName, ErrorWord, String),
@@ -124,7 +125,7 @@ struct Inbox {
     identity: Option<Arc<Identity>>,
     revocation: Option<Arc<Revocation>>,
     aliases: Option<Arc<Aliases>>,
-    /// When the session connected, in milliseconds, as long as it has not asked anything.
+    /// The monotonic moment at which the session connected, until it sends its first request.
     silent_since_ms: Option<u64>,
 }
 
@@ -133,17 +134,18 @@ impl Mailbox {
         locked(&self.inbox)
     }
 
-    /// Adds a notice for a session that is about to look.
+    /// Adds a notice without waking the session. Use it only if the session is about to read its
+    /// mailbox.
     pub(crate) fn leave(&self, notice: Notice) {
         let mut inbox = self.inbox();
+        // A request usually gets one notice, and `push` alone would allocate room for several.
         if inbox.notices.capacity() == 0 {
             inbox.notices.reserve_exact(1);
         }
         inbox.notices.push(notice);
     }
 
-    /// Moves the first notices out, in their order, at most `count`. Returns whether others stay.
-    /// An empty mailbox keeps no room: most sessions are idle, or take the fast path.
+    /// Moves the oldest notices, at most `count`, to the end of `into`. Returns whether any remain.
     pub(crate) fn drain_into(&self, into: &mut Vec<Notice>, count: usize) -> bool {
         let mut inbox = self.inbox();
         if inbox.notices.len() > count {
@@ -151,11 +153,13 @@ impl Mailbox {
             return true;
         }
         into.append(&mut inbox.notices);
+        // An empty mailbox frees its buffer, because most sessions are idle or take the fast path.
         inbox.notices = Vec::new();
         false
     }
 
-    /// Ready when there are notices.
+    /// Returns `Ready` if there are notices. Otherwise it stores the task's waker, which the sender
+    /// of the next notice wakes.
     pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         let mut inbox = self.inbox();
         if !inbox.notices.is_empty() {
@@ -163,65 +167,68 @@ impl Mailbox {
         }
         match &mut inbox.waker {
             Some(waker) => waker.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
+            None => inbox.waker = Some(cx.waker().clone()),
         }
         Poll::Pending
     }
 
-    /// How the session introduced itself.
+    /// Returns how the session has introduced itself in its hello, if it has.
     #[must_use]
     pub(crate) fn introduction(&self) -> Option<Arc<Introduction>> {
         self.inbox().introduction.clone()
     }
 
-    /// Whether there are notices.
+    /// Returns whether the session has read all its notices.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.inbox().notices.is_empty()
     }
 
-    /// Keeps where the session connected from.
+    /// Records the address from which the session connected, for logs.
     pub(crate) fn connected_from(&self, peer: Arc<str>) {
         self.inbox().peer = Some(peer);
     }
 
-    /// Keeps who the session verifiably is.
+    /// Records the session's verified identity.
     pub(crate) fn identify(&self, identity: Arc<Identity>) {
         self.inbox().identity = Some(identity);
     }
 
-    /// The session has asked something.
+    /// Records that the session has sent a request, so that it is never closed as unused.
     pub(crate) fn has_spoken(&self) {
         self.is_silent_since(None);
     }
 
-    /// Since when the session has not asked anything, if it never has.
+    /// Returns the monotonic moment at which the session connected, if it has never sent a request.
     pub(crate) fn silent_since_ms(&self) -> Option<u64> {
         self.inbox().silent_since_ms
     }
 
-    /// The previous process knows since when the session has not asked anything.
+    /// Sets the monotonic moment since which the session has been connected without any request, as
+    /// the previous process knew it. `None` means that it has sent one.
     pub(crate) fn is_silent_since(&self, since_ms: Option<u64>) {
         self.inbox().silent_since_ms = since_ms;
     }
 
-    /// Who the session verifiably is.
+    /// Returns the session's verified identity, or the default one if it has none.
     pub(crate) fn identity(&self) -> Arc<Identity> {
         self.inbox().identity.clone().unwrap_or_default()
     }
 
-    /// Keeps who has ended the session, and why.
+    /// Records who has revoked the session and why, for others to read. This does not notify the
+    /// session.
     pub(crate) fn revoke(&self, revocation: Arc<Revocation>) {
         self.inbox().revocation = Some(revocation);
     }
 
-    /// Why its locks are delayed, and until when, if they are.
+    /// Returns why and until when the session keeps its locks although it has to stop, or `None` if
+    /// it has not been revoked.
     #[must_use]
     pub(crate) fn delay(&self) -> Option<Delay> {
         self.inbox().revocation.as_deref().map(Delay::from)
     }
 
-    /// What is known of the session, for logs and lists.
+    /// Returns what is known of the session, for logs and listings.
     pub(crate) fn description(&self) -> Description {
         let inbox = self.inbox();
         Description {
@@ -234,21 +241,22 @@ impl Mailbox {
         }
     }
 
-    /// The locks that the session takes only as second names.
+    /// Returns the locks that the session takes only as second names.
     pub(crate) fn aliases(&self) -> Aliases {
         self.inbox().aliases.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Records the locks that the session takes only as second names. An empty set takes no memory.
     pub(crate) fn set_aliases(&self, aliases: Aliases) {
-        self.inbox().aliases = (!aliases.is_empty()).then(|| Arc::new(aliases));
+        self.inbox().aliases = if aliases.is_empty() { None } else { Some(Arc::new(aliases)) };
     }
 
-    /// Keeps the names of the session's host.
+    /// Records the names of the client's host, which lists of hosts are compared with.
     pub(crate) fn set_host_names(&self, names: Option<Vec<String>>) {
         self.inbox().host_names = names.map(Arc::from);
     }
 
-    /// Keeps how the session introduces itself.
+    /// Records how the session has introduced itself in its hello.
     pub(crate) fn introduce(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction.into());
     }
@@ -257,16 +265,19 @@ impl Mailbox {
 /// The mailboxes of all sessions.
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
-    /// In the order of their sessions, for those who list them.
+    /// The mailboxes by session number. Each shard is ordered, for listings.
     pub(super) shards: [Mutex<BTreeMap<u64, Arc<Mailbox>>>; SHARDS],
     pub(crate) stop_keys: StopKeys,
+    /// The number of the next session.
     next: AtomicU64,
+    /// How many sessions are open.
     open: AtomicUsize,
     open_max: usize,
+    /// Is notified when the last session has ended.
     emptied: Notify,
     stopping: AtomicBool,
     handing_over: AtomicBool,
-    /// When room was last made for new sessions, in milliseconds.
+    /// The monotonic moment at which the session limit last caused a search for unused sessions.
     made_room_ms: AtomicU64,
 }
 
@@ -288,6 +299,7 @@ pub(crate) struct OpenedMailbox {
 }
 
 impl Mailboxes {
+    /// Creates an empty set of mailboxes for at most `open_max` sessions.
     pub(crate) fn new(open_max: usize) -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -302,19 +314,23 @@ impl Mailboxes {
         }
     }
 
-    /// Makes a mailbox for a new session.
+    /// Opens the mailbox of a new session, and gives the session its number.
     ///
     /// # Errors
     /// If the session limit is reached.
     pub(crate) fn open(&self) -> Result<OpenedMailbox, TooManySessionsError> {
-        if self.open.fetch_add(1, Ordering::SeqCst) >= self.open_max {
+        // Counting before the check keeps simultaneous connections from exceeding the limit.
+        let open_before = self.open.fetch_add(1, Ordering::SeqCst);
+        if open_before >= self.open_max {
             self.uncount();
-            return Err(self.full());
+            return Err(self.refuse_and_make_room());
         }
         let id = SessionId(self.next.fetch_add(1, Ordering::Relaxed));
         let mailbox: Arc<Mailbox> = Arc::default();
         mailbox.inbox().silent_since_ms = Some(now_ms());
         self.shard(id).insert(id.0, Arc::clone(&mailbox));
+        // The flags are read after the insertion, and set before their notices are posted. So this
+        // session either sees a flag here, or is found by the thread that has set it.
         if self.stopping.load(Ordering::SeqCst) {
             mailbox.leave(Notice::Stop);
         }
@@ -324,8 +340,8 @@ impl Mailboxes {
         Ok(OpenedMailbox { id, mailbox })
     }
 
-    /// Makes the mailbox of a session that the previous process opened. The limit does not apply:
-    /// these sessions are already there.
+    /// Opens the mailbox of a session that the previous process has handed over, under its old
+    /// number. The session limit does not apply, because the session already exists.
     #[must_use]
     pub(crate) fn reopen(&self, session: SessionId, introduction: Option<Box<Introduction>>) -> Arc<Mailbox> {
         self.open.fetch_add(1, Ordering::SeqCst);
@@ -336,57 +352,61 @@ impl Mailboxes {
         mailbox
     }
 
-    /// Whether the session lives.
+    /// Returns whether a session exists and has not ended.
     #[must_use]
     pub(crate) fn is_open(&self, session: SessionId) -> bool {
         self.shard(session).contains_key(&session.0)
     }
 
-    /// The number of the session that is opened next.
+    /// Returns the number that the next session will get.
     pub(crate) fn next_id(&self) -> u64 {
         self.next.load(Ordering::Relaxed)
     }
 
-    /// New sessions get numbers from this one on.
+    /// Makes sure that new sessions get no number below `next`.
     pub(crate) fn number_from(&self, next: u64) {
         self.next.fetch_max(next, Ordering::Relaxed);
     }
 
-    /// Checks whether another session may be opened: before a handshake, at the end of which it is
-    /// opened.
+    /// Checks whether there is room for another session, without reserving it. Call this before a
+    /// handshake at whose end the session is opened.
     ///
     /// # Errors
     /// If the session limit is reached.
     pub(crate) fn check_room(&self) -> Result<(), TooManySessionsError> {
-        if self.count() < self.open_max { Ok(()) } else { Err(self.full()) }
+        if self.count() < self.open_max { Ok(()) } else { Err(self.refuse_and_make_room()) }
     }
 
-    /// The session limit is reached. Sessions that have never asked anything make room for the next
-    /// clients. This is not done for every connection, since looking for them takes some
-    /// milliseconds.
-    fn full(&self) -> TooManySessionsError {
-        let (now_ms, last_ms) = (now_ms(), self.made_room_ms.load(Ordering::Relaxed));
+    /// Returns the error for a client that has met the session limit. It also closes sessions that
+    /// have never sent a request, to make room for the next clients. Finding those takes some
+    /// milliseconds, so that happens at most every [`MAKE_ROOM_EVERY_MS`].
+    fn refuse_and_make_room(&self) -> TooManySessionsError {
+        let now_ms = now_ms();
+        let last_ms = self.made_room_ms.load(Ordering::Relaxed);
         let is_due = now_ms.saturating_sub(last_ms) >= MAKE_ROOM_EVERY_MS;
+        // If several threads find it due, only the one that updates the time searches.
         if is_due && self.made_room_ms.compare_exchange(last_ms, now_ms, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.close_unused();
         }
         TooManySessionsError { sessions_max: self.open_max }
     }
 
-    /// The session has ended.
+    /// Removes the mailbox of a session that has ended. Later notices for it are dropped.
     pub(crate) fn close(&self, session: SessionId) {
         if self.shard(session).remove(&session.0).is_some() {
             self.uncount();
         }
     }
 
+    /// Counts one session less, and wakes the callers of [`Mailboxes::emptied`] if it was the last.
     fn uncount(&self) {
-        if self.open.fetch_sub(1, Ordering::SeqCst) == 1 {
+        let open_before = self.open.fetch_sub(1, Ordering::SeqCst);
+        if open_before == 1 {
             self.emptied.notify_waiters();
         }
     }
 
-    /// How many sessions there are.
+    /// Returns how many sessions are open.
     #[must_use]
     pub(crate) fn count(&self) -> usize {
         self.open.load(Ordering::SeqCst)
@@ -395,58 +415,81 @@ impl Mailboxes {
     /// Puts a notice into a session's mailbox, unless the session has ended. The caller has to wake
     /// the returned waker.
     pub(crate) fn post(&self, session: SessionId, notice: Notice) -> Option<Waker> {
-        deliver(&*self.find(session)?, notice)
+        let mailbox = self.find(session)?;
+        deliver(&mailbox, notice)
     }
 
-    /// Ends sessions that have lasted for [`UNUSED_AFTER_MS`] without asking anything, the oldest
-    /// first: others need their places. Returns whether there were any.
+    /// Puts a notice into a session's mailbox and wakes the session, unless it has ended.
+    pub(super) fn post_and_wake(&self, session: SessionId, notice: Notice) {
+        if let Some(waker) = self.post(session, notice) {
+            waker.wake();
+        }
+    }
+
+    /// Makes room for new sessions by ending those that have been connected for [`UNUSED_AFTER_MS`]
+    /// without sending a request: the oldest first, and at most [`UNUSED_AT_ONCE`]. Returns whether
+    /// there were any.
     pub(crate) fn close_unused(&self) -> bool {
-        let latest_ms = now_ms().saturating_sub(UNUSED_AFTER_MS);
-        let silent = |mailbox: &Mailbox| mailbox.inbox().silent_since_ms.filter(|since_ms| *since_ms <= latest_ms);
+        let connected_by_ms = now_ms().saturating_sub(UNUSED_AFTER_MS);
         let mut unused = Vec::new();
         for shard in &self.shards {
-            unused.extend(locked(shard).values().filter_map(|it| Some((silent(it)?, Arc::clone(it)))));
+            for mailbox in locked(shard).values() {
+                if let Some(since_ms) = mailbox.silent_since_ms()
+                    && since_ms <= connected_by_ms
+                {
+                    unused.push((since_ms, Arc::clone(mailbox)));
+                }
+            }
         }
         unused.sort_unstable_by_key(|(since_ms, _)| *since_ms);
         for (_, mailbox) in unused.iter().take(UNUSED_AT_ONCE) {
-            // Once is enough.
+            // This keeps the next search from picking the same session again.
             mailbox.has_spoken();
-            deliver(mailbox, Notice::Unused).into_iter().for_each(Waker::wake);
+            deliver_and_wake(mailbox, Notice::Unused);
         }
         !unused.is_empty()
     }
 
-    /// Tells every session, including those about to begin, that the daemon stops.
+    /// Tells every session, including those that open later, that the daemon is stopping.
     pub(crate) fn stop_all(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         self.post_to_all(|| Notice::Stop);
     }
 
-    /// Whether the daemon stops.
+    /// Returns whether the daemon is stopping.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Tells every session, including those about to begin, that the next process will continue it.
+    /// Tells every session, including those that open later, that the next process will continue
+    /// it.
     pub(crate) fn hand_over_all(&self) {
         self.handing_over.store(true, Ordering::SeqCst);
         self.post_to_all(|| Notice::HandOver);
     }
 
-    /// Puts such a notice into every mailbox.
+    /// Gives every session a notice that `notice` builds, and wakes it.
     pub(super) fn post_to_all(&self, notice: fn() -> Notice) {
-        (0..SHARDS).for_each(|shard| self.post_to_shard(shard, notice));
+        for shard in 0..SHARDS {
+            self.post_to_shard(shard, notice);
+        }
     }
 
-    /// Puts such a notice into every mailbox of a shard, of which there are [`SHARDS`].
+    /// Gives every session in one of the [`SHARDS`] shards a notice that `notice` builds, and wakes
+    /// it.
     pub(super) fn post_to_shard(&self, shard: usize, notice: fn() -> Notice) {
+        // The list is copied, so that the shard is not locked while the sessions are woken.
         let mailboxes: Vec<_> = locked(&self.shards[shard]).values().cloned().collect();
-        mailboxes.iter().filter_map(|mailbox| deliver(mailbox, notice())).for_each(Waker::wake);
+        for mailbox in &mailboxes {
+            deliver_and_wake(mailbox, notice());
+        }
     }
 
     /// Waits until there are no sessions.
     pub(crate) async fn emptied(&self) {
         loop {
+            // The future is created before the check, so that a notification in between is not
+            // lost.
             let emptied = self.emptied.notified();
             if self.count() == 0 {
                 return;
@@ -455,23 +498,30 @@ impl Mailboxes {
         }
     }
 
-    /// What is known of a session, for logs and lists.
+    /// Returns what is known of a session, for logs and listings. The description of a session that
+    /// has ended is empty.
     pub(crate) fn description(&self, session: SessionId) -> Description {
-        self.find(session).map(|mailbox| mailbox.description()).unwrap_or_default()
+        match self.find(session) {
+            Some(mailbox) => mailbox.description(),
+            None => Description::default(),
+        }
     }
 
-    /// Why a session's locks are delayed, and until when, if they are.
+    /// Returns why and until when a session keeps its locks although it has to stop. Returns `None`
+    /// if it has not been revoked, or has ended.
     #[must_use]
     pub(crate) fn delay(&self, session: SessionId) -> Option<Delay> {
         self.find(session)?.delay()
     }
 
-    /// The times of a session's client, if it has asked for a lock delay.
+    /// Returns the times of a session's client, if it has asked for a lock delay by sending
+    /// `timing`.
     pub(crate) fn timing(&self, session: SessionId) -> Option<ClientTiming> {
         self.find(session)?.facts.timing()
     }
 
-    /// For how many more milliseconds a revoked holder may keep its locks, if one may.
+    /// Returns in how many milliseconds the last of the revoked holders loses its locks, or `None`
+    /// if no revoked holder has time left.
     pub(crate) fn longest_delay_left_ms(&self) -> Option<u64> {
         let mut until_ms = 0;
         for shard in &self.shards {
@@ -487,25 +537,35 @@ impl Mailboxes {
         until_ms.checked_sub(now_ms())
     }
 
-    /// Whether a wait of this session ends by itself.
+    /// Returns whether one of a session's waits has a time limit, and so ends by itself.
     pub(crate) fn has_deadline(&self, session: SessionId) -> bool {
         self.find(session).is_some_and(|mailbox| mailbox.facts.has_deadline())
     }
 
-    /// A session's mailbox, if the session lives.
+    /// Returns a session's mailbox, unless the session has ended.
     pub(super) fn find(&self, session: SessionId) -> Option<Arc<Mailbox>> {
         self.shard(session).get(&session.0).cloned()
     }
 
+    /// Locks the shard that a session's mailbox belongs to.
     fn shard(&self, session: SessionId) -> MutexGuard<'_, BTreeMap<u64, Arc<Mailbox>>> {
-        let places = SHARDS as u64;
-        locked(&self.shards[usize::try_from(session.0 % places).expect("there are few shards")])
+        let shard_count = SHARDS as u64;
+        let index = usize::try_from(session.0 % shard_count).expect("there are few shards");
+        locked(&self.shards[index])
     }
 }
 
-/// Adds a notice. The caller has to wake the session.
+/// Adds a notice to a mailbox. Returns the session's waker if the session is waiting for notices:
+/// the caller has to wake it.
 pub(super) fn deliver(mailbox: &Mailbox, notice: Notice) -> Option<Waker> {
     let mut inbox = mailbox.inbox();
     inbox.notices.push(notice);
     inbox.waker.take()
+}
+
+/// Adds a notice to a mailbox, and wakes its session.
+fn deliver_and_wake(mailbox: &Mailbox, notice: Notice) {
+    if let Some(waker) = deliver(mailbox, notice) {
+        waker.wake();
+    }
 }

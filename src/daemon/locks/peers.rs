@@ -11,26 +11,28 @@ use distrilock_protocol::name::LockName;
 /// Only [`await_reading`](Self::await_reading) may block, since the others can be called while a
 /// shard's mutex is held.
 pub(crate) trait Peers: Debug + Send + Sync {
-    /// Whether a request is known to wait for a name at another daemon.
+    /// Returns whether a request is known to wait for a name at another daemon.
     fn has_remote_waiter(&self, name: &LockName) -> bool;
 
-    /// The first such request, which the engine has to know before it grants the name. `is_wanted`
-    /// returns whether any request waits here.
+    /// Returns the first request that waits for a name at other daemons. The engine has to know it
+    /// before it grants the name. `is_wanted` returns whether any request waits here.
     fn remote_waiter(&self, name: &LockName, is_wanted: &dyn Fn() -> bool) -> Option<RemoteWaiter>;
 
-    /// Waits, for a bounded time, until the knowledge of remote waiters is recent.
+    /// Blocks, for a bounded time, until this daemon has recently read who waits at the others.
     fn await_reading(&self);
 
-    /// Another request is first for a name at this daemon, or none is.
+    /// Reports which request is first in line for a name at this daemon. `None` means that no
+    /// request waits any more.
     fn head_changed(&self, name: LockName, head: Option<QueueHead>);
 
-    /// Sessions wait for a name that another process holds.
+    /// Reports that sessions wait for a name that another process holds, so that its daemon can
+    /// send a wake-up.
     fn contended(&self, name: LockName);
 
-    /// This daemon has released a name, wholly or in part. A member of a pool goes by the name of
-    /// its queue, and may also be wanted in the queues of `blocks`.
+    /// Reports that this daemon has released a name, wholly or in part. A member of a pool goes by
+    /// the name of its queue, and may also be wanted in the queues of `blocks`.
     fn freed(&self, name: &LockName, blocks: &[LockName]);
 
-    /// This daemon has a new request that replaces older ones, or may be replaced.
+    /// Reports that this daemon has a new request that replaces older ones, or may be replaced.
     fn replacements_changed(&self);
 }

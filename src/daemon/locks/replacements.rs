@@ -1,6 +1,11 @@
-//! Which requests have agreed to be replaced by newer ones (`replace`), and which are the newest.
+//! Decides which requests are replaced by newer ones. A request with `replace` both replaces older
+//! requests and consents to being replaced in turn.
+//!
 //! Their sessions only get a notice from here. Each decides for itself whether its request still
 //! waits or holds, and no lock passes on before its holder has released it or was ended.
+//!
+//! All moments are in milliseconds on the monotonic clock of [`now_ms`]. A waiter's place in its
+//! queue is such a moment too: the one at which it counts as having arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -16,25 +21,26 @@ use crate::limits::{NEWER_BY_BYTES_MAX, NEWER_KEPT_MAX, NEWER_KEPT_MS, PLACE_PAS
 use distrilock_engine::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
-/// A request that replaces older ones.
+/// A request that replaces the older ones with the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Supersede {
-    /// Stands for its lock and its identity, on every host and in every release.
+    /// A hash of its lock and its identity, which is the same on every host and in every release.
     pub(crate) key: u64,
-    /// When it came, by [`now_ms`].
+    /// The monotonic moment at which it arrived.
     pub(crate) since_ms: u64,
-    /// Whether it replaces holders as well.
+    /// Whether it replaces holders as well as waiters.
     pub(crate) all: bool,
     /// Who has sent it, in at most [`NEWER_BY_BYTES_MAX`] bytes.
     pub(crate) by: String,
-    /// Its sequence number. Requests that have one have other keys than those that have none, so
-    /// that "older" is one order, and no requests replace each other in a circle.
+    /// Its sequence number. Requests with a number have other keys than requests without one.
+    /// "Older" is thus a single order, and requests cannot replace each other in a circle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sequence: Option<u64>,
 }
 
 impl Supersede {
-    /// A request for one lock.
+    /// Describes a request of `identity` for one lock, and derives its key. The other arguments
+    /// become the fields of the same names.
     pub(crate) fn new(
         lock: &LockName,
         identity: &str,
@@ -43,37 +49,49 @@ impl Supersede {
         all: bool,
         by: &str,
     ) -> Self {
-        // No lock name contains a space or a `#`.
-        let hash = Sha256::digest(format!("{lock}{} {identity}", if sequence.is_some() { "#" } else { "" }));
-        let key = u64::from_be_bytes(std::array::from_fn(|place| hash[place]));
+        // The hashed text is unambiguous, because no lock name contains a space or a `#`.
+        let sequence_mark = if sequence.is_some() { "#" } else { "" };
+        let hash = Sha256::digest(format!("{lock}{sequence_mark} {identity}"));
+        let key = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
         Self { key, since_ms, all, by: one_line(by), sequence }
     }
 
+    /// Returns where this request of `session` sorts among the replaceable ones.
     fn order(&self, session: SessionId) -> Order {
         Order { key: self.key, sequence: self.sequence, since_ms: self.since_ms, session }
     }
 
-    /// Whether it replaces everything that the other one does.
+    /// Returns whether this request replaces everything that `other` does, so that other daemons
+    /// need not hear of `other`.
     fn covers(&self, other: &Self) -> bool {
-        let is_as_new = other.since_ms <= self.since_ms && other.sequence <= self.sequence;
-        other.key == self.key && is_as_new && (self.all || !other.all)
+        let is_at_least_as_new = other.since_ms <= self.since_ms && other.sequence <= self.sequence;
+        let only_other_replaces_holders = other.all && !self.all;
+        other.key == self.key && is_at_least_as_new && !only_other_replaces_holders
     }
 }
 
-/// The beginning of a text, without control characters.
+/// Makes a client's text fit to be shown: cuts it to [`NEWER_BY_BYTES_MAX`] bytes, between two
+/// characters, and turns control characters into spaces.
 pub(crate) fn one_line(text: &str) -> String {
-    let beginning = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= NEWER_BY_BYTES_MAX);
-    beginning.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect()
+    let mut line = String::new();
+    for (offset, character) in text.char_indices() {
+        if offset + character.len_utf8() > NEWER_BY_BYTES_MAX {
+            break;
+        }
+        line.push(if character.is_control() { ' ' } else { character });
+    }
+    line
 }
 
-/// The place of a waiting request that one at another daemon has replaced.
+/// The queue place of a waiter that was replaced by a request at another daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Vacated {
-    /// The key of both.
+    /// The key of both requests.
     pub(crate) key: u64,
-    /// When the newer one came. The place is for it, or for a later one that replaces it in turn.
+    /// When the newer request arrived. The place is for it, or for a later one that replaces it in
+    /// turn.
     pub(crate) heir_ms: u64,
-    /// When the older one counted as having come.
+    /// When the replaced waiter counted as having arrived.
     pub(crate) place_ms: u64,
 }
 
@@ -82,11 +100,36 @@ pub(crate) struct Vacated {
 pub(crate) struct Consenting {
     pub(crate) lock: LockName,
     pub(crate) request: RequestId,
-    /// When it counts as having come, for as long as it waits.
+    /// When it counts as having arrived, or `None` if it does not wait.
     pub(crate) place_ms: Option<u64>,
 }
 
-/// The requests of a key, the oldest first.
+/// Whether a request still waits when it replaces older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestState {
+    Waiting,
+    Granted,
+}
+
+/// Where a replacing request has come from.
+#[derive(Clone, Copy)]
+enum Origin {
+    ThisDaemon,
+    OtherDaemon,
+}
+
+/// Notices that the caller has to post to their sessions, in this order.
+pub(super) type Notices = Vec<(SessionId, Notice)>;
+
+/// What follows from replacing requests.
+pub(super) struct Replaced {
+    /// The notices for the sessions whose requests are replaced.
+    pub(super) notices: Notices,
+    /// The earliest queue place that a replaced waiter had.
+    pub(super) place_ms: Option<u64>,
+}
+
+/// Sorts requests by their key, and those of one key from the oldest to the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Order {
     key: u64,
@@ -96,174 +139,243 @@ struct Order {
 }
 
 impl Order {
-    /// All of a key up to this number and, with that number, up to this time.
+    /// Returns the range of a key's requests that have a lower sequence number than `sequence`, or
+    /// have the same one and arrived no later than `since_ms`.
     fn up_to(key: u64, sequence: Option<u64>, since_ms: u64) -> RangeInclusive<Self> {
-        Self { key, sequence: None, since_ms: 0, session: SessionId(0) }..=Self {
-            key,
-            sequence,
-            since_ms,
-            session: SessionId(u64::MAX),
-        }
+        let first = Self { key, sequence: None, since_ms: 0, session: SessionId(0) };
+        let last = Self { key, sequence, since_ms, session: SessionId(u64::MAX) };
+        first..=last
     }
 
+    /// Returns the range of all requests with this key.
     fn all_of(key: u64) -> RangeInclusive<Self> {
         Self::up_to(key, Some(u64::MAX), u64::MAX)
     }
 }
 
-type Requests = BTreeMap<Order, (Consenting, Supersede)>;
+/// A request of this daemon for one lock, in both of its roles.
+#[derive(Clone, Debug)]
+struct Request {
+    consenting: Consenting,
+    supersede: Supersede,
+}
 
-type Notices = Vec<(SessionId, Notice)>;
+type Requests = BTreeMap<Order, Request>;
 
-/// See the module.
+/// This daemon's replaceable requests, and what other daemons have to hear about replacements.
 #[derive(Debug, Default)]
 pub(crate) struct Replacements(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Requests that have no notice yet.
-    untold: Requests,
-    /// Those that were told to stop waiting: only `all` still concerns them. They are kept apart so
-    /// that a request costs the same however many share the lock.
+    /// The requests that no later one has replaced yet.
+    unreplaced: Requests,
+    /// The requests that were told to stop waiting, but may hold their lock. Only a request with
+    /// `all` still concerns them. They are kept apart so that a new request costs the same however
+    /// many share the lock.
     holding: Requests,
-    /// The newest first.
+    /// The requests that other daemons are told of, the newest first.
     recent: VecDeque<Supersede>,
-    /// The last one first.
+    /// The places that other daemons are told of, the latest first.
     vacated: VecDeque<Vacated>,
 }
 
-fn notice(Consenting { lock, request, .. }: Consenting, newer: &Supersede) -> Notice {
-    Notice::Replaced(Replacement { lock, request, all: newer.all, by: one_line(&newer.by).into() }.into())
+/// Builds the notice that tells a session that `newer` replaces its request for `lock`.
+fn replaced_notice(lock: LockName, request: RequestId, newer: &Supersede) -> Notice {
+    // The text may come from another daemon, so it is cleaned again.
+    let by = one_line(&newer.by).into();
+    Notice::Replaced(Box::new(Replacement { lock, request, all: newer.all, by }))
+}
+
+/// Removes the requests that `newer` replaces from `requests`, and returns them.
+fn remove_older(requests: &mut Requests, newer: &Supersede, origin: Origin) -> Requests {
+    let mut orders = Vec::new();
+    for (order, _) in requests.range(Order::up_to(newer.key, newer.sequence, newer.since_ms)) {
+        let is_replaced = match origin {
+            Origin::ThisDaemon => true,
+            // Another daemon's request replaces only what arrived strictly before it, even among
+            // lower sequence numbers.
+            Origin::OtherDaemon => order.since_ms < newer.since_ms,
+        };
+        if is_replaced {
+            orders.push(*order);
+        }
+    }
+    orders.iter().filter_map(|order| requests.remove_entry(order)).collect()
+}
+
+/// Returns the earlier of two queue places, either of which may be missing.
+fn earlier_place(one_ms: Option<u64>, other_ms: Option<u64>) -> Option<u64> {
+    match (one_ms, other_ms) {
+        (Some(one_ms), Some(other_ms)) => Some(one_ms.min(other_ms)),
+        (Some(place_ms), None) | (None, Some(place_ms)) => Some(place_ms),
+        (None, None) => None,
+    }
 }
 
 impl Known {
-    /// Lets other daemons know of a request.
+    /// Adds a request to those that other daemons are told of. The list has no entry that another
+    /// one makes redundant, and keeps only the newest [`NEWER_KEPT_MAX`].
     fn announce(&mut self, newer: &Supersede) {
         if self.recent.iter().any(|known| known.covers(newer)) {
             return;
         }
         self.recent.retain(|old| !newer.covers(old));
-        let place = self.recent.partition_point(|other| other.since_ms > newer.since_ms);
-        self.recent.insert(place, newer.clone());
+        let index = self.recent.partition_point(|other| other.since_ms > newer.since_ms);
+        self.recent.insert(index, newer.clone());
         self.recent.truncate(NEWER_KEPT_MAX);
     }
 
-    /// The newest request here that waits or holds, if it is newer than this one.
+    /// Returns the newest request here with the key of `older`, if it is newer than `older`. The
+    /// sequence number decides, and among equal numbers the arrival.
     fn newer_than(&self, older: &Supersede) -> Option<&Supersede> {
-        let newest = [&self.untold, &self.holding].map(|requests| requests.range(Order::all_of(older.key)).next_back());
-        let (_, (_, newest)) = newest.into_iter().flatten().max_by_key(|(order, _)| *order)?;
-        ((newest.sequence, newest.since_ms) > (older.sequence, older.since_ms)).then_some(newest)
+        let newest_unreplaced = self.unreplaced.range(Order::all_of(older.key)).next_back();
+        let newest_holding = self.holding.range(Order::all_of(older.key)).next_back();
+        let candidates = [newest_unreplaced, newest_holding];
+        let (_, request) = candidates.into_iter().flatten().max_by_key(|(order, _)| **order)?;
+        let newest = &request.supersede;
+        let is_newer = (newest.sequence, newest.since_ms) > (older.sequence, older.since_ms);
+        if is_newer { Some(newest) } else { None }
     }
 
-    /// The notices for the older requests that `which` picks, and the first of their places. The
-    /// youngest come first, so that waiters have theirs before a holder can release the lock to
-    /// them.
-    fn replace(&mut self, newer: &Supersede, which: impl Fn(&Order) -> bool) -> (Notices, Option<u64>) {
-        let take = |requests: &mut Requests| -> Requests {
-            let older = requests.range(Order::up_to(newer.key, newer.sequence, newer.since_ms));
-            let orders: Vec<Order> = older.map(|(order, _)| *order).filter(&which).collect();
-            orders.iter().filter_map(|order| requests.remove_entry(order)).collect()
-        };
-        let mut older = take(&mut self.untold);
-        let place_ms = older.values().filter_map(|(consenting, _)| consenting.place_ms).min();
+    /// Marks the requests that are older than `newer` as replaced. Returns the notices for their
+    /// sessions, and the earliest queue place among them.
+    fn mark_older_replaced(&mut self, newer: &Supersede, origin: Origin) -> Replaced {
+        let mut older = remove_older(&mut self.unreplaced, newer, origin);
+        let place_ms = older.values().filter_map(|request| request.consenting.place_ms).min();
         if newer.all {
-            older.extend(take(&mut self.holding));
+            older.extend(remove_older(&mut self.holding, newer, origin));
         } else {
+            // Those of them that hold the lock keep it, so a later request with `all` has to find
+            // them again.
             self.holding.extend(older.clone());
         }
-        (older.into_iter().rev().map(|(order, (older, _))| (order.session, notice(older, newer))).collect(), place_ms)
+        // The youngest come first, so that waiters have their notices before a holder can release
+        // the lock to them.
+        let mut notices = Vec::with_capacity(older.len());
+        for (order, Request { consenting, .. }) in older.into_iter().rev() {
+            notices.push((order.session, replaced_notice(consenting.lock, consenting.request, newer)));
+        }
+        Replaced { notices, place_ms }
     }
 }
 
 impl Replacements {
-    /// This daemon's replacing requests of the last [`NEWER_KEPT_MS`], even those that have ended,
-    /// the newest first. One is left out if a later one replaces everything that it does.
+    /// Returns this daemon's replacing requests of the last [`NEWER_KEPT_MS`], for other daemons to
+    /// read: the newest first, and even those that have ended. One is left out if a later one
+    /// replaces everything that it does.
     pub(crate) fn recent(&self) -> Vec<Supersede> {
         let from_ms = now_ms().saturating_sub(NEWER_KEPT_MS);
         locked(&self.0).recent.iter().take_while(|newer| newer.since_ms >= from_ms).cloned().collect()
     }
 
-    /// The places that waiters here have left to requests of that time at other daemons.
+    /// Returns the queue places of the waiters here that requests at other daemons have replaced,
+    /// for those daemons to read. A place is listed for [`NEWER_KEPT_MS`] after its heir has
+    /// arrived.
     pub(crate) fn vacated(&self) -> Vec<Vacated> {
         let from_ms = now_ms().saturating_sub(NEWER_KEPT_MS);
         locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_ms >= from_ms).copied().collect()
     }
 
-    /// Whether no session of this daemon can be replaced.
+    /// Returns whether this daemon has no request that can be replaced.
     pub(crate) fn is_empty(&self) -> bool {
         let known = locked(&self.0);
-        known.untold.is_empty() && known.holding.is_empty()
+        known.unreplaced.is_empty() && known.holding.is_empty()
     }
 
-    /// Whether a request of this key, number and time can be replaced here.
+    /// Returns whether any session here has a replaceable request with exactly this key, sequence
+    /// number and arrival. That is how a daemon recognises its own request on a page of the queue.
     pub(crate) fn has(&self, key: u64, sequence: Option<u64>, since_ms: u64) -> bool {
-        let (known, order) =
-            (locked(&self.0), |session| Order { key, sequence, since_ms, session: SessionId(session) });
-        [&known.untold, &known.holding]
-            .iter()
-            .any(|requests| requests.range(order(0)..=order(u64::MAX)).next().is_some())
+        let first = Order { key, sequence, since_ms, session: SessionId(0) };
+        let last = Order { session: SessionId(u64::MAX), ..first };
+        let known = locked(&self.0);
+        known.unreplaced.range(first..=last).next().is_some() || known.holding.range(first..=last).next().is_some()
     }
 
-    /// A request that came to the previous process can still be replaced.
+    /// Registers a request that the previous process has handed over. It stays replaceable, and is
+    /// announced to other daemons again.
     pub(crate) fn take_over(&self, session: SessionId, consenting: Consenting, newer: &Supersede) {
         let mut known = locked(&self.0);
-        known.untold.insert(newer.order(session), (consenting, newer.clone()));
+        known.unreplaced.insert(newer.order(session), Request { consenting, supersede: newer.clone() });
         known.announce(newer);
     }
 
-    /// A request has been granted, and has no place in the queue any more.
+    /// Records that a request has been granted, so that it has no queue place to pass on any more.
     pub(crate) fn granted(&self, session: SessionId, newer: &Supersede) {
-        if let Some((consenting, _)) = locked(&self.0).untold.get_mut(&newer.order(session)) {
-            consenting.place_ms = None;
+        if let Some(request) = locked(&self.0).unreplaced.get_mut(&newer.order(session)) {
+            request.consenting.place_ms = None;
         }
     }
 
-    /// A request cannot be replaced any more.
+    /// Forgets a request that cannot be replaced any more. Other daemons still hear of it for a
+    /// while, through [`Replacements::recent`].
     pub(crate) fn remove(&self, session: SessionId, newer: &Supersede) {
-        let (mut known, order) = (locked(&self.0), newer.order(session));
-        known.untold.remove(&order);
+        let order = newer.order(session);
+        let mut known = locked(&self.0);
+        known.unreplaced.remove(&order);
         known.holding.remove(&order);
     }
 
-    /// A request for these locks replaces the older ones, unless a newer one replaces it, and can
-    /// be replaced from now on. That is one step, so that two simultaneous requests never replace
-    /// each other. Returns the place that it inherits as well.
+    /// Lets a new request for `locks` replace the older ones, and registers it as replaceable. If a
+    /// newer request is already here for any of the locks, the new one replaces nothing, and is
+    /// replaced itself.
+    ///
+    /// All of that happens under one mutex, so that two simultaneous requests never replace each
+    /// other. Returns the notices to post, and the queue place that the request inherits.
     pub(super) fn replace_by<'a>(
         &self,
         session: SessionId,
         request: RequestId,
-        waits: bool,
+        state: RequestState,
         locks: impl Iterator<Item = (&'a LockName, &'a Supersede)> + Clone,
-    ) -> (Notices, Option<u64>) {
-        let consenting = |lock: &LockName, place_ms| Consenting { lock: lock.clone(), request, place_ms };
+    ) -> Replaced {
         let mut known = locked(&self.0);
-        let outdated = |(lock, own)| Some((session, notice(consenting(lock, None), known.newer_than(own)?)));
-        let (mut notices, mut inherited): (Notices, _) = (locks.clone().filter_map(outdated).collect(), None);
+        let mut notices = Vec::new();
+        for (lock, own) in locks.clone() {
+            if let Some(newer) = known.newer_than(own) {
+                notices.push((session, replaced_notice(lock.clone(), request, newer)));
+            }
+        }
+
         let is_newest = notices.is_empty();
-        for (_, own) in locks.clone().filter(|_| is_newest) {
-            let (more, place_ms) = known.replace(own, |_| true);
-            notices.extend(more);
-            inherited = inherited.into_iter().chain(place_ms).min();
-            known.announce(own);
+        let mut inherited_ms = None;
+        if is_newest {
+            for (_, own) in locks.clone() {
+                let replaced = known.mark_older_replaced(own, Origin::ThisDaemon);
+                notices.extend(replaced.notices);
+                inherited_ms = earlier_place(inherited_ms, replaced.place_ms);
+                known.announce(own);
+            }
         }
+
+        // The request is registered last, so that it does not replace itself.
         for (lock, own) in locks {
-            let place_ms = waits.then(|| own.since_ms.min(inherited.unwrap_or(u64::MAX)));
-            known.untold.insert(own.order(session), (consenting(lock, place_ms), own.clone()));
+            let place_ms = match state {
+                RequestState::Waiting => earlier_place(Some(own.since_ms), inherited_ms),
+                RequestState::Granted => None,
+            };
+            let consenting = Consenting { lock: lock.clone(), request, place_ms };
+            known.unreplaced.insert(own.order(session), Request { consenting, supersede: own.clone() });
         }
-        (notices, inherited)
+        Replaced { notices, place_ms: inherited_ms }
     }
 
-    /// The notices for the requests that one at another daemon replaces: those that came before it,
-    /// and have no higher number. If one here has a higher number, that daemon gets an answer which
-    /// replaces the lower numbers that have come so far.
+    /// Lets a request at another daemon replace the requests here that arrived before it and have
+    /// no higher sequence number. Returns the notices for their sessions.
     pub(super) fn replace_older(&self, newer: &Supersede) -> Notices {
         let mut known = locked(&self.0);
-        let higher = known.newer_than(newer).filter(|higher| higher.sequence > newer.sequence);
-        if let Some(higher) = higher.cloned() {
-            let sequence = higher.sequence.and_then(|number| number.checked_sub(1));
-            known.announce(&Supersede { sequence, since_ms: newer.since_ms + 1, ..higher });
+        // If a request here has a higher number, it is the other daemon's request that has to go.
+        // This daemon answers by announcing its own again, in a form that replaces only lower
+        // numbers, and only those that have arrived up to and including `newer`.
+        if let Some(own) = known.newer_than(newer)
+            && own.sequence > newer.sequence
+        {
+            let sequence = own.sequence.and_then(|number| number.checked_sub(1));
+            let answer = Supersede { sequence, since_ms: newer.since_ms + 1, ..own.clone() };
+            known.announce(&answer);
         }
-        let (notices, place_ms) = known.replace(newer, |order| order.since_ms < newer.since_ms);
+        let Replaced { notices, place_ms } = known.mark_older_replaced(newer, Origin::OtherDaemon);
+        // The other daemon's request inherits the place once that daemon has read of it.
         if let Some(place_ms) = place_ms {
             known.vacated.push_front(Vacated { key: newer.key, heir_ms: newer.since_ms, place_ms });
             known.vacated.truncate(NEWER_KEPT_MAX);
@@ -271,17 +383,25 @@ impl Replacements {
         notices
     }
 
-    /// The notice for the request here that inherits a place, if there is one.
-    pub(super) fn inherit(&self, Vacated { key, heir_ms, place_ms }: Vacated) -> Notices {
+    /// Gives the queue place of a waiter that was replaced at another daemon to the newest request
+    /// here with the same key. Returns the notice for its session, or nothing if no request here
+    /// inherits the place.
+    pub(super) fn inherit(&self, vacated: Vacated) -> Notices {
+        let Vacated { key, heir_ms, place_ms } = vacated;
         let mut known = locked(&self.0);
-        let heirs_came_ms = heir_ms..=heir_ms.saturating_add(PLACE_PASSED_ON_MS);
-        match known.untold.range_mut(Order::all_of(key)).next_back() {
-            Some((order, (heir, _))) if heirs_came_ms.contains(&order.since_ms) && heir.place_ms > Some(place_ms) => {
-                heir.place_ms = Some(place_ms);
-                vec![(order.session, Notice::Inherited(heir.request, place_ms))]
-            }
-            _ => Vec::new(),
+        let Some((order, request)) = known.unreplaced.range_mut(Order::all_of(key)).next_back() else {
+            return Vec::new();
+        };
+        let heir = &mut request.consenting;
+        // The request that replaced the waiter may itself have been replaced before it learned of
+        // the place, so one that arrived shortly after it counts too.
+        let is_heir = (heir_ms..=heir_ms.saturating_add(PLACE_PASSED_ON_MS)).contains(&order.since_ms);
+        let waits_further_back = heir.place_ms.is_some_and(|own_place_ms| own_place_ms > place_ms);
+        if !is_heir || !waits_further_back {
+            return Vec::new();
         }
+        heir.place_ms = Some(place_ms);
+        vec![(order.session, Notice::Inherited(heir.request, place_ms))]
     }
 }
 
@@ -307,7 +427,7 @@ mod tests {
         for (since_ms, inherits) in [(999, false), (1000, true), (1500, true), (1001 + PLACE_PASSED_ON_MS, false)] {
             let daemon = Replacements::default();
             let own = Supersede::new(&lock(), "anyone", None, since_ms, false, "");
-            daemon.replace_by(SessionId(1), RequestId(0), true, [(&lock(), &own)].into_iter());
+            daemon.replace_by(SessionId(1), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter());
             let notices = daemon.inherit(Vacated { key: own.key, heir_ms: 1000, place_ms: 10 });
             assert_eq!(!notices.is_empty(), inherits, "{since_ms}");
         }
@@ -353,8 +473,9 @@ mod tests {
             for (session, number) in (0..).zip(numbers) {
                 let own = Supersede::new(&lock(), "anyone", Some(number), start_ms + 10 * session, false, "");
                 let daemon = &daemons[usize::from((case / 27) >> session & 1 == 1)];
-                let mut notices =
-                    daemon.replace_by(SessionId(session), RequestId(0), true, [(&lock(), &own)].into_iter()).0;
+                let mut notices = daemon
+                    .replace_by(SessionId(session), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter())
+                    .notices;
                 left.insert(SessionId(session), (daemon, own));
                 for (from, to) in
                     [(0, 1), (1, 0)].repeat(2).into_iter().map(|(from, to)| (&daemons[from], &daemons[to]))
@@ -369,7 +490,7 @@ mod tests {
             let newest = (0..).zip(numbers).max_by_key(|(_, number)| *number).unwrap().0;
             assert_eq!(left.keys().collect::<Vec<_>>(), [&SessionId(newest)], "{case}");
             let known = locked(&left[&SessionId(newest)].0.0);
-            assert_eq!(known.untold.values().next().unwrap().0.place_ms, Some(start_ms), "{case}");
+            assert_eq!(known.unreplaced.values().next().unwrap().consenting.place_ms, Some(start_ms), "{case}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Lists of sessions, for those who look.
+//! Lists and counts the sessions, for listings and metrics.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,35 +11,48 @@ use crate::limits::COUNTED_AT_ONCE;
 use distrilock_engine::SessionId;
 
 impl Mailboxes {
-    /// The first sessions after `after`, at most `count`, in the order in which they connected.
+    /// Returns the first sessions after `after`, at most `count`, in the order in which they
+    /// connected.
     #[must_use]
     pub(crate) fn page(&self, after: Option<SessionId>, count: usize) -> Vec<(SessionId, Arc<Mailbox>)> {
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
+        // Any one shard may have the whole page, so each contributes up to `count` candidates.
         let mut ids: Vec<u64> = Vec::new();
         for shard in &self.shards {
             ids.extend(locked(shard).range((start, Bound::Unbounded)).take(count).map(|(id, _)| *id));
         }
         ids.sort_unstable();
         ids.truncate(count);
-        // One that has ended meanwhile is not listed.
-        ids.into_iter().filter_map(|id| Some((SessionId(id), self.find(SessionId(id))?))).collect()
+        let mut page = Vec::new();
+        for id in ids {
+            // A session that has ended meanwhile is not listed.
+            if let Some(mailbox) = self.find(SessionId(id)) {
+                page.push((SessionId(id), mailbox));
+            }
+        }
+        page
     }
 
-    /// What sessions speak, and how they are connected: how many there are of each kind, piece by
-    /// piece. Nobody waits meanwhile for a session's mailbox.
+    /// Counts the sessions by their dialect and their kind of connection. Each item covers one
+    /// batch of sessions, and the caller adds them up. No mutex is held between batches, so that
+    /// nobody waits long to find a mailbox.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = BTreeMap<(&'static str, ConnectionKind), usize>> {
-        let (mut shards, mut after) = (self.shards.iter().peekable(), None);
+        let mut shard_index: usize = 0;
+        let mut start = Bound::Unbounded;
         std::iter::from_fn(move || {
-            let shard = shards.peek()?;
-            let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-            let (mut kinds, mut counted) = (BTreeMap::new(), 0);
+            let shard = self.shards.get(shard_index)?;
+            let mut kinds = BTreeMap::new();
+            let mut counted = 0;
             for (id, mailbox) in locked(shard).range((start, Bound::Unbounded)).take(COUNTED_AT_ONCE) {
                 let (dialect, transport) = mailbox.facts.kind();
                 *kinds.entry((dialect.word(), transport)).or_default() += 1;
-                (after, counted) = (Some(*id), counted + 1);
+                start = Bound::Excluded(*id);
+                counted += 1;
             }
-            if counted < COUNTED_AT_ONCE {
-                (_, after) = (shards.next(), None);
+            let is_end_of_shard = counted < COUNTED_AT_ONCE;
+            if is_end_of_shard {
+                shard_index += 1;
+                start = Bound::Unbounded;
             }
             Some(kinds)
         })

@@ -1,5 +1,8 @@
-//! [`Shards`]: the engine, one value in a mutex for each share of the names. Outside of `locks` it
-//! can only be read.
+//! [`Shards`]: the engine, divided by the hashes of names into shards that each have a mutex. Code
+//! outside `locks` can only read it.
+//!
+//! Listings and counts walk through the names in batches, and hold no mutex between them, so that
+//! requests do not wait for the whole walk.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -19,11 +22,11 @@ use distrilock_protocol::pool::Share;
 
 pub(super) type Shard = Engine<OpenFile>;
 
-/// The place of a shard among the others.
+/// The number of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ShardIndex(usize);
 
-/// Where a count of all names goes on.
+/// Where a walk through all names continues. The default is the start of the first shard.
 #[derive(Debug, Default)]
 pub(crate) struct CountFrom {
     shard: usize,
@@ -31,120 +34,149 @@ pub(crate) struct CountFrom {
 }
 
 impl CountFrom {
-    /// After this name of a shard, or with the next shard, if there is one.
-    fn after(shard: usize, after: Option<LockName>) -> Option<Self> {
-        let next = Self { shard: shard + usize::from(after.is_none()), after };
-        (next.shard < SHARDS).then_some(next)
+    /// Returns where a walk continues after a batch from `shard`: after `last_name`, or at the
+    /// start of the next shard if the batch has exhausted this one (`None`). Returns `None` after
+    /// the last shard.
+    fn after(shard: usize, last_name: Option<LockName>) -> Option<Self> {
+        let shard = if last_name.is_some() { shard } else { shard + 1 };
+        if shard >= SHARDS {
+            return None;
+        }
+        Some(Self { shard, after: last_name })
     }
 }
 
-/// The engine's shards. A name belongs to the one that its hash says.
+/// Some consecutive names of one shard, in order.
+struct NameBatch {
+    names: std::vec::IntoIter<LockName>,
+    /// Whether the shard has no names after these.
+    is_last: bool,
+}
+
+/// The engine's shards. The hash of a name decides which shard it belongs to.
 #[derive(Debug)]
 pub(crate) struct Shards {
     shards: Box<[Mutex<Shard>]>,
-    /// How often each of them may have changed.
+    /// For each shard, how often it may have changed.
     changes: [AtomicU64; SHARDS],
     hash: RandomState,
-    /// Only sessions begin anything now: the daemon hands over.
+    /// Whether the daemon is handing over, so that only sessions may start anything.
     is_frozen: AtomicBool,
 }
 
 impl Shards {
+    /// Creates all shards, empty and with the same configuration.
     pub(super) fn new(config: &Config) -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::new(Engine::new(config.clone()))).collect();
         let changes = std::array::from_fn(|_| AtomicU64::default());
         Self { shards, changes, hash: RandomState::new(), is_frozen: AtomicBool::new(false) }
     }
 
+    /// Returns the shard that a name belongs to.
     pub(super) fn index_of(&self, name: &LockName) -> ShardIndex {
-        let places = SHARDS as u64;
-        ShardIndex(usize::try_from(self.hash.hash_one(name) % places).expect("there are few shards"))
+        let shard_count = SHARDS as u64;
+        ShardIndex(usize::try_from(self.hash.hash_one(name) % shard_count).expect("there are few shards"))
     }
 
+    /// Returns the numbers of all shards, in order.
     pub(crate) fn all() -> impl Iterator<Item = ShardIndex> {
         (0..SHARDS).map(ShardIndex)
     }
 
+    /// Locks a shard's mutex.
     pub(super) fn lock(&self, shard: ShardIndex) -> MutexGuard<'_, Shard> {
         locked(&self.shards[shard.0])
     }
 
-    /// Something may have happened in a shard. Said afterwards.
+    /// Counts a possible change of a shard, so that cached views of it are renewed. Call it after
+    /// the change.
     pub(super) fn changed(&self, shard: ShardIndex) {
         self.changes[shard.0].fetch_add(1, Ordering::Release);
     }
 
-    /// How often that was said: whoever reads the shard after this number has what led to it.
+    /// Returns how often a shard may have changed. If you read the shard after this call, you see
+    /// all the changes that it counts.
     pub(crate) fn changes(&self, shard: ShardIndex) -> u64 {
         self.changes[shard.0].load(Ordering::Acquire)
     }
 
-    /// Locks the shard of a name.
+    /// Locks the shard that a name belongs to.
     pub(super) fn of(&self, name: &LockName) -> MutexGuard<'_, Engine<OpenFile>> {
         self.lock(self.index_of(name))
     }
 
-    /// Who has held which name since before a time, in pieces: no shard is locked in between.
+    /// Returns the holds that began before the monotonic moment `before_ms`, each as its name, its
+    /// session and the moment of its grant. They come in batches, and no shard is locked in
+    /// between.
     pub(crate) fn held_before(&self, before_ms: u64) -> impl Iterator<Item = Vec<(LockName, SessionId, u64)>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let CountFrom { shard, after } = next.take()?;
-            let (held, after) = self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before_ms);
-            next = CountFrom::after(shard, after);
+            let (held, last_name) =
+                self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before_ms);
+            next = CountFrom::after(shard, last_name);
             Some(held)
         })
     }
 
-    /// Who holds which name (`true`) and who waits, in pieces: no shard is locked in between. Of
-    /// one name, there is at most one more of each than the history follows.
+    /// Returns the holders (`true`) and the waiters (`false`) of all names, for the history. They
+    /// come in batches, and no shard is locked in between. Each name yields at most one more
+    /// holder, and one more waiter, than the history follows.
     pub(crate) fn claims(&self) -> impl Iterator<Item = Vec<(LockName, Claim, bool)>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let CountFrom { shard, after } = next.take()?;
-            let (claims, after) =
+            let (claims, last_name) =
                 self.lock(ShardIndex(shard)).claims(after.as_ref(), COUNTED_AT_ONCE, HISTORY_OPEN_MAX + 1);
-            next = CountFrom::after(shard, after);
+            next = CountFrom::after(shard, last_name);
             Some(claims)
         })
     }
 
-    /// Whether sessions of this daemon wait for a name.
+    /// Returns whether sessions of this daemon wait for a name.
     pub(crate) fn is_wanted(&self, name: &LockName) -> bool {
         self.of(name).is_wanted(name)
     }
 
-    /// Why a pool could never grant a request, if that is known.
+    /// Returns why the pool `name` could not grant `wanted` even if nobody held any of it. Returns
+    /// `None` if it could, or if the engine has not been given the pools yet.
     pub(crate) fn misfit(&self, name: &LockName, wanted: &Share) -> Option<String> {
         let pools = self.of(name).pools()?;
-        Pool::misfit(pools.get(name).map(|pool| &**pool), name, wanted)
+        let pool = pools.get(name).map(Arc::as_ref);
+        Pool::misfit(pool, name, wanted)
     }
 
-    /// What the settings say of a pool.
+    /// Returns the pool of this name as the settings define it, if there is one.
     pub(crate) fn pool(&self, name: &LockName) -> Option<Arc<Pool>> {
         self.of(name).pools()?.get(name).cloned()
     }
 
-    /// The session of this daemon that holds a member, if one does.
+    /// Returns the session of this daemon that holds a member of the pool `name`, as a list with
+    /// one entry or none.
     pub(crate) fn holders_of_member(&self, name: &LockName, member: &str) -> Vec<SessionId> {
-        self.of(name).holder_of_member(name, member).into_iter().collect()
+        match self.of(name).holder_of_member(name, member) {
+            Some(session) => vec![session],
+            None => Vec::new(),
+        }
     }
 
-    /// See [`Engine::has_shrunk_under`].
+    /// Returns whether a pool has shrunk, or has lost its size, since a session took its slots.
     pub(crate) fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
         self.of(name).has_shrunk_under(name, session)
     }
 
-    /// What a session holds of a pool.
+    /// Returns what a session holds of a pool.
     pub(crate) fn share_of(&self, name: &LockName, session: SessionId) -> Option<Share> {
         self.of(name).share(name, session).cloned()
     }
 
-    /// Locks one shard after the other.
+    /// Locks one shard after another, as the iterator advances.
     pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Engine<OpenFile>>> {
         self.shards.iter().map(locked)
     }
 
-    /// From now on timers, hints and watches begin nothing.
+    /// Makes the engine ignore timers, wake-ups and watches from now on, so that it comes to rest
+    /// for a hand-over. Inputs of sessions and completed file operations still reach it.
     pub(crate) fn freeze(&self) {
         self.is_frozen.store(true, Ordering::SeqCst);
     }
@@ -153,19 +185,22 @@ impl Shards {
         self.is_frozen.load(Ordering::SeqCst)
     }
 
-    /// Returns once every shard could be locked: none is stuck.
+    /// Locks and unlocks every shard. If this returns, no thread is stuck while holding one.
     pub(crate) fn reach_all(&self) {
-        self.each().for_each(drop);
+        for shard in self.each() {
+            drop(shard);
+        }
     }
 
-    /// How many locks are held, and how many requests wait.
+    /// Returns how many locks are held, and how many requests wait.
     #[must_use]
     pub(crate) fn count(&self) -> (usize, usize) {
         let all = self.counts().fold(Totals::default(), Totals::with);
         (all.held, all.waiting)
     }
 
-    /// The totals over all names, in pieces: no shard is locked in between.
+    /// Counts the holders and waiters of all names. Each item covers one batch of names, and the
+    /// caller adds them up. No shard is locked in between.
     pub(crate) fn counts(&self) -> impl Iterator<Item = Totals> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
@@ -175,63 +210,72 @@ impl Shards {
         })
     }
 
-    /// What the next names add up to, and where to go on.
+    /// Counts the holders and waiters of one batch of names. Also returns where the next batch
+    /// starts, or `None` if this was the last one.
     pub(crate) fn count_from(&self, from: CountFrom) -> (Totals, Option<CountFrom>) {
         let CountFrom { shard, after } = from;
-        let (totals, after) = self.lock(ShardIndex(shard)).count(after.as_ref(), COUNTED_AT_ONCE);
-        (totals, CountFrom::after(shard, after))
+        let (totals, last_name) = self.lock(ShardIndex(shard)).count(after.as_ref(), COUNTED_AT_ONCE);
+        (totals, CountFrom::after(shard, last_name))
     }
 
-    /// The first names after `after` that are held or waited for, at most `count`, in order.
+    /// Returns the first names after `after` that are held or waited for, at most `count`, in
+    /// order.
     #[must_use]
     pub(crate) fn names(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
-        self.first(after, count, |shard, after| shard.names(after).take(NAMES_AT_ONCE).cloned().collect())
+        self.merge_names(after, count, |shard, after| shard.names(after).take(NAMES_AT_ONCE).cloned().collect())
     }
 
-    /// The next names of one shard after `after` that are held or waited for: a few at a time, none
-    /// after the last one.
+    /// Returns the next batch of one shard's names after `after` that are held or waited for. The
+    /// batch is empty after the last name.
     pub(crate) fn names_of(&self, shard: ShardIndex, after: Option<&LockName>) -> Vec<LockName> {
         self.lock(shard).names(after).take(NAMES_AT_ONCE).cloned().collect()
     }
 
-    /// The first held names after `after`, at most `count`, in order.
+    /// Returns the first held names after `after`, at most `count`, in order.
     pub(super) fn held(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
-        self.first(after, count, |shard, after| shard.held(after).take(NAMES_AT_ONCE).cloned().collect())
+        self.merge_names(after, count, |shard, after| shard.held(after).take(NAMES_AT_ONCE).cloned().collect())
     }
 
-    /// The first names after `after` in the order of all shards, at most `count`. `read` reads the
-    /// next names of one shard, a few at a time: fewer than [`NAMES_AT_ONCE`] are the last ones.
-    fn first(
+    /// Merges the sorted names of all shards, and returns the first ones after `after`, at most
+    /// `count`. `read` returns the next [`NAMES_AT_ONCE`] names of one shard, or fewer at its end.
+    /// A shard is locked only for each such read.
+    fn merge_names(
         &self,
         after: Option<&LockName>,
         count: usize,
         read: impl Fn(&Shard, Option<&LockName>) -> Vec<LockName>,
     ) -> Vec<LockName> {
-        let piece = |at: usize, after: Option<&LockName>| {
-            let names = read(&self.lock(ShardIndex(at)), after);
-            (names.len() < NAMES_AT_ONCE, names.into_iter())
+        let read_batch = |shard: usize, after: Option<&LockName>| {
+            let names = read(&self.lock(ShardIndex(shard)), after);
+            NameBatch { is_last: names.len() < NAMES_AT_ONCE, names: names.into_iter() }
         };
-        let mut pieces: Vec<_> = (0..SHARDS).map(|at| piece(at, after)).collect();
-        let firsts = pieces.iter_mut().enumerate().filter_map(|(at, (_, names))| Some(Reverse((names.next()?, at))));
-        let mut next: BinaryHeap<_> = firsts.collect();
+        let mut batches: Vec<NameBatch> = (0..SHARDS).map(|shard| read_batch(shard, after)).collect();
+        // The heap has the next name of each shard, with the lowest one on top.
+        let mut candidates = BinaryHeap::new();
+        for (shard, batch) in batches.iter_mut().enumerate() {
+            if let Some(name) = batch.names.next() {
+                candidates.push(Reverse((name, shard)));
+            }
+        }
         let mut names = Vec::new();
         while names.len() < count
-            && let Some(Reverse((name, at))) = next.pop()
+            && let Some(Reverse((name, shard))) = candidates.pop()
         {
-            let (is_last, rest) = &mut pieces[at];
-            let mut following = rest.next();
-            if following.is_none() && !*is_last {
-                pieces[at] = piece(at, Some(&name));
-                following = pieces[at].1.next();
+            let batch = &mut batches[shard];
+            let is_used_up = batch.names.as_slice().is_empty();
+            if is_used_up && !batch.is_last {
+                *batch = read_batch(shard, Some(&name));
             }
-            next.extend(following.map(|following| Reverse((following, at))));
+            if let Some(following) = batch.names.next() {
+                candidates.push(Reverse((following, shard)));
+            }
             names.push(name);
         }
         names
     }
 
-    /// The queues of all names that requests wait for. Each piece is passed through `keep` before
-    /// the next one is read, while no shard is locked.
+    /// Returns the queues of all names that requests wait for. They are read in batches, and `keep`
+    /// may remove queues from each batch while no shard is locked.
     pub(crate) fn queues(&self, keep: impl Fn(&mut Vec<Queue>)) -> Vec<Queue> {
         let mut all = Vec::new();
         for shard in Self::all() {
@@ -249,10 +293,14 @@ impl Shards {
         all
     }
 
-    /// What these sessions hold, read in pieces.
+    /// Returns every name that one of these sessions holds, with its holder. The shards are read in
+    /// batches.
     pub(crate) fn holds_of(&self, sessions: &BTreeSet<SessionId>) -> Vec<(LockName, Holder)> {
         let mut all = Vec::new();
-        for shard in Self::all().filter(|_| !sessions.is_empty()) {
+        if sessions.is_empty() {
+            return all;
+        }
+        for shard in Self::all() {
             let mut after = None;
             loop {
                 let (mut holds, next) = self.lock(shard).holds_of(sessions, after.as_ref(), QUEUE_ENTRIES_PER_READ);
@@ -266,48 +314,54 @@ impl Shards {
         all
     }
 
-    /// How a session holds a name, if it does.
+    /// Returns how a session holds a name, if it does.
     pub(crate) fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
         self.of(name).holder(name, session)
     }
 
-    /// The sessions of this daemon that hold the name.
+    /// Returns the sessions of this daemon that hold a name.
     pub(crate) fn holders(&self, name: &LockName) -> Vec<SessionId> {
         self.of(name).holders(name)
     }
 
-    /// Whether a session of this daemon holds the name exclusively.
+    /// Returns whether a session of this daemon holds a name exclusively.
     pub(crate) fn holds_exclusively(&self, name: &LockName) -> bool {
         self.of(name).holds_exclusively(name)
     }
 
-    /// See [`Engine::is_calm`].
+    /// Returns whether all requests for a name are willing to wait, and the first one has been next
+    /// for a long time. A try of its file is then only a poll, which will be repeated.
     pub(super) fn is_calm(&self, name: &LockName) -> bool {
         self.of(name).is_calm(name)
     }
 
-    /// Whether sessions of this daemon hold the name.
+    /// Returns whether sessions of this daemon hold a name.
     #[cfg(test)]
     pub(crate) fn holds(&self, name: &LockName) -> bool {
         self.of(name).holds(name)
     }
 
-    /// The names that have a file operation in flight.
+    /// Returns the names that have a file operation in flight.
     pub(crate) fn in_flight(&self) -> BTreeSet<LockName> {
-        self.each().flat_map(|shard| shard.in_flight().cloned().collect::<Vec<_>>()).collect()
+        let mut names = BTreeSet::new();
+        for shard in self.each() {
+            names.extend(shard.in_flight().cloned());
+        }
+        names
     }
 
-    /// Whether a file operation on the name is under way.
+    /// Returns whether a name has a file operation in flight.
     pub(crate) fn is_in_flight(&self, name: &LockName) -> bool {
         self.of(name).is_in_flight(name)
     }
 
-    /// The name as the engine has it: it shares its memory with all that is known of it.
+    /// Returns the engine's own copy of a name, if it has a record of it. Clones of a name share
+    /// their memory, so keeping this copy in place of another one saves memory.
     pub(crate) fn own_name(&self, name: &LockName) -> Option<LockName> {
         self.of(name).own_name(name).cloned()
     }
 
-    /// What is known of a name without asking the file system.
+    /// Returns what the engine knows of a name, without asking the file system.
     #[must_use]
     pub(crate) fn view(&self, name: &LockName) -> Option<View> {
         self.of(name).view(name)

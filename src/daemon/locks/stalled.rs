@@ -1,8 +1,9 @@
-//! Calls that do not come back: the requests that wait for them are refused.
+//! Refuses the requests that wait for a file call that has not returned in time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::storage_threads::StalledCall;
 use super::{Locks, Source};
 use crate::base::clock::millis;
 use crate::limits::STORAGE_CHECK_MS;
@@ -10,10 +11,15 @@ use distrilock_engine::Input;
 use distrilock_engine::fault::{Cause, Fault};
 
 impl Locks {
-    /// Looks after the calls on a local file system, for as long as any is under way: nobody else
-    /// does there.
+    /// Starts a task that checks for stalled calls on a local file system, unless one is running.
+    /// The task ends when no call is under way any more.
     pub(super) fn watch_local_calls(self: &Arc<Self>) {
-        if self.storage.files.network().is_some() || !self.storage.threads.begin_watch() {
+        // On a network file system, `lease_watch` checks all the time.
+        if self.storage.files.network().is_some() {
+            return;
+        }
+        let is_first_watcher = self.storage.threads.begin_watch();
+        if !is_first_watcher {
             return;
         }
         let locks = Arc::clone(self);
@@ -28,13 +34,14 @@ impl Locks {
         });
     }
 
-    /// Refuses the requests that wait for a call that does not come back.
+    /// Refuses the requests that wait for a file operation that has exceeded the storage timeout.
+    /// The operation itself stays in flight until its call returns.
     pub(super) fn refuse_stalled(self: &Arc<Self>) {
         let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
-        for (name, is_new) in self.storage.threads.stalled(millis(self.storage.timeout)) {
+        for StalledCall { name, is_new } in self.storage.threads.stalled(millis(self.storage.timeout)) {
             let path = self.storage.files.path(name.as_str()).to_string_lossy().into();
             let fault = Fault { cause, path };
-            // Requests are refused for as long as the call hangs, but it is one failure.
+            // Requests are refused for as long as the call hangs, but the failure is logged once.
             if is_new {
                 self.telemetry.log.fault(&name, &fault);
             }

@@ -13,26 +13,33 @@ use distrilock_protocol::v1::Token;
 pub(crate) struct StopKeys([u8; 32]);
 
 impl StopKeys {
+    /// Draws the secret for this process.
     pub(super) fn new() -> Self {
         Self(rand::random())
     }
 
-    /// The key of a session: its number and a MAC of it. The hashed input has a fixed length, which
-    /// rules out length extension.
+    /// Returns the stop key of a session: its number, a dash, and a MAC of the number. The hashed
+    /// input has a fixed length, which rules out length extension.
     pub(crate) fn key_of(&self, SessionId(number): SessionId) -> Token {
         let hash = Sha256::new().chain_update(self.0).chain_update(number.to_be_bytes()).finalize();
         let mac = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
         Token::parse(&format!("{number}-{mac:032x}")).expect("it is short and printable")
     }
 
-    /// The session that a key belongs to, if the key is valid.
+    /// Returns the session that a stop key belongs to, or `None` if this process has not issued the
+    /// key.
     pub(crate) fn session_of(&self, key: &Token) -> Option<SessionId> {
-        let session = SessionId(key.secret().split_once('-')?.0.parse().ok()?);
-        bool::from(self.key_of(session).secret().as_bytes().ct_eq(key.secret().as_bytes())).then_some(session)
+        let (number, _mac) = key.secret().split_once('-')?;
+        let session = SessionId(number.parse().ok()?);
+        let expected = self.key_of(session);
+        // The comparison takes constant time, so that its duration does not reveal the MAC.
+        let is_valid = bool::from(expected.secret().as_bytes().ct_eq(key.secret().as_bytes()));
+        if is_valid { Some(session) } else { None }
     }
 }
 
 impl fmt::Debug for StopKeys {
+    /// Hides the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StopKeys(secret)")
     }

@@ -12,7 +12,8 @@ use crate::daemon::storage::network::timing::Timing;
 use crate::settings::{OnSilence, Settings};
 use distrilock_engine::FileOp;
 
-/// What is known of a file server that grants leases, in milliseconds, as HTTP shows it.
+/// What is known of a file server that grants leases, as HTTP shows it. All times are durations in
+/// milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Server {
     /// The minor version of NFSv4, if it is that.
@@ -34,8 +35,9 @@ pub(crate) struct Storage {
     kind: &'static str,
     /// An id that only the daemons of this directory share, if it is known.
     pub(crate) shared_id: OnceLock<String>,
-    /// The times at the start, on a file server that grants leases.
+    /// The times that were computed when the daemon started, on a file server that grants leases.
     timing: Option<Timing>,
+    /// Whether locks count as lost when the file server has been silent for too long.
     pub(super) on_silence: OnSilence,
     /// How long a call may take before the requests that wait for it are refused.
     pub(super) timeout: Duration,
@@ -44,7 +46,8 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// `kind` is the protocol's word for the file system. `timing` is that of a file server which
+    /// Describes the lock directory when the daemon starts. `kind` is the protocol's word for its
+    /// file system. `timing` is `None` unless that is on a file server that grants leases, and so
     /// may give locks away.
     pub(crate) fn new(files: Files, kind: &'static str, timing: Option<Timing>, settings: &Settings) -> Self {
         Self {
@@ -58,45 +61,54 @@ impl Storage {
         }
     }
 
-    /// Whether an operation may wait for anything: for a file server, for a fence, or for the disk.
-    /// Otherwise it takes microseconds.
+    /// Returns whether an operation may block: on a file server, on a fence, or on the disk. Such
+    /// an operation belongs on a storage thread. Any other takes microseconds.
     pub(super) fn may_wait(&self, op: FileOp) -> bool {
         self.files.network().is_some() || op.may_wait()
     }
 
-    /// The kind of file system under the lock directory, as the protocol calls it.
+    /// Returns the kind of file system under the lock directory, as the protocol calls it.
     #[must_use]
     pub(crate) fn kind(&self) -> &'static str {
         self.kind
     }
 
-    /// How long a holder may take to stop when its lock is lost, in milliseconds; `None` where
-    /// silence loses no locks.
+    /// Returns how many milliseconds a holder may take to stop once its lock is lost, or `None` if
+    /// the storage has no lease that could expire.
     #[must_use]
     pub(crate) fn stop_ms(&self) -> Option<u64> {
         self.timing.map(|timing| millis(timing.stop))
     }
 
-    /// The least that [`valid_ms`](Self::valid_ms) is while the file server answers; `None` where
-    /// that is `None`.
+    /// Returns the lowest value that [`valid_ms`](Self::valid_ms) has while the file server
+    /// answers. Clients choose their heartbeat by it. Returns `None` if the server's silence loses
+    /// no locks.
     #[must_use]
     pub(crate) fn valid_ms_min(&self) -> Option<u64> {
-        let timing = self.timing().filter(|_| self.on_silence == OnSilence::Fence)?;
+        let timing = self.timing()?;
+        if self.on_silence != OnSilence::Fence {
+            return None;
+        }
         Some(millis(timing.valid_min()))
     }
 
-    /// For how many milliseconds from now all locks are certain to be held, unless a session is
-    /// told otherwise; `None`: as long as the daemon lives, or nothing is known.
+    /// Returns for how many milliseconds from now all locks are certain to be held, unless a
+    /// session is told otherwise. `None` means that either locks last as long as the daemon lives,
+    /// or nothing is known.
     #[must_use]
     pub(crate) fn valid_ms(&self) -> Option<u64> {
         let lease = self.lease()?;
-        (self.on_silence == OnSilence::Fence).then(|| lease.valid_ms(now_ms()))
+        if self.on_silence != OnSilence::Fence {
+            return None;
+        }
+        Some(lease.valid_ms(now_ms()))
     }
 
-    /// What is known of the file server, if the directory is on one that grants leases.
+    /// Returns what is known of the file server, if the directory is on one that grants leases.
     #[must_use]
     pub(crate) fn server(&self) -> Option<Server> {
-        let (lease, timing) = (self.lease()?, self.timing()?);
+        let lease = self.lease()?;
+        let timing = self.timing()?;
         let now_ms = now_ms();
         Some(Server {
             minor: self.files.network().and_then(Network::minor),
@@ -106,31 +118,33 @@ impl Storage {
         })
     }
 
-    /// How many calls that may wait are under way or in the queue, and for how many milliseconds
-    /// the oldest of them has been.
+    /// Returns how many file operations that may block are running or queued, and the age of the
+    /// oldest one in milliseconds.
     #[must_use]
     pub(crate) fn pending(&self) -> (usize, u64) {
         self.threads.pending()
     }
 
-    /// The path of a name's lock file, for messages.
+    /// Returns the path of a name's lock file, for messages.
     #[must_use]
     pub(crate) fn lock_path(&self, name: &str) -> String {
         self.files.path(name).to_string_lossy().into_owned()
     }
 
-    /// The times in force, on a file server that grants leases.
+    /// Returns the times that are in force, on a file server that grants leases. They follow
+    /// changes of the server's lease time.
     pub(crate) fn timing(&self) -> Option<Timing> {
         self.files.network().and_then(Network::timing)
     }
 
-    /// What is known of the server's lease, if the directory is on a server that grants leases.
+    /// Returns what is known of the server's lease, if the directory is on a server that grants
+    /// leases.
     pub(crate) fn lease(&self) -> Option<&Lease> {
         self.files.network().and_then(Network::lease)
     }
 
-    /// Waits until no file call is under way, for `within` at most. Returns whether that came
-    /// about.
+    /// Blocks until the storage threads have nothing to do, but no longer than `within`. Returns
+    /// whether they are idle.
     pub(crate) fn rest(&self, within: Duration) -> bool {
         self.threads.rest(within)
     }

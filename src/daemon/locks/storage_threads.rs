@@ -1,12 +1,12 @@
-//! [`StorageThreads`]: threads that make the calls that may take long. On a network file system,
-//! any call takes as long as the server does not answer; on a local one, a fence waits for the disk
-//! and for other processes, and a stamp for the disk. At most one call for a name is under way (the
-//! engine's I4), and a bounded number in all: a hung server or disk stalls what touches it, and
-//! nothing else.
+//! [`StorageThreads`]: the threads that make the file calls that may block. On a network file
+//! system, any call blocks for as long as the server does not answer. On a local one, a fence waits
+//! for the disk and for other processes, and a stamp for the disk. At most one call for each name
+//! is under way (I4), and a bounded number in all, so a hung server or disk stalls only what
+//! touches it.
 //!
-//! A thread is started when a task finds none that is free, so a daemon on a local file system that
-//! is asked for neither fences nor stamps has none. The queue has at most one task for each name,
-//! and sessions can only hold, and ask for, so many names.
+//! A thread is started when a task finds none that is free. A daemon on a local file system thus
+//! has none until it needs such a call. The queue is bounded: it has at most one task for each
+//! name, and a session can hold or ask for only a limited number of names.
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -23,12 +23,12 @@ use distrilock_engine::FileOp;
 use distrilock_protocol::name::LockName;
 
 thread_local! {
-    /// Whether this is one of the threads. It makes the calls that follow from its own calls
-    /// itself.
+    /// Whether this is a storage thread. Such a thread does not queue the operations that follow
+    /// from its own, but runs them itself.
     static CURRENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A file operation to be carried out.
+/// A file operation that the engine has asked for.
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) shard: ShardIndex,
@@ -37,173 +37,227 @@ pub(super) struct Task {
     pub(super) file: Option<OpenFile>,
 }
 
-/// The pool.
+/// An operation that has exceeded the storage timeout.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StalledCall {
+    pub(super) name: LockName,
+    /// Whether this is the first time that it is reported.
+    pub(super) is_new: bool,
+}
+
+/// The storage threads, their queue, and the operations that they have not completed yet.
 #[derive(Debug, Default)]
 pub(super) struct StorageThreads {
     queue: Mutex<CallQueue>,
-    more: Condvar,
+    /// Is notified when a task has been queued.
+    task_queued: Condvar,
+    /// Is notified when a thread has found nothing to do.
     idle: Condvar,
     under_way: Mutex<InFlight>,
 }
 
 #[derive(Debug, Default)]
 struct InFlight {
-    /// By name: each has one at most.
+    /// The operations by their names, each of which has at most one (I4).
     calls: HashMap<LockName, Call>,
-    /// Whether somebody looks from time to time for operations that do not come back.
+    /// Whether a task checks regularly for stalled operations.
     is_watched: bool,
 }
 
 /// A file operation that is under way or in the queue.
 #[derive(Debug)]
 struct Call {
+    /// The monotonic moment at which it was queued or started.
     since_ms: u64,
-    /// It was found to take too long.
+    /// Whether it has already been reported as stalled.
     is_stalled: bool,
 }
 
+/// The tasks that wait for a thread, and what the threads are doing.
 #[derive(Debug, Default)]
 struct CallQueue {
+    /// All tasks except those in `retiring`.
     tasks: VecDeque<Task>,
-    /// Released files that retire. When the linger of thousands ends at once, requests do not wait
-    /// for their deletion.
+    /// The deletions of released files. They have a queue of their own, so that requests do not
+    /// wait behind them when thousands of files stop lingering at once.
     retiring: VecDeque<Task>,
-    /// Threads that delete such a file.
+    /// How many threads are deleting such a file.
     deleting: usize,
+    /// How many threads there are.
     threads: usize,
-    /// Threads that wait for a task.
+    /// How many threads are waiting for a task.
     waiting: usize,
 }
 
+/// Which of the two queues a task came from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TaskKind {
+    Ordinary,
+    Deletion,
+}
+
 impl CallQueue {
-    /// One thread deletes files as long as there are any, and others help if they have nothing else
-    /// to do. Returns a task, and whether it is one of these deletions.
-    fn pop(&mut self) -> Option<(Task, bool)> {
-        let deletes = match self.deleting {
-            0 => self.threads > 1 || self.tasks.is_empty(),
-            deleting => self.tasks.is_empty() && deleting < RETIRING_THREADS_MAX,
+    /// Takes the next task for a free thread, if there is one that it may run. One thread deletes
+    /// released files as long as there are any, and others help only if they have nothing else to
+    /// do.
+    fn pop(&mut self) -> Option<(Task, TaskKind)> {
+        let has_nothing_else = self.tasks.is_empty();
+        let may_delete = if self.deleting == 0 {
+            // If this is the only thread, requests come first.
+            self.threads > 1 || has_nothing_else
+        } else {
+            has_nothing_else && self.deleting < RETIRING_THREADS_MAX
         };
-        if deletes && let Some(task) = self.retiring.pop_front() {
+        if may_delete && let Some(task) = self.retiring.pop_front() {
             self.deleting += 1;
-            return Some((task, true));
+            return Some((task, TaskKind::Deletion));
         }
-        self.tasks.pop_front().map(|task| (task, false))
+        let task = self.tasks.pop_front()?;
+        Some((task, TaskKind::Ordinary))
     }
 
-    fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.retiring.is_empty()
+    /// Returns whether any task is queued or running.
+    fn is_busy(&self) -> bool {
+        let has_queued_tasks = !self.tasks.is_empty() || !self.retiring.is_empty();
+        let has_working_threads = self.waiting < self.threads;
+        has_queued_tasks || has_working_threads
     }
 }
 
 impl StorageThreads {
-    /// Whether the caller may make a call that blocks.
+    /// Returns whether the caller runs on a storage thread, and so may make calls that block.
     pub(super) fn is_current() -> bool {
         CURRENT.get()
     }
 
-    /// Starts the first thread, where every call needs one: that comes before any session. `start`
-    /// starts the thread of a number, which has to [serve](Self::serve).
+    /// Starts the first thread before there is any session, on a file system where every call needs
+    /// a thread. `start` spawns the thread of a given number, which has to call
+    /// [`serve`](Self::serve).
     pub(super) fn start_first(&self, start: impl Fn(usize) -> io::Result<()>) -> io::Result<()> {
         locked(&self.queue).threads += 1;
-        start(1).inspect_err(|_| locked(&self.queue).threads -= 1)
+        let started = start(1);
+        if started.is_err() {
+            locked(&self.queue).threads -= 1;
+        }
+        started
     }
 
-    /// Queues a task until one of the threads is free. Returns it if there is no thread at all, and
-    /// none can be started: the caller has to carry it out, as nobody else ever would.
+    /// Queues a task for the storage threads, and spawns another thread with `start` if none is
+    /// free for it.
+    ///
+    /// Returns the task if there is no thread at all and none can be started. The caller then has
+    /// to run it, because nobody else ever would.
     pub(super) fn enqueue(&self, task: Task, start: impl Fn(usize) -> io::Result<()>) -> Option<Task> {
         self.started(&task.name);
         let mut queue = locked(&self.queue);
-        if queue.waiting <= queue.tasks.len() + queue.retiring.len() && queue.threads < STORAGE_THREADS_MAX {
-            // The queue stays locked meanwhile: a thread that fails to start must not count as one
-            // that will carry out somebody else's task.
+        let has_free_thread = queue.waiting > queue.tasks.len() + queue.retiring.len();
+        if !has_free_thread && queue.threads < STORAGE_THREADS_MAX {
+            // The queue stays locked meanwhile, so that nobody else counts on a thread that then
+            // fails to start.
             match start(queue.threads + 1) {
                 Ok(()) => queue.threads += 1,
                 Err(_) if queue.threads == 0 => return Some(task),
-                // Those that run carry it out later.
+                // One of the existing threads runs the task later.
                 Err(_) => {}
             }
         }
-        // One that is still locked is about to be free.
-        let was_released = task.file.as_ref().and_then(OpenFile::locked).is_none();
-        if task.op == FileOp::Retire && was_released {
-            queue.retiring.push_back(task)
+        // Retiring a file that is still locked frees the lock, so that must not wait among the
+        // deletions.
+        let is_locked = task.file.as_ref().and_then(OpenFile::locked).is_some();
+        if task.op == FileOp::Retire && !is_locked {
+            queue.retiring.push_back(task);
         } else {
-            queue.tasks.push_back(task)
+            queue.tasks.push_back(task);
         }
-        self.more.notify_one();
+        self.task_queued.notify_one();
         None
     }
 
-    /// An operation on this name has started.
+    /// Records that an operation on a name has been queued or started, so that it is found if it
+    /// stalls.
     pub(super) fn started(&self, name: &LockName) {
         let call = Call { since_ms: now_ms(), is_stalled: false };
         locked(&self.under_way).calls.insert(name.clone(), call);
     }
 
-    /// The operation on this name is complete.
+    /// Records that the operation on a name is complete.
     pub(super) fn completed(&self, name: &LockName) {
         locked(&self.under_way).calls.remove(name);
     }
 
-    /// The caller is going to look for operations that do not come back, unless somebody does so
-    /// already: then returns false.
+    /// Makes the caller the one task that checks for stalled operations. Returns false if another
+    /// task does that already.
     pub(super) fn begin_watch(&self) -> bool {
-        !std::mem::replace(&mut locked(&self.under_way).is_watched, true)
+        let mut under_way = locked(&self.under_way);
+        if under_way.is_watched {
+            return false;
+        }
+        under_way.is_watched = true;
+        true
     }
 
-    /// Whether the one who looks has to go on: there is an operation under way.
+    /// Returns whether the task that checks for stalled operations has to go on, because some
+    /// operation is under way. If not, the watch ends under the same mutex, so that the next
+    /// operation starts a new one.
     pub(super) fn continue_watch(&self) -> bool {
         let mut under_way = locked(&self.under_way);
         under_way.is_watched = !under_way.calls.is_empty();
         under_way.is_watched
     }
 
-    /// How many operations are under way or in the queue, and for how many milliseconds the oldest
-    /// of them has been.
+    /// Returns how many operations are running or queued, and the age of the oldest one in
+    /// milliseconds. The age is 0 if there is none.
     pub(super) fn pending(&self) -> (usize, u64) {
         let now_ms = now_ms();
         let under_way = locked(&self.under_way);
-        let oldest = under_way.calls.values().map(|call| call.since_ms).min();
-        (under_way.calls.len(), oldest.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)))
+        let oldest_age_ms = under_way.calls.values().map(|call| now_ms.saturating_sub(call.since_ms)).max();
+        (under_way.calls.len(), oldest_age_ms.unwrap_or(0))
     }
 
-    /// The names whose operations have been under way for `after_ms` or longer, and whether each
-    /// operation is found so for the first time.
-    pub(super) fn stalled(&self, after_ms: u64) -> Vec<(LockName, bool)> {
+    /// Returns the operations that have been running or queued for `timeout_ms` or longer, and
+    /// marks them as reported.
+    pub(super) fn stalled(&self, timeout_ms: u64) -> Vec<StalledCall> {
         let now_ms = now_ms();
         let mut under_way = locked(&self.under_way);
-        under_way
-            .calls
-            .iter_mut()
-            .filter(|(_, call)| now_ms.saturating_sub(call.since_ms) >= after_ms)
-            .map(|(name, call)| (name.clone(), !std::mem::replace(&mut call.is_stalled, true)))
-            .collect()
+        let mut stalled = Vec::new();
+        for (name, call) in &mut under_way.calls {
+            if now_ms.saturating_sub(call.since_ms) >= timeout_ms {
+                stalled.push(StalledCall { name: name.clone(), is_new: !call.is_stalled });
+                call.is_stalled = true;
+            }
+        }
+        stalled
     }
 
-    /// Waits until nothing is under way, for `within` at most. Returns whether that came about.
+    /// Blocks until no task is queued or running, but no longer than `within`. Returns whether the
+    /// threads are idle.
     pub(super) fn rest(&self, within: Duration) -> bool {
         let queue = locked(&self.queue);
-        let busy = |queue: &mut CallQueue| !queue.is_empty() || queue.waiting < queue.threads;
-        let waited = self.idle.wait_timeout_while(queue, within, busy).unwrap_or_else(PoisonError::into_inner);
-        !waited.1.timed_out()
+        let is_busy = |queue: &mut CallQueue| queue.is_busy();
+        let (_queue, wait) =
+            self.idle.wait_timeout_while(queue, within, is_busy).unwrap_or_else(PoisonError::into_inner);
+        !wait.timed_out()
     }
 
-    /// The caller is one of the threads from now on, and carries out one task after the other.
+    /// Makes the calling thread a storage thread, which passes one task after another to
+    /// `run_task`. This never returns.
     pub(super) fn serve(&self, run_task: impl Fn(Task)) {
         CURRENT.set(true);
-        let mut deletes = false;
+        let mut finished = None;
         loop {
-            let task;
-            (task, deletes) = self.next(deletes);
+            let (task, kind) = self.wait_for_task(finished);
             run_task(task);
+            finished = Some(kind);
         }
     }
 
-    /// The next task for a thread, and whether it is a deletion; `deleted` says that of the
-    /// thread's last one.
-    fn next(&self, deleted: bool) -> (Task, bool) {
+    /// Blocks until there is a task for this thread, and returns it. `finished` is the kind of the
+    /// thread's previous task, if it had one.
+    fn wait_for_task(&self, finished: Option<TaskKind>) -> (Task, TaskKind) {
         let mut queue = locked(&self.queue);
-        queue.deleting -= usize::from(deleted);
+        if finished == Some(TaskKind::Deletion) {
+            queue.deleting -= 1;
+        }
         queue.waiting += 1;
         loop {
             if let Some(next) = queue.pop() {
@@ -211,7 +265,7 @@ impl StorageThreads {
                 return next;
             }
             self.idle.notify_all();
-            queue = self.more.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.task_queued.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
@@ -243,7 +297,7 @@ mod tests {
         for _ in 0..2 {
             threads.started(&name);
             let found = [(); 3].map(|()| threads.stalled(0));
-            assert_eq!(found, [true, false, false].map(|is_new| vec![(name.clone(), is_new)]));
+            assert_eq!(found, [true, false, false].map(|is_new| vec![StalledCall { name: name.clone(), is_new }]));
             threads.completed(&name);
             assert!(threads.stalled(0).is_empty());
         }

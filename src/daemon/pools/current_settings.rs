@@ -1,5 +1,5 @@
-//! [`CurrentSettings`]: the settings of names as this daemon knows them. `name_settings`
-//! reads them from the lock directory.
+//! [`CurrentSettings`]: the settings of names as this daemon knows them, and whether they allow a
+//! name to be granted. `reader` reads them from the lock directory.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,98 +13,130 @@ use crate::limits::SETTINGS_STALE_MS;
 use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
 
+/// The value of `checked_ms` on a local file system, where the settings never become stale.
+const NEVER_CHECKED: u64 = 0;
+
 /// The latest settings.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentSettings {
     table: RwLock<Arc<SettingsTable>>,
-    /// The table before, until the engine has the pools and the passes of the new one.
+    /// The previous table, until the engine has the pools and the passes of the new one.
     previous: RwLock<Option<Arc<SettingsTable>>>,
-    /// Whether the table says anything.
+    /// Whether the table, or the previous one, says anything. Without settings, an admission costs
+    /// only this load.
     any: AtomicBool,
-    /// When a file server last showed that the table is current; 0 on a local file system.
+    /// The monotonic moment at which a file server last showed the table to be current, or
+    /// [`NEVER_CHECKED`].
     checked_ms: AtomicU64,
-    /// Admission was closed since that was too long ago.
+    /// Whether a name has been closed because that was too long ago.
     was_stale: AtomicBool,
     /// This host, as of the last change of the table.
     own_host: RwLock<Host>,
-    /// The hosts that the log has named since then for not knowing their domain.
-    doubted: Mutex<BTreeSet<String>>,
+    /// The hosts that were logged for not sending their domain, since the last change of the table.
+    hosts_without_domain: Mutex<BTreeSet<String>>,
 }
 
 impl CurrentSettings {
-    /// The table. This never waits for the storage.
+    /// Returns the current table. This never waits for the storage.
     #[must_use]
     pub(crate) fn current(&self) -> Arc<SettingsTable> {
         Arc::clone(&self.table.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whether any name has settings, or may have.
+    /// Returns whether any name has settings, or may have them because they cannot be read.
     #[must_use]
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Whether the file server has been silent for so long that a pause may have been missed.
+    /// Returns whether the file server has been silent for so long that this daemon may have missed
+    /// a new pause.
     pub(crate) fn is_stale(&self) -> bool {
         let checked_ms = self.checked_ms.load(Ordering::Relaxed);
-        checked_ms > 0 && now_ms().saturating_sub(checked_ms) > SETTINGS_STALE_MS
+        if checked_ms == NEVER_CHECKED {
+            return false;
+        }
+        now_ms().saturating_sub(checked_ms) > SETTINGS_STALE_MS
     }
 
-    /// What the settings allow for a name. Call it under the name's shard, or after a change: the
-    /// change goes through all shards, so no grant that follows it sees the old table.
+    /// Returns whether the settings allow a name to be granted, and on which terms.
+    ///
+    /// Call this under the mutex of the name's shard, or after a change of the settings. A change
+    /// goes through all shards, so no grant after it can rest on the old table.
     pub(crate) fn admission(&self, name: &LockName) -> Admission {
         if !self.any() {
             return Admission::Open;
         }
+        // Any name may have been paused since the file server last answered.
         if self.is_stale() {
             self.was_stale.store(true, Ordering::Relaxed);
             return Admission::Closed;
         }
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
-        // Opening it earlier could grant what neither table allows, such as a member that is paused
-        // in the same change that resumes its pool.
-        let stays_closed = |old: &Arc<SettingsTable>| {
-            let pauses = old.pauses_of(name);
-            old.fault().is_some() || !pauses.is_empty() && pauses != table.pauses_of(name)
-        };
         let previous = self.previous.read().unwrap_or_else(PoisonError::into_inner);
-        if previous.as_ref().is_some_and(stays_closed) { Admission::Closed } else { table.admission(name) }
+        if let Some(previous) = previous.as_ref()
+            && stays_closed_during_change(name, previous, &table)
+        {
+            return Admission::Closed;
+        }
+        table.admission(name)
     }
 
-    /// Replaces the table. No pause ends before [`Self::complete`].
+    /// Starts a change of the settings. New pauses apply at once, but no pause ends before
+    /// [`Self::complete`] is called.
     pub(crate) fn replace(&self, new: Arc<SettingsTable>) {
         *self.own_host.write().unwrap_or_else(PoisonError::into_inner) = Host::local();
-        locked(&self.doubted).clear();
+        locked(&self.hosts_without_domain).clear();
         let old = self.current();
-        let any = !new.is_empty() || !old.is_empty();
+        let has_any_settings = !new.is_empty() || !old.is_empty();
+        // The old table is kept first, so that `admission` never sees the new one without it.
         *self.previous.write().unwrap_or_else(PoisonError::into_inner) = Some(old);
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = new;
-        self.any.store(any, Ordering::SeqCst);
+        self.any.store(has_any_settings, Ordering::SeqCst);
     }
 
-    /// The engine has all that the new table says.
+    /// Completes a change of the settings, so that the pauses of the old table end. Call it once
+    /// the engine has the pools and the passes of the new table.
     pub(crate) fn complete(&self) {
-        // A large table takes too long to drop under the lock.
+        // A large table takes long to drop, so this variable keeps it until the write lock has been
+        // released.
         let _old = self.previous.write().unwrap_or_else(PoisonError::into_inner).take();
         self.any.store(!self.current().is_empty(), Ordering::SeqCst);
     }
 
-    /// A call to the file server that began at this time has shown that the table is current.
-    /// Returns whether admission was closed for lack of that.
+    /// Records that a call to the file server, which began at the monotonic moment `begun_ms`, has
+    /// shown the table to be current. Returns whether names were closed because it was stale: the
+    /// caller then has to open them again.
     pub(crate) fn checked(&self, begun_ms: u64) -> bool {
         self.checked_ms.store(begun_ms, Ordering::Relaxed);
         self.was_stale.swap(false, Ordering::Relaxed)
     }
 
+    /// Returns this host, as it was named at the last change of the table.
     pub(crate) fn own_host(&self) -> Host {
         self.own_host.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Records that a host was admitted without a domain. Returns whether to log that.
-    pub(crate) fn is_new_doubt(&self, host: &Host) -> bool {
+    /// Records that a host was admitted although its domain is unknown. Returns whether the caller
+    /// should log that, which happens once for each host until the settings change.
+    pub(crate) fn record_host_without_domain(&self, host: &Host) -> bool {
         /// Clients choose the names, so they must fill neither the memory nor the log.
-        const DOUBTED_MAX: usize = 100;
-        let mut doubted = locked(&self.doubted);
-        doubted.len() < DOUBTED_MAX && doubted.insert(host.name().to_owned())
+        const LOGGED_HOSTS_MAX: usize = 100;
+        let mut logged = locked(&self.hosts_without_domain);
+        let has_room = logged.len() < LOGGED_HOSTS_MAX;
+        has_room && logged.insert(host.name().to_owned())
     }
+}
+
+/// Returns whether a name has to stay closed until the change from the `old` to the `new` table is
+/// complete: the old one could not be read, or has pauses of the name that change.
+///
+/// Opening it earlier could grant what neither table allows, such as a member that is paused in the
+/// same change that resumes its pool.
+fn stays_closed_during_change(name: &LockName, old: &SettingsTable, new: &SettingsTable) -> bool {
+    if old.fault().is_some() {
+        return true;
+    }
+    let old_pauses = old.pauses_of(name);
+    !old_pauses.is_empty() && old_pauses != new.pauses_of(name)
 }

@@ -1,6 +1,8 @@
 //! [`MemberQueues`]: between daemons, each member of a pool and each block of members has a queue
-//! of its own, under a name that is derived from the pool's and has no file (decision 51). Like
-//! every such queue, it only says who tries next.
+//! of its own (decision 51). Its name is derived from the pool's, and has no lock file. Like every
+//! queue between daemons, it only says who tries next.
+//!
+//! A member's place is its position in the pool's lock file, and also the number of its queue.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -10,93 +12,160 @@ use crate::base::checksum::fnv1a;
 use crate::base::sync::locked;
 use crate::daemon::locks::peers::Peers;
 use distrilock_engine::pool::{Plan, Pool, Pools, places_of};
-use distrilock_engine::{Input, Taken};
+use distrilock_engine::{Input, RemoteWaiter, Taken};
 use distrilock_protocol::name::LockName;
 
 /// What the names of these queues begin with.
 const PREFIX: &str = "_member-";
 
-/// What this daemon has to do with the queues of pools.
+/// Translates between the engine's pools and the queues that their members have between daemons.
 #[derive(Debug, Default)]
 pub(in crate::daemon::locks) struct MemberQueues {
     /// The pools, by the hashes of their names.
-    pools: Mutex<HashMap<u32, (LockName, Arc<Pool>)>>,
-    /// For each pool, the places of the members that its file has locked.
+    pools: Mutex<HashMap<u32, NamedPool>>,
+    /// For each pool, the places of the members that this daemon has locked.
     taken: Mutex<HashMap<LockName, BTreeSet<u32>>>,
 }
 
+#[derive(Debug)]
+struct NamedPool {
+    name: LockName,
+    pool: Arc<Pool>,
+}
+
+/// The queue of a member, or of a block of members.
+pub(super) struct MemberQueue {
+    pub(super) pool: LockName,
+    /// The number of the queue within its pool.
+    number: u32,
+}
+
+/// An input about the queue of a member, rewritten as an input about its pool.
+pub(in crate::daemon::locks) struct Redirected<F> {
+    pub(in crate::daemon::locks) pool: LockName,
+    pub(in crate::daemon::locks) input: Input<F>,
+}
+
 impl MemberQueues {
-    pub(in crate::daemon::locks) fn set_pools(&self, pools: &Pools) {
-        let by_hash = pools.iter().map(|(name, pool)| (hash(name), (name.clone(), Arc::clone(pool)))).collect();
+    /// Replaces the pools whose queues [`Self::parse`] recognises.
+    pub(super) fn set_pools(&self, pools: &Pools) {
+        let by_hash = pools
+            .iter()
+            .map(|(name, pool)| (hash(name), NamedPool { name: name.clone(), pool: Arc::clone(pool) }))
+            .collect();
         *locked(&self.pools) = by_hash;
     }
 
-    /// A file has locked something, which may be members.
-    pub(in crate::daemon::locks) fn taken(&self, pool: &LockName, taken: &Taken) {
-        if taken.share().is_some_and(|share| !share.members.is_empty()) {
-            locked(&self.taken).entry(pool.clone()).or_default().extend(places_of(taken).iter().flatten());
+    /// Records which members of a pool this daemon has locked, so that [`Self::freed`] knows whose
+    /// waiters to wake. Does nothing if `taken` has only numbered slots.
+    pub(in crate::daemon::locks) fn record_taken(&self, pool: &LockName, taken: &Taken) {
+        let has_members = taken.share().is_some_and(|share| !share.members.is_empty());
+        if has_members {
+            let mut taken_by_pool = locked(&self.taken);
+            let places = taken_by_pool.entry(pool.clone()).or_default();
+            places.extend(places_of(taken).iter().flatten());
         }
     }
 
-    /// The file of a pool has unlocked places: wakes the daemons that wait for those members.
-    pub(in crate::daemon::locks) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, given: Range<u32>) {
-        let mut taken = locked(&self.taken);
-        let Some(places) = taken.get_mut(pool) else { return };
-        let free: Vec<u32> = places.range(given).copied().collect();
-        free.iter().for_each(|place| _ = places.remove(place));
-        if places.is_empty() {
-            taken.remove(pool);
+    /// Records that this daemon has unlocked a range of places in a pool's file, and wakes the
+    /// daemons that wait for the members that it had locked there.
+    pub(in crate::daemon::locks) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, unlocked: Range<u32>) {
+        let mut taken_by_pool = locked(&self.taken);
+        let Some(taken_places) = taken_by_pool.get_mut(pool) else { return };
+        let freed_places: Vec<u32> = taken_places.range(unlocked).copied().collect();
+        for place in &freed_places {
+            taken_places.remove(place);
         }
-        drop(taken);
-        let members = locked(&self.pools).get(&hash(pool)).and_then(|(_, pool)| pool.members().cloned());
-        let Some((peers, members)) = peers.zip(members) else { return };
-        for place in free {
-            let blocks = members.queues_at(place).filter(|queue| *queue != place).map(|it| queue_name(pool, it));
-            peers.freed(&queue_name(pool, place), &Vec::from_iter(blocks));
+        if taken_places.is_empty() {
+            taken_by_pool.remove(pool);
+        }
+        drop(taken_by_pool);
+
+        let members = locked(&self.pools).get(&hash(pool)).and_then(|named| named.pool.members().cloned());
+        let Some(members) = members else { return };
+        let Some(peers) = peers else { return };
+        for place in freed_places {
+            // Requests wait for a member in its own queue, and in those of the blocks that contain
+            // it.
+            let block_numbers = members.queues_at(place).filter(|number| *number != place);
+            let blocks: Vec<LockName> = block_numbers.map(|number| queue_name(pool, number)).collect();
+            peers.freed(&queue_name(pool, place), &blocks);
         }
     }
 
-    /// If an input is news of one of these queues: its pool, and the input for that.
-    pub(in crate::daemon::locks) fn redirect<F>(&self, input: &Input<F>) -> Option<(LockName, Input<F>)> {
-        let (Input::RemoteWaiter(name, _) | Input::Hint(name)) = input else { return None };
-        let (pool, queue) = self.parse(name)?;
-        Some(match input {
-            Input::RemoteWaiter(_, waiter) => (pool.clone(), Input::RemoteMembers(pool, vec![(queue, *waiter)])),
-            _ => (pool.clone(), Input::MemberHint(pool, queue)),
-        })
+    /// Rewrites a remote waiter or a wake-up for the queue of a member as an input about its pool,
+    /// which is the only name that the engine knows. Returns `None` for any other input.
+    pub(in crate::daemon::locks) fn redirect<F>(&self, input: &Input<F>) -> Option<Redirected<F>> {
+        match input {
+            Input::RemoteWaiter(name, waiter) => {
+                let MemberQueue { pool, number } = self.parse(name)?;
+                Some(Redirected { pool: pool.clone(), input: Input::RemoteMembers(pool, vec![(number, *waiter)]) })
+            }
+            Input::Hint(name) => {
+                let MemberQueue { pool, number } = self.parse(name)?;
+                Some(Redirected { pool: pool.clone(), input: Input::MemberHint(pool, number) })
+            }
+            _ => None,
+        }
     }
 
-    /// The pool and the number of a queue, if this is the name of one.
-    pub(in crate::daemon::locks) fn parse(&self, name: &LockName) -> Option<(LockName, u32)> {
-        let (hash, queue) = name.as_str().strip_prefix(PREFIX)?.split_once('-')?;
-        let pool = locked(&self.pools).get(&u32::from_str_radix(hash, 16).ok()?)?.0.clone();
-        Some((pool, u32::from_str_radix(queue, 16).ok()?))
+    /// Reverses [`queue_name`]. Returns `None` if the name does not have that form, or its pool is
+    /// unknown.
+    pub(super) fn parse(&self, name: &LockName) -> Option<MemberQueue> {
+        let (hash_text, number_text) = name.as_str().strip_prefix(PREFIX)?.split_once('-')?;
+        let pools = locked(&self.pools);
+        let pool_hash = u32::from_str_radix(hash_text, 16).ok()?;
+        let pool = pools.get(&pool_hash)?.name.clone();
+        drop(pools);
+        let number = u32::from_str_radix(number_text, 16).ok()?;
+        Some(MemberQueue { pool, number })
     }
 }
 
-/// Who waits at other daemons for what a take has taken; if anybody does, also for what the next
-/// take would try.
+/// Returns an input that tells the engine who waits at other daemons for the members that a file
+/// operation has just `taken` from a pool, or `None` if nobody does.
+///
+/// If somebody does, the engine may have to take other members. The input therefore also covers
+/// those that the `plan` would try first.
 pub(in crate::daemon::locks) fn remote_waiters<F>(
     peers: &dyn Peers,
     pool: &LockName,
     plan: &Plan,
     taken: &Taken,
 ) -> Option<Input<F>> {
-    let waiter = |queue: &u32| peers.remote_waiter(&queue_name(pool, *queue), &|| true).map(|it| (*queue, Some(it)));
-    let queues = plan.queues_of(taken);
-    let mut waiters: Vec<_> = queues.iter().filter_map(waiter).collect();
+    let queues_of_taken = plan.queues_of(taken);
+    let mut waiters = Vec::new();
+    for &number in &queues_of_taken {
+        if let Some(waiter) = first_remote_waiter(peers, pool, number) {
+            waiters.push((number, Some(waiter)));
+        }
+    }
     if waiters.is_empty() {
         return None;
     }
-    waiters.extend(plan.first_queues().difference(&queues).filter_map(waiter));
+    for &number in plan.first_queues().difference(&queues_of_taken) {
+        if let Some(waiter) = first_remote_waiter(peers, pool, number) {
+            waiters.push((number, Some(waiter)));
+        }
+    }
     Some(Input::RemoteMembers(pool.clone(), waiters))
 }
 
-pub(in crate::daemon::locks) fn queue_name(pool: &LockName, queue: u32) -> LockName {
-    LockName::parse(format!("{PREFIX}{:x}-{queue:x}", hash(pool)).as_bytes())
-        .expect("it has only bytes of names, and fits")
+/// Returns the first request that waits at other daemons in one queue of a pool. Call it during a
+/// take, when a request here is certain to want the pool.
+fn first_remote_waiter(peers: &dyn Peers, pool: &LockName, number: u32) -> Option<RemoteWaiter> {
+    let is_wanted_here = || true;
+    peers.remote_waiter(&queue_name(pool, number), &is_wanted_here)
 }
 
+/// Returns the name under which all daemons know a queue of a pool: the prefix, the hash of the
+/// pool's name, and the queue's number, both in hexadecimal.
+pub(in crate::daemon::locks) fn queue_name(pool: &LockName, number: u32) -> LockName {
+    let name = format!("{PREFIX}{:x}-{number:x}", hash(pool));
+    LockName::parse(name.as_bytes()).expect("it has only bytes of names, and fits")
+}
+
+/// Hashes a pool's name for the names of its queues. Every daemon computes the same value.
 fn hash(pool: &LockName) -> u32 {
     fnv1a(pool.as_str().as_bytes())
 }

@@ -1,4 +1,4 @@
-//! The pools of the settings, as the engine takes them.
+//! Translates the pools of the settings into the engine's form, and gives them to the engine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,58 +9,99 @@ use distrilock_engine::Input;
 use distrilock_engine::pool::{Pool, Pools, Service};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Member, natural_order};
-use distrilock_protocol::v1::{NameSettings, PoolMember};
+use distrilock_protocol::v1::{NameSettings, Pause};
 
 impl Locks {
-    /// The lock that a queue of all daemons is for: that of its name, or a member's pool.
+    /// Returns the lock that a queue between daemons belongs to. The queue of a pool's member
+    /// belongs to the pool, and any other queue to the lock of the same name.
     pub(crate) fn lock_of_queue(&self, queue: LockName) -> LockName {
-        self.member_queues.parse(&queue).map_or(queue, |(pool, _)| pool)
+        match self.member_queues.parse(&queue) {
+            Some(member_queue) => member_queue.pool,
+            None => queue,
+        }
     }
 
-    /// Whether any pool exists or is still held.
+    /// Returns whether any pool exists or is still held.
     pub(crate) fn has_pools(&self) -> bool {
         self.shards.each().any(|shard| shard.has_pools())
     }
 
-    /// Gives the engine the pools of these settings. That admits the waiters for which they have
-    /// room, and parks those that they cannot serve. Returns the pools that have changed or gone.
+    /// Gives the engine the pools of these settings. It admits the waiters for which they have
+    /// room, and parks those that they cannot serve. Returns the names of the pools that have
+    /// changed or are gone.
     pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) -> BTreeSet<LockName> {
-        // What was last known stays, and nothing is granted meanwhile.
+        // If the settings cannot be read, the last known pools stay. Nothing is granted meanwhile.
         if table.fault().is_some() {
             return BTreeSet::new();
         }
-        // Large pools are compared and dropped here, and not under a shard's mutex.
-        let old = self.shards.each().next().and_then(|shard| shard.pools()).unwrap_or_default();
-        let named = |settings: &NameSettings| {
-            let (name, new) = (LockName::parse(settings.name.as_bytes()).ok()?, Arc::new(pool(settings)?));
-            let same = old.get(&name).filter(|old| **old == new).cloned();
-            Some((name, same.unwrap_or(new)))
-        };
-        let pools: Arc<Pools> = Arc::new(table.iter().filter_map(named).collect());
-        self.member_queues.set_pools(&pools);
-        self.submit_to_all(|| Input::Pools(Arc::clone(&pools)));
+        // Large pools take long to compare and to drop. This reference makes both happen here, and
+        // not under a shard's mutex.
+        let old_pools = self.pools_in_engine();
+        let new_pools: Pools = table.iter().filter_map(|settings| named_pool(settings, &old_pools)).collect();
+        let new_pools = Arc::new(new_pools);
+        self.member_queues.set_pools(&new_pools);
+        self.submit_to_all(|| Input::Pools(Arc::clone(&new_pools)));
+
         let mut changed = BTreeSet::new();
-        for (name, before) in old.iter() {
-            if !pools.get(name).is_some_and(|now| Arc::ptr_eq(before, now)) {
+        for (name, old_pool) in old_pools.iter() {
+            let is_unchanged = new_pools.get(name).is_some_and(|new_pool| Arc::ptr_eq(old_pool, new_pool));
+            if !is_unchanged {
                 changed.insert(name.clone());
             }
         }
         changed
     }
+
+    /// Returns the pools that the engine was last given. Every shard gets all of them, so the first
+    /// shard is enough.
+    fn pools_in_engine(&self) -> Arc<Pools> {
+        let first_shard = self.shards.each().next();
+        first_shard.and_then(|shard| shard.pools()).unwrap_or_default()
+    }
 }
 
-fn pool(settings: &NameSettings) -> Option<Pool> {
-    let member = |PoolMember { name, labels, .. }: &PoolMember| {
-        let service = settings.pauses_of(Some(name)).split_first().map_or(Service::Open, |(first, rest)| {
-            let passes_all = |who: &&String| rest.iter().all(|pause| pause.allow.contains(who));
-            Service::Paused(first.allow.iter().filter(passes_all).cloned().collect())
-        });
-        (Member::new(name.clone(), labels.clone()), service)
-    };
-    let mut members: Vec<_> = settings.members.iter().map(member).collect();
-    members.sort_by(|one, other| natural_order(&one.0.name, &other.0.name));
-    match settings.size {
-        Some(size) => Some(Pool::Size(size)),
-        None => (!members.is_empty()).then(|| Pool::of_members(members, settings.fixed_order)),
+/// Returns the name and the pool that a name's settings define, or `None` if they define no pool.
+/// An unchanged pool keeps its `Arc` from `old_pools`, so that comparing pointers shows what has
+/// changed.
+fn named_pool(settings: &NameSettings, old_pools: &Pools) -> Option<(LockName, Arc<Pool>)> {
+    // No request can ask for a name that does not parse.
+    let name = LockName::parse(settings.name.as_bytes()).ok()?;
+    let pool = Arc::new(pool_of(settings)?);
+    if let Some(old_pool) = old_pools.get(&name)
+        && *old_pool == pool
+    {
+        return Some((name, Arc::clone(old_pool)));
     }
+    Some((name, pool))
+}
+
+/// Builds the pool that a name's settings define, by a size or by a list of members. Returns `None`
+/// if they have neither.
+fn pool_of(settings: &NameSettings) -> Option<Pool> {
+    if let Some(size) = settings.size {
+        return Some(Pool::Size(size));
+    }
+    if settings.members.is_empty() {
+        return None;
+    }
+    let mut members = Vec::with_capacity(settings.members.len());
+    for member in &settings.members {
+        let service = service_under(settings.pauses_of(Some(&member.name)));
+        members.push((Member::new(member.name.clone(), member.labels.clone()), service));
+    }
+    members.sort_by(|(one, _), (other, _)| natural_order(&one.name, &other.name));
+    Some(Pool::of_members(members, settings.fixed_order))
+}
+
+/// Returns to whom a member with these pauses may be granted: to everybody if it has none, and
+/// otherwise only to the identities that every pause allows.
+fn service_under(pauses: &[Pause]) -> Service {
+    let Some((first, others)) = pauses.split_first() else { return Service::Open };
+    let mut allowed = Vec::new();
+    for identity in &first.allow {
+        if others.iter().all(|pause| pause.allow.contains(identity)) {
+            allowed.push(identity.clone());
+        }
+    }
+    Service::Paused(allowed)
 }

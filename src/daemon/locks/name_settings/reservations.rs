@@ -1,10 +1,10 @@
-//! Who may pass a pause (decision 50). A request has no [`Pass`] until it is given one here, so a
-//! step that is missed keeps it waiting.
+//! Decides who may pass a pause. A reservation is a pause that allows certain identities (decision
+//! 50). A request has no [`Pass`] until it is given one here, so a missed step keeps it waiting.
 
 use std::sync::Arc;
 
 use crate::base::sync::locked;
-use crate::daemon::locks::{LockInput, Locks, Shards, Source};
+use crate::daemon::locks::{LockInput, Locks, ShardIndex, Shards, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::limits::SWEPT_AT_ONCE;
 use distrilock_engine::{Input, Mode, Pass, SessionId};
@@ -12,61 +12,104 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 
 impl Locks {
-    /// The identity by which reservations know a session, if there are any and it has one.
+    /// Returns the verified name by which reservations know a session. Returns `None` if the
+    /// session has no such name, or if the settings have no reservations, so that it does not
+    /// matter.
     pub(crate) fn identity_for(&self, table: &SettingsTable, session: SessionId) -> Option<String> {
-        let identity = table.has_reservations().then(|| self.mailboxes.description(session).identity)??;
+        if !table.has_reservations() {
+            return None;
+        }
+        let identity = self.mailboxes.description(session).identity?;
         self.access.verified_name(&identity)
     }
 
+    /// Returns which pauses of a lock a session may pass. A session without a verified name passes
+    /// none.
     fn pass(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Pass {
-        self.identity_for(table, session).map(|identity| table.pass(lock, &identity)).unwrap_or_default()
+        match self.identity_for(table, session) {
+            Some(identity) => table.pass(lock, &identity),
+            None => Pass::default(),
+        }
     }
 
-    /// Adds its pass to an acquire. Call it under the name's shard: [`Locks::renew_passes`] then
-    /// finds every request that has seen older settings.
+    /// Adds to an acquire which pauses and waiters it may pass, and returns any other input
+    /// unchanged.
+    ///
+    /// Call this under the mutex of the name's shard. [`Locks::renew_passes`] then finds every
+    /// request that got its pass from older settings.
     pub(in crate::daemon::locks) fn with_pass(&self, input: LockInput) -> LockInput {
+        if !self.name_settings.any() {
+            return input;
+        }
         let (asked, want, wait, labels) = match input {
-            _ if !self.name_settings.any() => return input,
             Input::Acquire { asked, want, wait } => (asked, want, wait, Labels::new()),
             Input::AcquireWith { asked, want, wait, labels, .. } => (asked, want, wait, labels),
-            input => return input,
+            other => return other,
         };
-        let job = (!wait && want.mode() == Mode::POOL).then(|| self.jobs.member(asked.session)).flatten();
-        let overtakes =
-            job.is_some_and(|job| job.within.len() > self.jobs.enclosing(asked.session, &self.mailboxes).len());
-        let pass = Pass { overtakes, ..self.pass(&self.name_settings.current(), &asked.name, asked.session) };
-        Input::AcquireWith { asked, want, wait, labels, pass: (pass != Pass::default()).then(|| pass.into()) }
+        // A try for a pool usually queues behind earlier waiters at other daemons. It overtakes
+        // them if a session there encloses it, because that session may hold what they wait for
+        // (decision 51).
+        let is_try_for_pool = !wait && want.mode() == Mode::POOL;
+        let overtakes = is_try_for_pool && self.may_be_enclosed_elsewhere(asked.session);
+        let mut pass = self.pass(&self.name_settings.current(), &asked.name, asked.session);
+        pass.overtakes = overtakes;
+        let pass = if pass == Pass::default() { None } else { Some(Box::new(pass)) };
+        Input::AcquireWith { asked, want, wait, labels, pass }
     }
 
-    /// Sessions may have gained or lost an identity: renews their passes in the background.
+    /// Returns whether a session names more enclosing sessions than this daemon has for it. The
+    /// others are presumably sessions of other daemons.
+    fn may_be_enclosed_elsewhere(&self, session: SessionId) -> bool {
+        let Some(member) = self.jobs.member(session) else { return false };
+        let enclosing_here = self.jobs.enclosing(session, &self.mailboxes);
+        member.within.len() > enclosing_here.len()
+    }
+
+    /// Renews the passes of all requests on a background thread. Call it when sessions may have
+    /// gained or lost a verified name.
     pub(crate) fn identities_changed(self: &Arc<Self>) {
-        let (locks, table) = (Arc::clone(self), self.name_settings.current());
+        let locks = Arc::clone(self);
+        let table = self.name_settings.current();
         if table.has_reservations() {
             let _runtime = self.timers.enter();
             tokio::task::spawn_blocking(move || locks.renew_passes(&table));
         }
     }
 
-    /// Gives each request the pass of the current settings, where those or the `old` ones have
-    /// reservations.
-    pub(in crate::daemon::locks) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
-        let _turn = locked(&self.renewing);
+    /// Gives each request the pass that follows from the current settings, if its name has a
+    /// reservation in those or in the `old` ones.
+    pub(super) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
+        // Renewals run one at a time and read the settings under this mutex, so that the passes of
+        // older settings cannot arrive last.
+        let _renewing = locked(&self.renewing);
         let new = self.name_settings.current();
-        for shard in Shards::all().filter(|_| old.has_reservations() || new.has_reservations()) {
+        if !old.has_reservations() && !new.has_reservations() {
+            return;
+        }
+        for shard in Shards::all() {
             let mut after = None;
             loop {
+                // The names are copied in batches, so that patterns are matched while no shard is
+                // locked.
                 let names: Vec<_> =
                     self.shards.lock(shard).names(after.as_ref()).take(SWEPT_AT_ONCE).cloned().collect();
                 let Some(last) = names.last() else { break };
                 after = Some(last.clone());
-                for name in names.into_iter().filter(|name| old.is_reserved(name) || new.is_reserved(name)) {
-                    let sessions = self.shards.lock(shard).askers(&name);
-                    for session in sessions {
-                        let pass = self.pass(&new, &name, session);
-                        self.submit_to_shard(shard, Input::Pass(name.clone(), session, pass), Source::Daemon);
+                for name in names {
+                    if old.is_reserved(&name) || new.is_reserved(&name) {
+                        self.renew_passes_of_name(shard, &name, &new);
                     }
                 }
             }
+        }
+    }
+
+    /// Gives each request for one name the pass that follows from `table`.
+    fn renew_passes_of_name(self: &Arc<Self>, shard: ShardIndex, name: &LockName, table: &SettingsTable) {
+        let sessions = self.shards.lock(shard).askers(name);
+        for session in sessions {
+            let pass = self.pass(table, name, session);
+            self.submit_to_shard(shard, Input::Pass(name.clone(), session, pass), Source::Daemon);
         }
     }
 }

@@ -1,0 +1,55 @@
+//! Stops granting: either for a while, so that an operator can stop the daemon without harm, or for
+//! good, because the daemon is stopping.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Locks;
+use super::mailbox::Notice;
+use distrilock_engine::Input;
+use distrilock_engine::limits::SHARDS;
+
+impl Locks {
+    /// Returns whether the daemon grants nothing new, because somebody wants to stop it without
+    /// harm.
+    #[must_use]
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::SeqCst)
+    }
+
+    /// Starts or ends draining, during which the daemon grants nothing new. When it starts, every
+    /// session gets a notice, and refuses its waiting requests. The main thread posts the notices,
+    /// one shard of mailboxes at a time.
+    pub(crate) fn set_draining(self: &Arc<Self>, draining: bool) {
+        let was_draining = self.draining.swap(draining, Ordering::SeqCst);
+        let starts_draining = draining && !was_draining;
+        if !starts_draining {
+            return;
+        }
+        let mut shards = 0..SHARDS;
+        self.on_main_thread(move |locks| {
+            let Some(shard) = shards.next() else { return false };
+            // Draining may have been called off since the previous shard.
+            if !locks.is_draining() {
+                return false;
+            }
+            locks.mailboxes.post_to_shard(shard, || Notice::Draining);
+            true
+        });
+    }
+
+    /// Tells the engine that the daemon is stopping. It refuses the waiting requests, grants
+    /// nothing any more, and deletes each lock file as soon as it is released. Unlike
+    /// [`Locks::set_draining`], this cannot be undone.
+    pub(crate) fn drain(self: &Arc<Self>) {
+        self.submit_to_all(|| Input::Drain);
+    }
+
+    /// Waits until no file operation is in flight, and this daemon has no lock file left to delete.
+    pub(crate) async fn deleted(&self) {
+        while self.shards.each().any(|shard| shard.owes_deletions() || shard.in_flight().next().is_some()) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Runs the file operations that the engine asks for: decides which thread makes the calls, repeats
+//! calls that failed for lack of resources, and wakes other daemons when a lock has become free.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::storage_threads::{StorageThreads, Task};
+use super::{LockInput, Locks, Source};
+use crate::base::clock;
+use crate::daemon::scheduled::records::run_end::Runner;
+use crate::daemon::storage::{OpenFile, Performed, Search};
+use crate::limits::SHEDS_PER_CALL_MAX;
+use distrilock_engine::fault::Fault;
+use distrilock_engine::pool::{PLACES, Plan};
+use distrilock_engine::{FileOp, Input, Mode, Outcome, Run, SessionId, Taken};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::want::RunState;
+
+/// Slots that an operation has locked, but for which it could not get the requested fence.
+struct UnfencedSlots {
+    slots: Taken,
+    /// Why there is no fence.
+    fault: Fault,
+}
+
+impl UnfencedSlots {
+    /// Returns the outcome of the whole take, given the outcome of another attempt to get its
+    /// fence. If that attempt has no result for the fence, the earlier fault stands.
+    fn after_retry(self, retried: Outcome) -> Outcome {
+        let fence = match retried {
+            Outcome::Fenced(fence) => fence,
+            _ => Err(self.fault),
+        };
+        Outcome::Taken { slots: self.slots, fence: Some(fence) }
+    }
+}
+
+impl Locks {
+    /// Runs a file operation on this thread, and returns the [`Input::Done`] that the caller has to
+    /// give the engine at once. Returns `None` if the operation may block and was queued for a
+    /// storage thread instead.
+    #[inline]
+    pub(super) fn run_or_enqueue(self: &Arc<Self>, mut task: Task) -> Option<LockInput> {
+        if let Some(fence) = self.try_with_reserved_fence(&mut task) {
+            let outcome = Outcome::Fenced(Ok(fence));
+            return Some(Input::Done { name: task.name, file: task.file, outcome, leaves_file: false });
+        }
+        let task = self.enqueue_if_blocking(task)?;
+        Some(self.run_file_operation(task))
+    }
+
+    /// Runs an exclusive try with a fence without blocking, and so without a storage thread. That
+    /// is possible if the open file has a reserved block of fences (decision 38). Returns the fence
+    /// of the locked file, or `None` if the task has to be run in the usual way.
+    fn try_with_reserved_fence(&self, task: &mut Task) -> Option<u64> {
+        if task.op != FileOp::TryFence(Mode::Exclusive) {
+            return None;
+        }
+        let file = task.file.as_mut()?;
+        let fence = file.fence_at_once(clock::now_ms())?;
+        // The file lock alone does not allow a grant. If storage does not admit the file, it
+        // unlocks it again, and the usual operation finds out why.
+        if !self.storage.files.admit_at_once(&task.name, file) {
+            return None;
+        }
+        Some(fence)
+    }
+
+    /// Queues an operation for the storage threads if it may block. Returns the task if the caller
+    /// has to run it instead: it cannot block, the caller is a storage thread itself, or no such
+    /// thread can be started.
+    fn enqueue_if_blocking(self: &Arc<Self>, task: Task) -> Option<Task> {
+        if !self.storage.may_wait(task.op) {
+            return Some(task);
+        }
+        let left_to_caller = if StorageThreads::is_current() {
+            self.storage.threads.started(&task.name);
+            Some(task)
+        } else {
+            self.storage.threads.enqueue(task, |number| self.start_storage_thread(number))
+        };
+        self.watch_local_calls();
+        left_to_caller
+    }
+
+    /// Starts the first storage thread if the lock directory is on a network file system, where
+    /// every file call needs one. On a local file system, threads are started on demand.
+    ///
+    /// # Errors
+    /// If the system refuses a thread.
+    pub(crate) fn start_storage(self: &Arc<Self>) -> io::Result<()> {
+        if self.storage.files.network().is_none() {
+            return Ok(());
+        }
+        self.storage.threads.start_first(|number| self.start_storage_thread(number))
+    }
+
+    /// Spawns a storage thread. For as long as the daemon lives, it runs queued file operations and
+    /// gives their results to the engine.
+    fn start_storage_thread(self: &Arc<Self>, number: usize) -> io::Result<()> {
+        let locks = Arc::clone(self);
+        let serve = move || {
+            locks.storage.threads.serve(|task| {
+                let shard = task.shard;
+                let done = locks.run_file_operation(task);
+                locks.submit_to_shard(shard, done, Source::Daemon);
+            })
+        };
+        std::thread::Builder::new().name(format!("storage-{number}")).spawn(serve)?;
+        Ok(())
+    }
+
+    /// Makes the file calls of an operation on this thread, and wakes other daemons if it has
+    /// unlocked anything.
+    ///
+    /// The caller has to give the returned [`Input::Done`] to the engine at once: until then,
+    /// nobody can start another operation on the name (I4).
+    pub(super) fn run_file_operation(self: &Arc<Self>, task: Task) -> LockInput {
+        let Task { name, op, file, .. } = task;
+        let mode_before = file.as_ref().and_then(OpenFile::locked);
+        // This wait precedes the calls, because nothing may come between the proof of a lock and
+        // its grant (I3).
+        if self.needs_recent_remote_waiters(&name, op) {
+            self.peers.await_reading();
+        }
+        // Only calls that may block are timed. The others take microseconds, and reading the clock
+        // would add to that.
+        let started_at = if self.storage.may_wait(op) { Some(Instant::now()) } else { None };
+        let Performed { file, outcome, leaves_file, .. } = self.call_files(&name, op, file);
+        if let FileOp::Stamp(_, session, Some(run)) = op
+            && let Outcome::Stamped(Ok(_)) = outcome
+        {
+            self.record_run_end(&name, session, &run);
+        }
+        if let Some(started_at) = started_at {
+            self.storage.threads.completed(&name);
+            self.telemetry.counts.called(started_at.elapsed());
+        }
+
+        // Modes are ordered by strength, and `None` is the lowest. A lower mode thus means that the
+        // file has no lock left, or for example a shared one in place of an exclusive one.
+        let mode_after = file.as_ref().and_then(OpenFile::locked);
+        let has_weaker_lock = mode_after < mode_before;
+        let has_fewer_slots = matches!(op, FileOp::Give { .. });
+        if has_weaker_lock || has_fewer_slots {
+            self.wake_remote_waiters(&name);
+        }
+        if mode_before == Some(Mode::POOL) {
+            self.wake_remote_member_waiters(&name, op);
+        }
+        if let Outcome::Taken { slots, .. } = &outcome {
+            self.member_queues.record_taken(&name, slots);
+        }
+        Input::Done { name, file, outcome, leaves_file }
+    }
+
+    /// Returns whether this daemon needs a recent reading of the other daemons' queue before it
+    /// runs an operation. It does on a network file system, where that knowledge lags, if the
+    /// operation could grant the name to a request that should let an earlier one at another daemon
+    /// go first.
+    fn needs_recent_remote_waiters(&self, name: &LockName, op: FileOp) -> bool {
+        // A probe of a shared lock lets further shared requests join the holders.
+        let may_grant = op.tries() || matches!(op, FileOp::Probe(Mode::Shared) | FileOp::ProbeFence(Mode::Shared));
+        if !may_grant || self.storage.files.network().is_none() {
+            return false;
+        }
+        // Waiting requests defer to other daemons. In a pool, requests that only try do so as well.
+        matches!(op, FileOp::TakeFromPool { .. }) || self.shards.is_wanted(name)
+    }
+
+    /// Wakes the daemons that wait for the members of a pool that an operation has unlocked. The
+    /// pool's file was locked before the operation.
+    fn wake_remote_member_waiters(&self, pool: &LockName, op: FileOp) {
+        let keeps_all_places = op.joins() || matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..));
+        if keeps_all_places {
+            return;
+        }
+        let unlocked_places = match op {
+            FileOp::Give { first, count, .. } => first..first + count,
+            _ => PLACES,
+        };
+        self.member_queues.freed(self.consulted_peers(), pool, unlocked_places);
+    }
+
+    /// Wakes the daemons that wait for a name, after this one has unlocked all or a part of it.
+    pub(super) fn wake_remote_waiters(&self, name: &LockName) {
+        if let Some(peers) = self.consulted_peers() {
+            peers.freed(name, &[]);
+        }
+    }
+
+    /// Records the state of a scheduled run, and who runs it, after its stamp has been written. The
+    /// stamp alone keeps the job from running twice, so a failure here is only logged.
+    fn record_run_end(&self, name: &LockName, session: SessionId, run: &Run) {
+        if let Some(RunState::Ended { status, .. }) = run.state {
+            self.telemetry.history.backlog.add_status(name, session, status);
+        }
+        let introduction = self.mailboxes.description(session).introduction;
+        let runner = match &introduction {
+            Some(introduction) => Runner { session, host: introduction.host.as_deref(), pid: introduction.pid },
+            None => Runner { session, host: None, pid: None },
+        };
+        if let Err(fault) = self.storage.files.keep_end(name, run, runner) {
+            self.telemetry.log.fault(name, &fault);
+        }
+    }
+
+    /// Makes the file calls of an operation. If they fail for lack of descriptors, space or a file
+    /// server's locks, this evicts a released file and tries again, up to [`SHEDS_PER_CALL_MAX`]
+    /// times. A failure that remains is logged and returned in the outcome.
+    fn call_files(self: &Arc<Self>, name: &LockName, mut op: FileOp, mut file: Option<OpenFile>) -> Performed {
+        // A take costs a file server many calls. A poll that is going to be repeated anyway is
+        // refused without them if too few slots look free.
+        if let Some(open_file) = &file
+            && self.storage.files.lacks_slots(op, open_file, || self.shards.is_calm(name))
+        {
+            return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
+        }
+        // Both come from the original operation, which a retry may replace.
+        let slots_mode = op.slots().map(|(of, _)| Mode::Slots(of));
+        let plan = match op {
+            FileOp::TakeFromPool { .. } => self.shards.of(name).plan(name),
+            _ => None,
+        };
+        let mut sheds_left = SHEDS_PER_CALL_MAX;
+        let mut unfenced: Option<UnfencedSlots> = None;
+        loop {
+            let mut performed = self.call_files_once(name, op, file, plan.as_deref());
+            if let Some(unfenced) = unfenced.take() {
+                performed.outcome = unfenced.after_retry(performed.outcome);
+            }
+            let Some(fault) = fault_of(&performed.outcome) else { return performed };
+            let has_made_room = sheds_left > 0 && self.shed_for(fault.errno());
+            if !has_made_room {
+                self.telemetry.log.fault(name, fault);
+                return performed;
+            }
+            sheds_left -= 1;
+            file = performed.file;
+            // If only the fence has failed, the slots are locked already and must not be taken
+            // again. The next round asks only for the fence.
+            if let Some(mode) = slots_mode
+                && let Outcome::Taken { slots, fence: Some(Err(fault)) } = performed.outcome
+            {
+                op = FileOp::ProbeFence(mode);
+                unfenced = Some(UnfencedSlots { slots, fault });
+            }
+        }
+    }
+
+    /// Makes the file calls of an operation once. A take from a pool has a `plan`, and the engine
+    /// learns which members it found held by other processes. A lock file that somebody has deleted
+    /// while it was locked is logged.
+    #[inline]
+    fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
+        let search = plan.map(Search::new);
+        let performed = self.storage.files.perform_and_look(name, op, file, search.as_ref());
+        if let Some(search) = search {
+            let busy_places = search.into_busy();
+            if !busy_places.is_empty() {
+                // The engine only records this input, so no effects are lost.
+                self.shards.of(name).input(Input::HeldElsewhere(name.clone(), busy_places), &mut Vec::new());
+            }
+        }
+        if performed.gone_while_held {
+            self.telemetry.log.deleted(name);
+        }
+        performed
+    }
+}
+
+/// Returns the fault in an outcome, whether the whole operation has failed or only its fence or its
+/// stamp.
+fn fault_of(outcome: &Outcome) -> Option<&Fault> {
+    match outcome {
+        Outcome::Failed(fault)
+        | Outcome::Fenced(Err(fault))
+        | Outcome::Stamped(Err(fault))
+        | Outcome::Taken { fence: Some(Err(fault)), .. } => Some(fault),
+        _ => None,
+    }
+}

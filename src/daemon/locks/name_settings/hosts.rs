@@ -1,0 +1,148 @@
+//! Decides whether a session's host may hold a lock that has a list of hosts, and removes the
+//! waiters and holders whose hosts may not.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
+use crate::daemon::locks::{Locks, Source};
+use crate::daemon::pools::settings_table::SettingsTable;
+use crate::daemon::stop_time::{Cause, Revocation};
+use distrilock_engine::{Asked, Input, SessionId, Withdrawal};
+use distrilock_protocol::limits::KICK_AFTER_MS;
+use distrilock_protocol::name::LockName;
+
+impl Locks {
+    /// Refuses the waiters and revokes the holders whose hosts are not listed for their locks.
+    pub(crate) fn enforce_hosts(self: &Arc<Self>) {
+        let table = self.name_settings.current();
+        let has_host_lists = table.iter().any(|settings| !settings.hosts.is_empty());
+        if !has_host_lists {
+            return;
+        }
+        // Waiters come first, so that one that is granted meanwhile is found among the holders.
+        self.refuse_waiters_on_wrong_hosts(&table);
+        self.revoke_holders_on_wrong_hosts(&table);
+    }
+
+    /// Refuses every waiting request whose session's host is not listed for the lock.
+    fn refuse_waiters_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
+        let queues = self.shards.queues(|queues| queues.retain(|queue| table.has_hosts(&queue.name)));
+        for queue in queues {
+            for waiter in &queue.waiters {
+                if self.wrong_host(table, &queue.name, waiter.session).is_some() {
+                    let asked = Asked { name: queue.name.clone(), session: waiter.session, request: waiter.request };
+                    self.submit(&queue.name, Input::Withdraw { asked, why: Withdrawal::Closing }, Source::Daemon);
+                }
+            }
+        }
+    }
+
+    /// Revokes every session that holds a lock for which its host is not listed. As after a kick,
+    /// the holder keeps its locks until it has had time to stop.
+    fn revoke_holders_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
+        let mut revoked = BTreeSet::new();
+        for (name, session, _since_ms) in self.shards.held_before(u64::MAX).flatten() {
+            let Some(reason) = self.wrong_host(table, &name, session) else { continue };
+            if self.mailboxes.description(session).revocation.is_some() {
+                continue;
+            }
+            // A session may hold several such locks. Its description shows a revocation only after
+            // it has read the notice.
+            let is_first_lock = revoked.insert(session);
+            if is_first_lock {
+                let by = "a change to the list of hosts".into();
+                self.revoke(vec![session], Revocation::new(Cause::Order, by, reason, KICK_AFTER_MS.into()));
+            }
+        }
+    }
+
+    /// Returns why a session's host may not hold a lock, as a message for the client, or `None` if
+    /// it may.
+    pub(crate) fn wrong_host(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<String> {
+        if !table.has_hosts(lock) {
+            return None;
+        }
+        let host = self.host_of(session);
+        match host.judge(hosts_of(table, lock)) {
+            Verdict::Listed => None,
+            Verdict::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
+            Verdict::OtherDomain(entry) if !host.has_placeholder_domain() => {
+                Some(format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}"))
+            }
+            // The short name matches, and the host's real domain is unknown. Older clients never
+            // send their domain, and a refusal would make their job run nowhere.
+            Verdict::UnknownDomain(entry) | Verdict::OtherDomain(entry) => {
+                if self.name_settings.record_host_without_domain(&host) {
+                    let host = host.name();
+                    tracing::warn!(
+                        "{host} has not said its domain, and counts as {entry} for the lock {lock}; put its whole \
+                         name in its /etc/hosts and upgrade its client, or list it as {host}"
+                    );
+                }
+                None
+            }
+        }
+    }
+
+    /// Returns the host that a session's client runs on: the one that it has named in `host_names`,
+    /// or else in its hello. A client that has named no other host counts as running on this one.
+    fn host_of(&self, session: SessionId) -> Host {
+        let description = self.mailboxes.description(session);
+        if let Some(names) = description.host_names {
+            return Host::named(&names);
+        }
+        let own_host = self.name_settings.own_host();
+        let Some(introduction) = description.introduction else { return own_host };
+        let Some(name) = introduction.host.clone() else { return own_host };
+        let named_host = Host::named(&[name]);
+        if named_host.name() == own_host.name() { own_host } else { named_host }
+    }
+}
+
+/// Returns the entries of a lock's list of hosts. An entry `@NAME` is a group, and stands for the
+/// entries in the list of that name.
+fn hosts_of<'a>(table: &'a SettingsTable, lock: &'a LockName) -> Vec<&'a str> {
+    let mut unread_lists = vec![lock.as_str()];
+    let mut seen_groups = BTreeSet::new();
+    let mut hosts = Vec::new();
+    while let Some(list) = unread_lists.pop() {
+        let Some(settings) = table.get(list) else { continue };
+        for entry in &settings.hosts {
+            let Some(group) = entry.strip_prefix('@') else {
+                hosts.push(entry.as_str());
+                continue;
+            };
+            // Groups may contain each other in a circle, so each is expanded only once.
+            if seen_groups.insert(group) {
+                unread_lists.push(group);
+            }
+        }
+    }
+    hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use distrilock_protocol::v1::NameSettings;
+
+    /// Groups nest, even in a circle, and a host is known with its domain or without.
+    #[test]
+    fn hosts() {
+        let names = serde_json::json!([
+            {"name": "job", "hosts": ["@backend", "web1.example.org"]},
+            {"name": "backend", "hosts": ["db?", "@job", "*.lab.example.org"]},
+        ]);
+        let table = SettingsTable::new(1, serde_json::from_value::<Vec<NameSettings>>(names).unwrap(), 0);
+        let job = LockName::parse(b"job").unwrap();
+        let judge = |host: &str| Host::named(&[host]).judge(hosts_of(&table, &job));
+        assert_eq!(
+            ["db1", "db2.example.com", "web1.example.org", "pi.lab.example.org"].map(judge),
+            [Verdict::Listed; 4]
+        );
+        assert_eq!(["db10", "web2", "pi", "backend"].map(judge), [Verdict::Unlisted; 4]);
+        assert_eq!(judge("web1.example.com"), Verdict::OtherDomain("web1.example.org"));
+        assert_eq!(judge("web1"), Verdict::UnknownDomain("web1.example.org"));
+    }
+}

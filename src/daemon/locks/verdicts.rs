@@ -1,0 +1,31 @@
+//! What `sequence` needs from the locks to check a request against the records in the lock
+//! directory, and to report its verdict. The engine knows nothing of these checks (decision 37).
+
+use super::Locks;
+use super::mailbox::{Notice, Verdict};
+use distrilock_engine::fault::Fault;
+use distrilock_engine::{Mode, RequestId, SessionId};
+use distrilock_protocol::name::LockName;
+
+impl Locks {
+    /// Gives a session the result of checking one of its requests, and wakes it.
+    pub(crate) fn tell_verdict(&self, session: SessionId, request: RequestId, verdict: Verdict) {
+        self.mailboxes.post_and_wake(session, Notice::Checked(request, Box::new(verdict)));
+    }
+
+    /// Logs a failure in the lock directory that happened outside the engine's file operations.
+    pub(crate) fn log_fault(&self, name: &LockName, fault: &Fault) {
+        self.telemetry.log.fault(name, fault);
+    }
+
+    /// Returns the mode in which a name is held: by sessions of this daemon or, as far as its lock
+    /// file shows, by other processes.
+    pub(crate) fn mode_in_use(&self, name: &LockName) -> Option<Mode> {
+        if let Some(view) = self.shards.view(name)
+            && let Some(holder) = view.holders.first()
+        {
+            return Some(holder.mode());
+        }
+        self.storage.files.mode_in_use(name)
+    }
+}
