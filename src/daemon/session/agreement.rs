@@ -8,7 +8,7 @@
 //!  +---------------+--> Refused (any refusal)
 //! ```
 //!
-//! A client that gives a stalled daemon up sends `bye` behind its acquire, which then counts as
+//! A client that gives up on a stalled daemon sends `bye` behind its acquire, which then counts as
 //! refused too. Granting it for a moment would make the lock busy for a try, although nobody works.
 
 use distrilock_protocol::v1::{Op, Request};
@@ -25,20 +25,27 @@ pub(super) fn is_withdrawn(request: &Request, behind: &[u8], codec: &Codec) -> b
     matches!(next, Ok(Some((_, Incoming::Closed | Incoming::V1(Ok(Request { op: Op::Bye, .. }))))))
 }
 
-/// See the module.
+/// How far the handshake before a conditional acquire has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Agreement {
+    /// The client has not said `hello`.
     New,
+    /// The client has said `hello`, but its last `timing`, if any, does not fit this daemon.
     Greeted,
+    /// The client's timing fits, so a conditional acquire counts.
     Agreed,
+    /// A request was refused before an agreement, or the client has given up. This is final.
     Refused,
 }
 
 impl Agreement {
+    /// Returns the state after a successful `hello`. Only the first one changes anything.
     pub(super) fn after_hello(self) -> Self {
         if self == Self::New { Self::Greeted } else { self }
     }
 
+    /// Returns the state after a `timing` that fits this daemon's times or does not. It counts only
+    /// after `hello`, and only if nothing has been refused.
     pub(super) fn after_timing(self, fits: bool) -> Self {
         match self {
             Self::New | Self::Refused => self,
@@ -47,6 +54,7 @@ impl Agreement {
         }
     }
 
+    /// Returns the state after any refusal, which rules out an agreement but does not undo one.
     pub(super) fn after_refusal(self) -> Self {
         if self == Self::Agreed { self } else { Self::Refused }
     }

@@ -1,12 +1,16 @@
-//! The limits of a session, and its part of what there is for all sessions.
+//! Decides whether a session may have more locks, waits or unanswered requests, and keeps its part
+//! of the daemon's budgets up to date.
 
 use super::Session;
+use super::acquire::machine::Waiting;
+use super::refused::Refused;
+use crate::daemon::views::conditions::DRAINING;
 use crate::limits::{LOCKS_ALWAYS, UNANSWERED_ALWAYS, WAITS_ALWAYS};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::ErrorWord;
 
-/// What a session has of the daemon's budgets: of each, only what goes beyond what every session
-/// may always have.
+/// How much of each of the daemon's budgets a session uses. Every session has a guaranteed minimum
+/// of each, and only what exceeds that is charged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Charged {
     locks: u32,
@@ -16,11 +20,16 @@ pub(super) struct Charged {
 
 /// Which limit of locks is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum LockLimit {
     /// That of the session.
     Session,
     /// That of all sessions together.
     Daemon,
+}
+
+/// Returns by how much `count` exceeds what every session may always have.
+fn excess(count: usize, guaranteed: usize) -> u32 {
+    u32::try_from(count.saturating_sub(guaranteed)).unwrap_or(u32::MAX)
 }
 
 impl Session {
@@ -29,64 +38,87 @@ impl Session {
         self.held.len() + self.requests.acquiring()
     }
 
-    /// Brings its part of the daemon's budgets up to date.
+    /// Brings the session's part of its identity's quota and of the daemon's budgets up to date.
     pub(super) fn charge(&mut self) {
-        let (locks, waits, asked) = (self.locks(), self.requests.waits(), self.requests.len());
-        let beyond = |count: usize, always| u32::try_from(count.saturating_sub(always)).unwrap_or(u32::MAX);
+        let locks = self.locks();
+        let waits = self.requests.waits();
+        let unanswered = self.requests.len() - waits;
         if let Some(share) = &mut self.rights.share {
             share.charge(locks, waits);
         }
         self.charge_as(Charged {
-            locks: beyond(locks, LOCKS_ALWAYS),
-            waits: beyond(waits, WAITS_ALWAYS),
-            unanswered: beyond(asked - waits, UNANSWERED_ALWAYS),
+            locks: excess(locks, LOCKS_ALWAYS),
+            waits: excess(waits, WAITS_ALWAYS),
+            unanswered: excess(unanswered, UNANSWERED_ALWAYS),
         });
     }
 
-    /// Gives everything back.
+    /// Gives back the session's part of its identity's quota and of the daemon's budgets.
     pub(super) fn discharge(&mut self) {
         self.rights.share = None;
         self.charge_as(Charged::default());
     }
 
-    fn charge_as(&mut self, now: Charged) {
-        let before = std::mem::replace(&mut self.charged, now);
-        if now == before {
+    /// Changes the daemon's budgets by the difference between the old charge and the new one.
+    fn charge_as(&mut self, new: Charged) {
+        let old = std::mem::replace(&mut self.charged, new);
+        if new == old {
             return;
         }
         let budgets = &self.shared.budgets;
-        for (budget, before, now) in [
-            (&budgets.locks, before.locks, now.locks),
-            (&budgets.waits, before.waits, now.waits),
-            (&budgets.unanswered, before.unanswered, now.unanswered),
-        ] {
-            budget.change(before as usize, now as usize);
-        }
+        budgets.locks.change(old.locks as usize, new.locks as usize);
+        budgets.waits.change(old.waits as usize, new.waits as usize);
+        budgets.unanswered.change(old.unanswered as usize, new.unanswered as usize);
     }
 
-    /// Whether so many of its requests have no answer yet that it may not receive more. They do not
-    /// wait for other sessions, but for the storage, which answers or fails in time.
+    /// Whether the session gets no new locks, because it is revoked or the daemon is draining.
+    pub(super) fn is_granted_nothing_new(&self) -> bool {
+        self.revoked.is_some() || self.shared.locks.is_draining()
+    }
+
+    /// Returns why the session gets no new locks, if it is revoked or the daemon is draining.
+    pub(super) fn refusal_of_anything_new(&self) -> Option<String> {
+        if let Some(revoked) = &self.revoked {
+            return Some(revoked.why.to_string());
+        }
+        if self.shared.locks.is_draining() {
+            return Some(DRAINING.into());
+        }
+        None
+    }
+
+    /// Whether so many requests are unanswered that the session must stop receiving. The pause ends
+    /// by itself: those requests wait for the storage, which answers or fails in time, and not for
+    /// other sessions.
     pub(super) fn asks_too_much(&self) -> bool {
         self.charged.unanswered > 0 && !self.shared.budgets.unanswered.admits(self.charged.unanswered as usize, 0)
     }
 
-    /// Why it may not acquire `new` more locks, if it may not.
-    pub(super) fn refusal_of_locks(&self, new: usize) -> Option<Full> {
-        if new == 0 {
+    /// Returns the limit that `new_locks` more locks would exceed, if any.
+    pub(super) fn exceeded_lock_limit(&self, new_locks: usize) -> Option<LockLimit> {
+        if new_locks == 0 {
             return None;
         }
-        let (locks, charged) = (self.locks() + new, self.charged.locks as usize);
-        let more = locks.saturating_sub(LOCKS_ALWAYS).saturating_sub(charged);
+        let locks = self.locks() + new_locks;
         if locks > self.shared.settings.locks_per_session {
-            Some(Full::Session)
-        } else if more > 0 && !self.shared.budgets.locks.admits(charged, more) {
-            Some(Full::Daemon)
-        } else {
-            None
+            return Some(LockLimit::Session);
         }
+        let charged = self.charged.locks as usize;
+        let to_charge = locks.saturating_sub(LOCKS_ALWAYS).saturating_sub(charged);
+        if to_charge > 0 && !self.shared.budgets.locks.admits(charged, to_charge) {
+            return Some(LockLimit::Daemon);
+        }
+        None
     }
 
-    /// Why it may not wait for one more lock, if it may not.
+    /// Returns why the quota of the session's identity has no room for an acquire, if it has none.
+    pub(super) fn refusal_by_quota(&self, new_locks: usize, waiting: Waiting) -> Option<String> {
+        let share = self.rights.share.as_ref()?;
+        let limit = share.refusal(new_locks, waiting == Waiting::Yes)?;
+        Some(format!("the sessions of {} have {limit}", self.mailbox.identity()))
+    }
+
+    /// Returns why the session may not have one more waiting request, if it may not.
     fn refusal_of_wait(&self) -> Option<String> {
         let waits = self.requests.waits();
         if waits >= self.shared.settings.waits_per_session {
@@ -101,41 +133,47 @@ impl Session {
         }
     }
 
-    /// Why the session may not acquire these locks together, if it may not. The locks differ from
-    /// each other.
+    /// Returns a refusal if the session may not start an acquire of these locks, which must differ
+    /// from each other: it gets nothing new, would exceed a limit, or already waits for one.
     pub(super) fn refusal_by_limits<'a>(
         &self,
         locks: impl IntoIterator<Item = &'a LockName> + Clone,
-        waits: bool,
-    ) -> Option<(ErrorWord, String)> {
+        waiting: Waiting,
+    ) -> Option<Refused> {
         if let Some(message) = self.refusal_of_anything_new() {
-            return Some((ErrorWord::Closing, message));
+            return Some(Refused::new(ErrorWord::Closing, message));
         }
         let new = locks.clone().into_iter().filter(|lock| !self.held.contains(lock)).count();
-        if let Some(limit) = self.rights.share.as_ref().and_then(|share| share.refusal(new, waits)) {
-            return Some((ErrorWord::Limit, format!("the sessions of {} have {limit}", self.mailbox.identity())));
+        if let Some(message) = self.refusal_by_quota(new, waiting) {
+            return Some(Refused::new(ErrorWord::Limit, message));
         }
-        if let Some(full) = self.refusal_of_locks(new) {
+        if let Some(limit) = self.exceeded_lock_limit(new) {
             let locks_per_session = self.shared.settings.locks_per_session;
-            let message = match full {
-                Full::Session => format!(
+            let message = match limit {
+                LockLimit::Session => format!(
                     "this session cannot hold or acquire more than {locks_per_session} locks at once \
                      (--locks-per-session)"
                 ),
-                Full::Daemon => format!(
+                LockLimit::Daemon => format!(
                     "this session holds or is acquiring {} locks, and all sessions together too many for {new} more; \
                      release some, try again later, or raise --locks",
                     self.locks()
                 ),
             };
-            Some((ErrorWord::Limit, message))
-        } else if let Some(message) = self.refusal_of_wait().filter(|_| waits) {
-            Some((ErrorWord::Limit, message))
-        } else if let Some(lock) = locks.into_iter().find(|lock| self.requests.acquire_of(lock).is_some()) {
-            let message = format!("a request of this session already waits for the lock {lock}");
-            Some((ErrorWord::BadRequest, message))
-        } else {
-            None
+            return Some(Refused::new(ErrorWord::Limit, message));
         }
+        if let Some(message) = self.refusal_of_wait()
+            && waiting == Waiting::Yes
+        {
+            return Some(Refused::new(ErrorWord::Limit, message));
+        }
+        // The engine relies on a session having at most one waiting request for a name (I8).
+        for lock in locks {
+            if self.requests.acquire_of(lock).is_some() {
+                let message = format!("a request of this session already waits for the lock {lock}");
+                return Some(Refused::new(ErrorWord::BadRequest, message));
+            }
+        }
+        None
     }
 }

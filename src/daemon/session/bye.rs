@@ -20,41 +20,47 @@ pub(super) struct Bye {
 }
 
 impl Session {
+    /// Handles `bye`: starts to give up all waits and locks, and does as much of that as one time
+    /// slice allows.
     pub(super) fn bye(&mut self, id: Option<Id>, out: &mut Vec<u8>) {
         self.begin_bye(id);
-        self.go_on(&mut TimeSlice::begin(), out);
+        self.run_work(&mut TimeSlice::begin(), out);
     }
 
+    /// Records a goodbye, and queues the work that has to precede its reply.
     pub(super) fn begin_bye(&mut self, id: Option<Id>) {
         self.bye = Some(Box::new(Bye { id }));
+        // The waits go first, so that nothing waits any more when the locks are released.
         self.begin(Work::Withdraw { after: None, why: Withdrawal::Cancelled });
-        // Nothing waits any more then.
         self.begin(Work::Release { after: None });
     }
 
-    /// Sends the last reply once everything is released.
-    pub(super) fn say_bye(&mut self, out: &mut Vec<u8>) {
-        if self.bye.is_some()
-            && self.end.is_none()
-            && self.requests.is_empty()
-            && !self.work.iter().any(Work::precedes_bye)
-            && let Some(bye) = self.bye.take()
-        {
-            self.codec.send_v1(&Reply::yes(bye.id.as_ref(), Done {}), out);
-            self.finish(End::Goodbye, CloseCode::Normal, "bye", out);
+    /// Answers a goodbye and ends the session, once every request is answered and every lock is
+    /// released. Until then, and without a goodbye, this does nothing.
+    pub(super) fn finish_bye_if_done(&mut self, out: &mut Vec<u8>) {
+        if self.bye.is_none() || self.end.is_some() {
+            return;
         }
+        if !self.requests.is_empty() || self.work.iter().any(Work::precedes_bye) {
+            return;
+        }
+        let Some(bye) = self.bye.take() else { return };
+        self.codec.send_v1(&Reply::yes(bye.id.as_ref(), Done {}), out);
+        self.finish(End::Goodbye, CloseCode::Normal, "bye", out);
     }
 
-    /// Releases everything, unanswered, as much as the time allows. Returns whether that was all.
-    /// The session is not used for anything else after that.
+    /// Gives up the session's waits and locks without any reply, as many as the time slice allows.
+    /// Returns true once all are gone and the session is unregistered; until then, call it again.
+    /// The session must not be used for anything else after the first call.
     pub(crate) fn leave(&mut self, slice: &mut TimeSlice) -> bool {
-        if !matches!(self.work.front(), Some(Work::Leave(_))) {
+        let has_started = matches!(self.work.front(), Some(Work::Leave(_)));
+        if !has_started {
             self.bye = None;
             self.end_all_consents();
             self.set_member(None);
             self.work = [Work::Leave(self.take_all_names().into_iter())].into();
         }
-        self.go_on(slice, &mut Vec::new());
+        self.run_work(slice, &mut Vec::new());
         if !self.work.is_empty() {
             return false;
         }
@@ -67,17 +73,22 @@ impl Session {
         true
     }
 
-    /// Forgets all requests and holds, and returns their names, each once: first those that the
-    /// session waits for, so that nothing more is granted to it, and then those that it has.
+    /// Forgets all requests and holds, and returns their names, each once. The names that the
+    /// session only waits for come first, so that nothing more is granted to it while it leaves.
     pub(super) fn take_all_names(&mut self) -> Vec<LockName> {
         let requests = std::mem::take(&mut self.requests);
-        let mut has = BTreeSet::from_iter(std::mem::take(&mut self.held).into_names());
+        let mut may_hold = BTreeSet::from_iter(std::mem::take(&mut self.held).into_names());
         for acquire in requests.acquires() {
             self.unwatch_sequence(acquire);
-            has.extend(acquire.machine.reserved().map(|part| part.lock.clone()));
+            may_hold.extend(acquire.machine.reserved().map(|part| part.lock.clone()));
         }
-        has.extend(requests.iter().filter(|it| it.kind != RequestKind::Wait).map(|it| it.name.clone()));
-        let waits: BTreeSet<_> = requests.iter().map(|it| &it.name).filter(|name| !has.contains(*name)).collect();
-        waits.into_iter().cloned().chain(has).collect()
+        for pending in requests.iter() {
+            if pending.kind != RequestKind::Wait {
+                may_hold.insert(pending.name.clone());
+            }
+        }
+        let asked = requests.iter().map(|pending| &pending.name);
+        let waited_for: BTreeSet<_> = asked.filter(|name| !may_hold.contains(*name)).collect();
+        waited_for.into_iter().cloned().chain(may_hold).collect()
     }
 }

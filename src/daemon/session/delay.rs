@@ -30,7 +30,7 @@ use crate::limits::CRASH_DELAY_MS_MAX;
 use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, KeyedTimingReply, Reply, Timing, Token};
+use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, KeyedTimingReply, Reply, Timing};
 
 /// What clients are told when the daemon stops.
 const STOPS: &str = "the daemon stops";
@@ -39,14 +39,16 @@ const STOPS: &str = "the daemon stops";
 #[derive(Clone, Debug)]
 pub(super) struct Revoked {
     pub(super) why: Arc<Revocation>,
+    /// When the session loses its locks.
     pub(super) until: Instant,
-    /// The session is over, and has its locks all the same.
+    /// Whether the session is over, and only remains to keep its locks.
     pub(super) is_keeping: bool,
     /// The client has sent `stopping` while none of its releases was under way.
     is_stopping: bool,
     /// The session's lock delay before it was revoked, in milliseconds.
     usual_delay_ms: u64,
-    /// Until when its client relies on its locks, if that is beyond its stop time.
+    /// The monotonic moment until which the client relies on its locks, if that is beyond its stop
+    /// time.
     promised_until_ms: Option<u64>,
     /// Lasts as long as other daemons have to wait longer than usual if this one is killed.
     _promise: Option<Promise>,
@@ -64,23 +66,30 @@ pub(crate) enum Disconnect {
 }
 
 impl Session {
-    /// The client says for how long its work may go on, and asks for a lock delay.
+    /// Handles `timing`: the client declares for how long its work may go on without contact, and
+    /// so asks for a lock delay. The reply has the key with which it can later send `stopped`.
     pub(super) fn timing(&mut self, id: Option<&Id>, timing: &Timing, out: &mut Vec<u8>) {
+        let settings = &self.shared.settings;
         let mut timing = timing.clone();
-        timing.address.take_if(|address| self.shared.settings.transparent_proxy && !address.starts_with("unix:"));
-        let direct = self.mailbox.facts.declare(&timing, self.shared.settings.lock_delay_ms());
+        // A transparent proxy preserves addresses, so a matching one does not prove that a TCP
+        // connection is direct.
+        let is_network_address = timing.address.as_ref().is_some_and(|address| !address.starts_with("unix:"));
+        if settings.transparent_proxy && is_network_address {
+            timing.address = None;
+        }
+        let is_direct = self.mailbox.facts.declare(&timing, settings.lock_delay_ms());
         self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
         let stop_key = self.shared.locks.mailboxes.stop_keys.key_of(self.id);
         let storage = &self.shared.locks.storage;
-        let fits = timing.fits(millis(self.shared.settings.dead_after), storage.stop_ms().zip(storage.valid_ms_min()));
+        let fits = timing.fits(millis(settings.dead_after), storage.stop_ms().zip(storage.valid_ms_min()));
         self.agreement = self.agreement.after_timing(fits);
-        let mut reply = KeyedTimingReply::new(direct, stop_key);
+        let mut reply = KeyedTimingReply::new(is_direct, stop_key);
         reply.agreed = self.agreement == Agreement::Agreed;
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
-    /// Continues with the times that the client has declared to the previous process. It fitted
-    /// them to that process's `--dead-after`, so a shorter one here must not cut them short.
+    /// Adopts the times that the client declared to the previous process. The client fitted them
+    /// to that process's `--dead-after`, so a shorter one here must not cut them short.
     pub(super) fn inherit_timing(&mut self, mut timing: ClientTiming) {
         let settings = &self.shared.settings;
         let mut promised_ms = timing.delay_max_ms;
@@ -93,21 +102,9 @@ impl Session {
         self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
     }
 
-    /// Ends an earlier session of this client, whose work has stopped. That session may still look
-    /// connected: a proxy can lose one side of a connection and keep the other.
-    pub(super) fn stopped(&mut self, id: Option<&Id>, key: &Token, out: &mut Vec<u8>) {
-        let mailboxes = &self.shared.locks.mailboxes;
-        let Some(session) = mailboxes.stop_keys.session_of(key).filter(|session| mailboxes.is_open(*session)) else {
-            return self.refuse(id, ErrorWord::NoSession, "no session of this daemon has this stop key", out);
-        };
-        let reason = "its connection broke, and its work has stopped";
-        let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), 0);
-        self.shared.locks.revoke(vec![session], revocation.overruling());
-        self.codec.send_v1(&Reply::yes(id, Done {}), out);
-    }
-
-    /// The client has received `revoke`, so its stop time has begun. If it says so again, its work
-    /// has outlasted SIGKILL.
+    /// Handles `stopping`: the client has received `revoke`, so its stop time has started. If it
+    /// says so again, its work has outlasted SIGKILL, and it gets more time if the revocation
+    /// allows that.
     pub(super) fn stopping(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         if let Some(revoked) = &self.revoked {
             let mut revocation = revoked.why.acknowledged();
@@ -116,22 +113,34 @@ impl Session {
             }
             self.set_revocation(revocation);
         }
-        if let Some(revoked) = &mut self.revoked {
-            revoked.is_stopping = revoked.is_stopping || self.requests.iter().all(|it| it.kind != RequestKind::Release);
+        // A release that is under way was sent before this `stopping`, so it must
+        // not be answered as cut short (see `is_cut_short`).
+        if let Some(revoked) = &mut self.revoked
+            && !revoked.is_stopping
+        {
+            let is_releasing = self.requests.iter().any(|pending| pending.kind == RequestKind::Release);
+            revoked.is_stopping = !is_releasing;
         }
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// Somebody ends the session. It is told, and keeps what it holds until its time is over. The
-    /// protocol of version 0.1 has no message for that: the daemon closes its side of the
-    /// connection at once, and the locks stay held as long.
-    pub(super) fn revoked(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
-        let timing = self.mailbox.facts.timing().filter(|_| !is_omitted("kick"));
+    /// Revokes the session. The time that the revocation gives is first extended to what the client
+    /// has declared that it needs, and the session keeps its locks until that time is over.
+    pub(super) fn revoke(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
+        let timing = self.timing_unless_omitted("kick");
         let fitted = revocation.fitted(timing, self.shared.settings.lock_delay_ms());
         self.revoke_as(fitted, out);
     }
 
-    /// Revokes the session with a time that has already been fitted to it.
+    /// Returns the times that the client has declared, if any. A test can omit the safeguard
+    /// `step`, and then the client is treated as if it had declared none.
+    fn timing_unless_omitted(&self, step: &'static str) -> Option<ClientTiming> {
+        let timing = self.mailbox.facts.timing()?;
+        if is_omitted(step) { None } else { Some(timing) }
+    }
+
+    /// Revokes the session with a time that has already been fitted to it, and tells the client.
+    /// Nothing is told if an earlier revocation stands.
     pub(super) fn revoke_as(&mut self, revocation: Revocation, out: &mut Vec<u8>) {
         // Even a kick or a stop that does not bring the end nearer must not be put off for ever.
         if let Some(revoked) = &self.revoked
@@ -139,30 +148,35 @@ impl Session {
         {
             self.set_revocation(revoked.why.made_final());
         }
-        if self.end.is_some() && self.keeps_locks_until().is_none() {
+        if !self.is_open_or_keeping() {
             return;
         }
         let Some(revocation) = self.try_revocation(revocation) else { return };
         if self.end.is_some() {
-            // Its client is beyond reach.
-        } else if self.codec.dialect() == Dialect::JsonV1 {
-            let event = Event::Revoke {
-                after_ms: revocation.left_ms(),
-                reason: Some(revocation.reason.as_str().into()),
-                by: Some(revocation.by.as_str().into()),
-                replaced: revocation.replaced,
-            };
-            self.codec.send_v1(&event, out);
-            self.has_new_losses();
-            self.go_on(&mut TimeSlice::begin(), out);
-            self.refuse_waits();
-        } else {
-            self.end_for(&revocation, out);
-            self.keep_locks();
+            // The session only keeps its locks, and its client is beyond reach.
+            return;
         }
+        if self.codec.dialect() != Dialect::JsonV1 {
+            // Version 0.1 has no message for this. The daemon closes its side of the connection at
+            // once, and the locks stay held just as long.
+            self.end_for(&revocation, out);
+            return self.keep_locks();
+        }
+        let event = Event::Revoke {
+            after_ms: revocation.left_ms(),
+            reason: Some(revocation.reason.as_str().into()),
+            by: Some(revocation.by.as_str().into()),
+            replaced: revocation.replaced,
+        };
+        self.codec.send_v1(&event, out);
+        self.queue_losses_if_revoked();
+        self.run_work(&mut TimeSlice::begin(), out);
+        self.refuse_waits();
     }
 
-    /// The first revocation stands, unless a kick ends it sooner. Returns the new one if it counts.
+    /// Puts a revocation in force and returns it, or returns `None` if an earlier one stands. The
+    /// client may rely on the time that it was told first, so only a kick or its own word can
+    /// shorten that.
     fn try_revocation(&mut self, new: Revocation) -> Option<Arc<Revocation>> {
         if let Some(earlier) = &self.revoked
             && !new.replaces(&earlier.why)
@@ -173,8 +187,9 @@ impl Session {
         Some(self.set_revocation(new))
     }
 
-    /// Until when the client relies on its locks, if a revocation tells it more than its stop time.
-    /// The usual lock delay covers only the stop time.
+    /// Returns the monotonic moment until which the client will rely on its locks, if a revocation
+    /// tells it more than its stop time. That needs a promise, because the usual lock delay after a
+    /// crash of the daemon covers only the stop time.
     fn promised_until_ms(&self, revocation: &Revocation, usual_delay_ms: u64) -> Option<u64> {
         let can_be_told = self.codec.dialect() == Dialect::JsonV1 && revocation.cause != Cause::Connection;
         let covered_ms = self.stop_ms().min(usual_delay_ms);
@@ -188,18 +203,30 @@ impl Session {
         Some(revocation.until_ms())
     }
 
-    /// Tells the keeper what is left of a promised time, since it counts from the daemon's death.
+    /// Updates the lock delay that the keeper applies if the daemon dies. That delay counts from
+    /// the death, so it is what is left of the promised time, and at least the usual delay.
     pub(super) fn renew_promise(&self) {
         let Some(revoked) = &self.revoked else { return };
-        let left_ms = revoked.promised_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms()));
+        let left_ms = match revoked.promised_until_ms {
+            Some(until_ms) => until_ms.saturating_sub(now_ms()),
+            None => 0,
+        };
         self.mailbox.facts.set_delay(revoked.usual_delay_ms.max(left_ms));
     }
 
+    /// Puts a revocation in force in place of any earlier one, and makes sure that its time holds
+    /// even if the daemon dies. The caller tells the client afterwards.
     fn set_revocation(&mut self, revocation: Revocation) -> Arc<Revocation> {
         let why = Arc::new(revocation);
-        let is_keeping = self.revoked.as_ref().is_some_and(|old| old.is_keeping);
-        let is_stopping = self.revoked.as_ref().is_some_and(|old| old.is_stopping);
-        let usual_delay_ms = self.revoked.as_ref().map_or(self.mailbox.facts.delay_ms(), |old| old.usual_delay_ms);
+        let mut is_keeping = false;
+        let mut is_stopping = false;
+        let mut usual_delay_ms = self.mailbox.facts.delay_ms();
+        if let Some(earlier) = &self.revoked {
+            is_keeping = earlier.is_keeping;
+            is_stopping = earlier.is_stopping;
+            // The current delay may include the earlier promise.
+            usual_delay_ms = earlier.usual_delay_ms;
+        }
         // The other daemons and the keeper have to know of a promise before the client does.
         let promised_until_ms = self.promised_until_ms(&why, usual_delay_ms);
         let promise = promised_until_ms.and_then(|until_ms| self.shared.locks.promise_until(until_ms));
@@ -213,22 +240,25 @@ impl Session {
             promised_until_ms,
             _promise: promise,
         };
+        // This drops the earlier promise, and only after the new one has been made.
         self.revoked = Some(revoked.into());
         self.renew_promise();
         why
     }
 
-    /// The daemon stops. The engine has refused the waiting requests; a holder gets its stop time,
-    /// or keeps the time that it has been given.
+    /// Handles the daemon's stop, for which the engine has already refused the waiting requests. A
+    /// holder gets its stop time, or keeps the time that it has been given. The session ends at
+    /// once if it holds nothing, or if lock delays are turned off.
     pub(super) fn stop(&mut self, out: &mut Vec<u8>) {
         if self.held.is_empty() || self.shared.settings.lock_delay_ms() == 0 || is_omitted("stop") {
             self.revoked = None;
             return self.finish(End::Stop, CloseCode::Away, STOPS, out);
         }
-        self.revoked(&Revocation::of_daemon(Cause::Stop, STOPS, self.stop_ms()), out);
+        self.revoke(&Revocation::of_daemon(Cause::Stop, STOPS, self.stop_ms()), out);
     }
 
-    /// How long its client has to stop when the daemon ends it.
+    /// Returns how many milliseconds the client gets to stop its work when the daemon ends the
+    /// session.
     fn stop_ms(&self) -> u64 {
         match self.mailbox.facts.timing() {
             Some(timing) => u64::from(timing.stop_ms).min(timing.delay_max_ms),
@@ -236,12 +266,15 @@ impl Session {
         }
     }
 
-    /// Ends a session that cannot be handed over, since calls on the files of the `hung` names do
-    /// not come back. Returns whether it keeps other locks until its work has stopped. It then
-    /// gives up those names and all that it asks for, and can be handed over after all.
+    /// Ends a session that cannot be handed over, because file calls for the `hung` names do not
+    /// return.
+    ///
+    /// Returns true if it keeps its other locks until its work has stopped. In that case it has
+    /// given up the hung names and all its requests, and can be handed over after all.
     pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
         let delay_max_ms = self.shared.settings.lock_delay_ms();
-        let may_work = self.is_left() && self.bye.is_none() && delay_max_ms > 0;
+        // Ask before `finish` ends the session. After a goodbye, the work is known to be over.
+        let may_work = self.is_open_or_keeping() && self.bye.is_none() && delay_max_ms > 0;
         self.finish(End::Stop, CloseCode::Away, reason, out);
         let kept: Vec<LockName> = self.held.iter().filter(|name| !hung.contains(*name)).cloned().collect();
         if !may_work || kept.is_empty() {
@@ -261,34 +294,47 @@ impl Session {
         true
     }
 
-    /// Whether the daemon's stop has cut the session's work short. Earlier libraries take a
-    /// confirmed release for success. The release of a client that knows `stopping`, and has not
-    /// sent it, has only crossed the `revoke`.
+    /// Whether the daemon's stop has cut the session's work short, so that a release is answered as
+    /// `lost`. Earlier libraries would take a confirmed release to mean that the work succeeded.
     pub(super) fn is_cut_short(&self) -> bool {
-        let is_told = |revoked: &Revoked| revoked.is_stopping || self.mailbox.facts.timing().is_none();
-        self.revoked.as_ref().is_some_and(|revoked| revoked.why.cause == Cause::Stop && is_told(revoked))
+        let Some(revoked) = &self.revoked else { return false };
+        if revoked.why.cause != Cause::Stop {
+            return false;
+        }
+        // A client that has sent `timing` knows `stopping`. If it has not sent that, its release
+        // has merely crossed the `revoke`, and its work ended by itself.
+        revoked.is_stopping || self.mailbox.facts.timing().is_none()
     }
 
-    /// Answers a release of a session whose work was cut short. The locks are free all the same.
+    /// Answers a release with `lost`, because the daemon's stop has cut the session's work short.
+    /// The locks have been released all the same.
     pub(super) fn released_as_lost(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         self.refuse(id, ErrorWord::Lost, STOPS, out);
     }
 
-    /// Ends a holder that has released everything, if the daemon only waits for that.
+    /// Ends a revoked session early if the daemon is stopping and the client has released
+    /// everything, so that the daemon need not wait for the rest of the stop time.
     pub(super) fn end_if_stopped(&mut self, out: &mut Vec<u8>) {
-        let owes_reply = || self.requests.iter().any(|pending| matches!(pending.to, ReplyTo::ReleaseAll(_)));
-        if self.held.is_empty() && self.bye.is_none() && self.shared.locks.mailboxes.is_stopping() && !owes_reply() {
+        if !self.held.is_empty() || self.bye.is_some() || !self.shared.locks.mailboxes.is_stopping() {
+            return;
+        }
+        let owes_reply = self.requests.iter().any(|pending| matches!(pending.to, ReplyTo::ReleaseAll(_)));
+        if !owes_reply {
             self.finish(End::Stop, CloseCode::Away, STOPS, out);
         }
     }
 
-    /// Ends the session if its time is over.
+    /// Ends the session if it is revoked and its time to stop is over.
     pub(super) fn end_if_revoked(&mut self, now: Instant, out: &mut Vec<u8>) {
-        if let Some(revoked) = self.revoked.as_ref().filter(|revoked| revoked.until <= now) {
-            self.end_for(&Arc::clone(&revoked.why), out);
+        if let Some(revoked) = &self.revoked
+            && revoked.until <= now
+        {
+            let revocation = Arc::clone(&revoked.why);
+            self.end_for(&revocation, out);
         }
     }
 
+    /// Ends the session, and closes the connection with the code and reason that suit a revocation.
     fn end_for(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         match revocation.cause {
             Cause::Stop => self.finish(End::Stop, CloseCode::Away, STOPS, out),
@@ -296,55 +342,75 @@ impl Session {
         }
     }
 
-    /// The connection is over. A client that has asked for a lock delay gets it, unless its work is
-    /// known to have stopped: it has said goodbye, or has closed a direct connection.
+    /// Handles the end of the connection. A holder that has asked for a lock delay keeps its locks
+    /// until its work must have stopped, unless that is known already.
     pub(crate) fn disconnected(&mut self, how: Disconnect) {
         let step = if self.end == Some(End::Stop) { "stop" } else { "connection" };
-        let Some(timing) = self.mailbox.facts.timing().filter(|_| !is_omitted(step)) else { return };
-        if self.held.is_empty() || self.bye.is_some() || (how == Disconnect::Closed && timing.is_direct) {
+        let Some(timing) = self.timing_unless_omitted(step) else { return };
+        // A client says goodbye, or closes a direct connection, only after its work has stopped.
+        let has_closed_directly = how == Disconnect::Closed && timing.is_direct;
+        if self.held.is_empty() || self.bye.is_some() || has_closed_directly {
             return;
         }
         if how == Disconnect::Broken {
-            // From now on, reads find the end of the stream whatever the client does.
+            // From here on, reads find the end of the stream whatever the client does, so that must
+            // not be taken for the client's close.
             self.mailbox.facts.is_no_longer_direct();
         }
-        let left_ms = timing.stopped_at_ms(timing.stop_ms.into()).saturating_sub(now_ms()).min(timing.delay_max_ms);
+        let stopped_at_ms = timing.stopped_at_ms(timing.stop_ms.into());
+        let left_ms = stopped_at_ms.saturating_sub(now_ms()).min(timing.delay_max_ms);
         let mut revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", left_ms);
-        revocation.proxy =
-            self.mailbox.description().peer.as_deref().filter(|_| timing.is_proxied).and_then(without_port);
-        if let Some(revocation) = self.try_revocation(revocation).filter(|_| left_ms > 0) {
+        let description = self.mailbox.description();
+        revocation.proxy = match &description.peer {
+            Some(peer) if timing.is_proxied => without_port(peer),
+            _ => None,
+        };
+        if let Some(revocation) = self.try_revocation(revocation)
+            && left_ms > 0
+        {
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
         }
         self.keep_locks();
     }
 
-    /// The session is over, if it was not yet. It waits for nothing any more, and keeps what it
-    /// holds until its time is over.
+    /// Ends a revoked session, if it has not ended yet, but lets it keep its locks until its time
+    /// is over. Its only remaining work is to withdraw its waits.
     pub(super) fn keep_locks(&mut self) {
         let Some(revoked) = &mut self.revoked else { return };
         revoked.is_keeping = true;
-        self.end.get_or_insert(End::Disconnected);
+        if self.end.is_none() {
+            self.end = Some(End::Disconnected);
+        }
         self.work = [Work::Withdraw { after: None, why: Withdrawal::Closing }].into();
     }
 
-    /// Until when a session that is over keeps its locks.
+    /// Returns until when a session that is over keeps its locks, or `None` if it keeps none or
+    /// that time has passed.
     #[must_use]
     pub(crate) fn keeps_locks_until(&self) -> Option<Instant> {
-        let revoked = self.revoked.as_ref().filter(|revoked| revoked.is_keeping && !self.held.is_empty())?;
-        (revoked.until > Instant::now()).then_some(revoked.until)
+        let revoked = self.revoked.as_ref()?;
+        if !revoked.is_keeping || self.held.is_empty() {
+            return None;
+        }
+        if revoked.until > Instant::now() { Some(revoked.until) } else { None }
     }
 
-    /// Whether a session that keeps its locks may leave, now that its connection has ended so. Of a
-    /// client that did not ask for a lock delay, any end says that it has noticed.
+    /// Whether this end of the connection shows that the client's work has stopped, so that a
+    /// session that keeps its locks may leave early.
     #[must_use]
     pub(crate) fn has_stopped(&self, how: Disconnect) -> bool {
-        self.mailbox.facts.timing().is_none_or(|timing| timing.is_direct && how == Disconnect::Closed)
+        match self.mailbox.facts.timing() {
+            // A proxy can close a connection, and a firewall can break one, while the work goes on.
+            Some(timing) => timing.is_direct && how == Disconnect::Closed,
+            // If the client did not ask for a lock delay, any end says that it has noticed.
+            None => true,
+        }
     }
 
-    /// If the session was revoked, its client has to be told of all its locks that they are lost,
-    /// before anything else: even of those that it was granted since, as their requests were under
-    /// way.
-    pub(super) fn has_new_losses(&mut self) {
+    /// Makes it a revoked session's first work to tell the client that each of its locks is lost.
+    /// The walk starts over, so that it includes locks granted to requests that were under way when
+    /// the session was revoked.
+    pub(super) fn queue_losses_if_revoked(&mut self) {
         if self.revoked.is_some() && self.end.is_none() {
             self.work.retain(|work| !matches!(work, Work::TellLosses { .. }));
             self.work.push_front(Work::TellLosses { after: None });
@@ -361,7 +427,8 @@ impl Session {
     }
 }
 
-/// A peer's address without its source port, which would not help anybody find a proxy.
+/// Returns a peer's address without its source port, which would not help anybody find a proxy. The
+/// address of a Unix socket is returned whole.
 fn without_port(peer: &str) -> Option<String> {
     let (host, _) = peer.rsplit_once(':')?;
     Some(if host == "unix" { peer } else { host }.to_owned())

@@ -8,8 +8,17 @@ use distrilock_engine::{Locked, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Op, Request};
 
+/// Whether a release checks that the lock file still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileCheck {
+    Skip,
+    /// The client wants to know whether somebody has deleted the file, as in version 0.1.
+    ReportDeletion,
+}
+
 impl Session {
-    /// Whether nothing is under way: only its client's next message, or a notice, changes that.
+    /// Whether the session has nothing under way. Only its client's next message or a notice can
+    /// change that.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_attentive()
             && self.requests.is_empty()
@@ -18,26 +27,36 @@ impl Session {
             && self.revoked.is_none()
     }
 
-    /// Answers a request if it can take the fast path. Returns false if nothing has happened.
+    /// Carries out and answers an acquire or a release on the fast path. Returns false, having
+    /// changed nothing, if the request needs the slow path.
     pub(super) fn answer_at_once(&mut self, request: &Request, out: &mut Vec<u8>) -> bool {
-        let (lock, fence) = match &request.op {
+        match &request.op {
             Op::Acquire { lock, want, replacing: None, sequence: None, .. } => {
                 let Some(Locked { fence }) = self.acquire_at_once(lock, *want) else { return false };
-                (lock, fence)
+                self.codec.send_yes(request.id.as_ref(), lock, fence, out);
+                true
             }
-            Op::Release(lock) if self.release_at_once(lock, false) => (lock, None),
-            _ => return false,
-        };
-        self.codec.send_yes(request.id.as_ref(), lock, fence, out);
-        true
+            Op::Release(lock) => {
+                if !self.release_at_once(lock, FileCheck::Skip) {
+                    return false;
+                }
+                self.codec.send_yes(request.id.as_ref(), lock, None, out);
+                true
+            }
+            _ => false,
+        }
     }
 
-    /// Acquires a lock if nothing has to be considered. Returns `None` if nothing has happened.
+    /// Acquires a free lock exclusively, with or without a fence, if no rule or limit can object.
+    /// Returns `None`, having changed nothing, if the request needs the slow path.
     pub(super) fn acquire_at_once(&mut self, lock: &LockName, want: Want) -> Option<Locked> {
-        let is_plain =
-            Want { fence: false, ..want } == Want::PLAIN && self.has_fast_paths() && !self.shared.locks.is_draining();
+        let is_plain = Want { fence: false, ..want } == Want::PLAIN;
+        if !is_plain || !self.has_fast_paths() || self.shared.locks.is_draining() {
+            return None;
+        }
+        // Within the guaranteed minimum, nothing has to be charged to the daemon's budget.
         let is_within_limits = self.held.len() < LOCKS_ALWAYS.min(self.shared.settings.locks_per_session);
-        if !is_plain || !is_within_limits || self.held.contains(lock) {
+        if !is_within_limits || self.held.contains(lock) {
             return None;
         }
         let locked = self.shared.locks.grant_at_once(lock, want.fence, self.id, &self.mailbox)?;
@@ -46,11 +65,14 @@ impl Session {
         Some(locked)
     }
 
-    /// Releases a lock if nothing has to be considered. `looks`: the client wants to know whether
-    /// somebody has deleted the file. Returns false if nothing has happened.
-    pub(super) fn release_at_once(&mut self, lock: &LockName, looks: bool) -> bool {
-        let is_plain = self.has_fast_paths() && self.held.len() <= LOCKS_ALWAYS;
-        if !is_plain || !self.shared.locks.release_at_once(lock, self.id, looks) {
+    /// Releases an exclusive lock that nobody waits for. Returns false, having changed nothing, if
+    /// the request needs the slow path.
+    pub(super) fn release_at_once(&mut self, lock: &LockName, check: FileCheck) -> bool {
+        // Beyond the guaranteed minimum, a release has to give budget back.
+        if !self.has_fast_paths() || self.held.len() > LOCKS_ALWAYS {
+            return false;
+        }
+        if !self.shared.locks.release_at_once(lock, self.id, check == FileCheck::ReportDeletion) {
             return false;
         }
         self.forget(lock);
@@ -58,6 +80,8 @@ impl Session {
         true
     }
 
+    /// Whether the session may take the fast path: nothing is under way that a reply could
+    /// overtake, and no access rule or quota applies to it.
     fn has_fast_paths(&self) -> bool {
         self.is_quiet() && self.may_lock_everything()
     }

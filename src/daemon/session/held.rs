@@ -17,15 +17,17 @@ impl Held {
         self.names.binary_search(name).is_ok()
     }
 
+    /// Adds a name, unless it is already there.
     pub(super) fn insert(&mut self, name: LockName) {
         let Err(place) = self.names.binary_search(&name) else { return };
-        // Most sessions hold one.
+        // Most sessions hold one lock, and a `Vec` would start with room for four.
         if self.names.capacity() == 0 {
             self.names.reserve_exact(1);
         }
         self.names.insert(place, name);
     }
 
+    /// Removes a name and its `report`, if it is there. An empty list gives back its spare memory.
     pub(super) fn remove(&mut self, name: &LockName) {
         let Ok(place) = self.names.binary_search(name) else { return };
         self.names.remove(place);
@@ -52,9 +54,14 @@ impl Held {
         self.names.iter()
     }
 
-    /// The first name after this one, or the first of all.
+    /// Returns the first name that sorts after `after`, or the first of all. This lets a walk over
+    /// the names continue in a later turn, even if the set has changed meanwhile.
     pub(super) fn next(&self, after: Option<&LockName>) -> Option<&LockName> {
-        self.names.get(after.map_or(0, |after| self.names.partition_point(|name| name <= after)))
+        let index = match after {
+            Some(after) => self.names.partition_point(|name| name <= after),
+            None => 0,
+        };
+        self.names.get(index)
     }
 
     /// All names, in order.
@@ -64,6 +71,7 @@ impl Held {
 }
 
 impl From<Vec<LockName>> for Held {
+    /// Builds the set from names in any order, with or without duplicates.
     fn from(mut names: Vec<LockName>) -> Self {
         names.sort_unstable();
         names.dedup();

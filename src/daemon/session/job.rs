@@ -1,5 +1,6 @@
-//! `job`: a session that is within others never waits for them, or behind those who do. This is
-//! what can be decided when a request comes; `monitors::deadlocks` does the rest.
+//! The op `job`: a session that runs within other sessions never waits for them, or behind requests
+//! that do. This file has what can be decided when a request arrives; `monitors::deadlocks` does
+//! the rest.
 
 use super::Session;
 use crate::daemon::locks::jobs::{Enclosing, Fingerprint, Member};
@@ -12,16 +13,27 @@ use distrilock_protocol::want::{Mode, Want, nested_priority};
 /// What a session has said of its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Nesting {
+    /// It has not sent `job`.
     Unsaid,
+    /// It runs within no other session.
     Outermost,
+    /// It runs within other sessions.
     Inner,
 }
 
+/// How an enclosing session holds a lock.
+struct OuterHold {
+    outer: Enclosing,
+    holder: Holder,
+}
+
 impl Session {
+    /// Handles `job`. `within` has the keys of the sessions that this one runs within. With
+    /// `encloses`, the reply has a new key by which inner sessions can name this one.
     pub(super) fn job(&mut self, id: Option<&Id>, Job { within, encloses }: Job, out: &mut Vec<u8>) {
-        // The search for deadlocks relies on it.
-        if within.is_some() && (!self.held.is_empty() || self.requests.any_reserved() || self.requests.acquiring() > 0)
-        {
+        // The search for deadlocks relies on `within` coming before any hold or wait.
+        let uses_locks = !self.held.is_empty() || self.requests.any_reserved() || self.requests.acquiring() > 0;
+        if within.is_some() && uses_locks {
             let message = "this session holds a lock or waits for one; send \"within\" before any acquire";
             return self.refuse(id, ErrorWord::BadRequest, message, out);
         }
@@ -40,12 +52,15 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
-    /// Its place in its job, if it has one.
+    /// Returns what the session has said about its job, if it has sent `job`.
     pub(super) fn member(&self) -> Option<Member> {
-        (self.nesting != Nesting::Unsaid).then(|| self.shared.locks.jobs.member(self.id))?.as_deref().cloned()
+        if self.nesting == Nesting::Unsaid {
+            return None;
+        }
+        self.shared.locks.jobs.member(self.id).as_deref().cloned()
     }
 
-    /// Records its place in its job; `None`: it has none any more.
+    /// Records the session in the daemon's table of jobs, or removes it if `member` is `None`.
     pub(super) fn set_member(&mut self, member: Option<Member>) {
         if member.is_none() && self.nesting == Nesting::Unsaid {
             return;
@@ -58,14 +73,19 @@ impl Session {
         self.shared.locks.jobs.set(self.id, member);
     }
 
-    /// How the enclosing sessions at this daemon hold a lock.
-    fn holds_around(&self, lock: &LockName) -> Vec<(Enclosing, Holder)> {
+    /// Returns the holds that enclosing sessions at this daemon have on a lock.
+    fn holds_around(&self, lock: &LockName) -> Vec<OuterHold> {
+        let mut holds = Vec::new();
         if self.nesting != Nesting::Inner {
-            return Vec::new();
+            return holds;
         }
         let locks = &self.shared.locks;
-        let hold = |outer: Enclosing| Some((outer, locks.shards.holder(lock, outer.session)?));
-        locks.jobs.enclosing(self.id, &locks.mailboxes).into_iter().filter_map(hold).collect()
+        for outer in locks.jobs.enclosing(self.id, &locks.mailboxes) {
+            if let Some(holder) = locks.shards.holder(lock, outer.session) {
+                holds.push(OuterHold { outer, holder });
+            }
+        }
+        holds
     }
 
     /// Whether an enclosing session at this daemon holds a lock.
@@ -73,28 +93,33 @@ impl Session {
         !self.holds_around(lock).is_empty()
     }
 
-    /// Whether a request would have to wait for enclosing sessions.
+    /// Whether the holds of enclosing sessions leave no room for a request. Waiting would then be a
+    /// deadlock, since those sessions wait for this one to finish.
     pub(super) fn is_blocked_by_job(&self, lock: &LockName, want: Want, labels: &Labels) -> bool {
-        let certain = self.holds_around(lock).into_iter().filter(|(outer, _)| outer.is_certain);
-        let holders: Vec<Holder> = certain.map(|(_, holder)| holder).collect();
+        let certain = self.holds_around(lock).into_iter().filter(|hold| hold.outer.is_certain);
+        let holders: Vec<Holder> = certain.map(|hold| hold.holder).collect();
         if holders.is_empty() || self.held.contains(lock) {
             return false;
         }
         if want.mode() != Mode::POOL || holders[0].mode == Mode::Exclusive {
             return leave_no_room(&holders, want.extent);
         }
-        // If it is no pool, the engine says so.
+        // If the name is not a pool, the engine refuses the request with a better reason.
         let Some(pool) = self.shared.locks.shards.pool(lock) else { return false };
         leave_no_room(&holders, want.extent)
             || Selections::new(&pool).leave_no_room(&holders, want.extent.slots(), labels)
     }
 
-    /// The priority with which a request is queued.
+    /// Returns the priority with which a request is queued. A request that can join the hold of an
+    /// enclosing session may overtake other waiters, since those may be waiting for that session.
     pub(super) fn priority_in_job(&self, lock: &LockName, want: Want) -> i8 {
-        let passes = |(outer, holder): &(Enclosing, Holder)| {
-            can_join(holder, want.extent)
+        for OuterHold { outer, holder } in &self.holds_around(lock) {
+            if can_join(holder, want.extent)
                 && outer.lets_pass(&self.shared.access, &self.mailbox.identity(), lock, want.extent)
-        };
-        if self.holds_around(lock).iter().any(passes) { nested_priority(want.extent) } else { want.priority }
+            {
+                return nested_priority(want.extent);
+            }
+        }
+        want.priority
     }
 }

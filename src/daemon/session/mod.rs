@@ -2,35 +2,34 @@
 //! It takes decoded messages and notices, and appends replies to a buffer; it knows no socket.
 //!
 //! Its connection gives it a [`turn`](Session::turn) when something has happened, and learns from
-//! that what it waits for. What takes longer than a turn is `Work`, in one queue.
+//! the result what the session waits for. Anything that takes longer than a turn is `Work`, and
+//! waits in one queue.
 //!
-//! Every answer of the engine is a [`Notice`] in the session's mailbox, and `read_notices` is the
-//! one loop that handles them, in the order in which the engine decided. What a notice makes the
-//! session ask is answered by a later notice. Only what takes the `fast_path` needs no notice.
+//! Every answer of the engine is a notice in the session's mailbox, and `notices` has the one loop
+//! that handles them, in the order in which the engine decided. Only a request that takes the
+//! `fast_path` needs no notice.
+//!
+//! [`Session`] has what concerns its own locks, its waits, the order of its replies and its end.
+//! Requests that read or configure the rest of the daemon are plain functions in `questions`.
 //!
 //! To follow a request for a lock, start with the diagram in `acquire`.
 
 mod acquire;
-mod admin;
 mod agreement;
-mod boards;
+mod answers;
 mod budgets;
 mod bye;
-mod configure;
+mod caller;
 mod delay;
 mod fast_path;
 mod hand_over;
-mod health;
 mod held;
-mod history;
 mod job;
-mod listing;
-mod peek;
+mod notices;
 mod pending;
-mod question;
-mod report;
+mod questions;
+mod refused;
 mod rights;
-mod stamps;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -39,7 +38,6 @@ mod v1;
 mod watch;
 mod work;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
@@ -47,37 +45,30 @@ use std::time::Instant;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::locks::mailbox::{Mailbox, Notice};
+use crate::daemon::locks::mailbox::Mailbox;
 use crate::daemon::locks::{LockInput, Source};
 use crate::daemon::shared::Shared;
-use crate::limits::NOTICES_AT_ONCE;
-use acquire::machine::Input as AcquireInput;
 use acquire::replace::Consent;
 use agreement::Agreement;
 use budgets::Charged;
 use bye::Bye;
+use caller::Rights;
 pub(crate) use delay::Disconnect;
 use delay::Revoked;
-use distrilock_engine::{Answer, Asked, Input, RequestId, SessionId, Withdrawal};
+use distrilock_engine::{Asked, Input, RequestId, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Event, Rejected};
-use distrilock_protocol::{Codec, Dialect, Incoming, Violation};
+use distrilock_protocol::v1::Rejected;
+use distrilock_protocol::{Codec, Incoming, Violation};
 pub(crate) use hand_over::HandedSession;
 use held::Held;
 use job::Nesting;
-pub(crate) use listing::PartialListing;
 use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
-use question::Question;
-use rights::{Rights, is_about_held};
+pub(crate) use questions::listing::PartialListing;
+use rights::is_about_held;
 pub(crate) use turn::{Next, WaitsFor, Wake};
 use watch::Watching;
 pub(crate) use work::Needs;
 use work::Work;
-
-thread_local! {
-    /// The thread's buffer for a session's notices while it handles them: empty in between.
-    static NOTICES: RefCell<Vec<Notice>> = const { RefCell::new(Vec::new()) };
-}
 
 /// A session and what is on its way between its client and the engine.
 #[derive(Debug)]
@@ -86,14 +77,16 @@ pub(crate) struct Session {
     shared: Arc<Shared>,
     mailbox: Arc<Mailbox>,
     codec: Codec,
+    /// The locks that the client has been granted. Reserved parts of an acquire are not among them.
     held: Held,
     requests: PendingRequests,
     next_request: u64,
-    /// Since it last handled notices, it may have closed a cycle of sessions that wait for each
-    /// other, if it waits.
+    /// Whether something since the last reading of notices may have closed a cycle of sessions
+    /// that wait for each other.
     needs_deadlock_check: bool,
     /// The last request whose wait was cancelled.
     last_cancelled: Option<RequestId>,
+    /// Why the session is over. It may still keep its locks for a lock delay.
     end: Option<End>,
     /// Its client has said goodbye, and has no answer yet.
     bye: Option<Box<Bye>>,
@@ -102,9 +95,9 @@ pub(crate) struct Session {
     /// The next process of the daemon will continue it.
     hands_over: bool,
     reading: Reading,
-    /// Notices are left in the mailbox, since handling those before them took long.
+    /// Whether the last reading of notices ran out of time and left some in the mailbox.
     unread: bool,
-    /// What it has of the daemon's budgets.
+    /// How much of the daemon's budgets the session uses.
     charged: Charged,
     /// What its client has been shown, if it watches the locks.
     watching: Option<Watching>,
@@ -113,7 +106,7 @@ pub(crate) struct Session {
     is_restricted: bool,
     nesting: Nesting,
     agreement: Agreement,
-    /// Somebody has ended it, and it has some time left.
+    /// Set once the session is revoked. It keeps its locks until its time to stop is over.
     revoked: Option<Box<Revoked>>,
     /// The locks for which newer requests may replace its own.
     consents: BTreeMap<LockName, Consent>,
@@ -122,11 +115,11 @@ pub(crate) struct Session {
 /// Whether the session handles its notices right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reading {
-    /// It does not.
+    /// It is not handling notices.
     Idle,
-    /// It handles those that it has taken out of its mailbox.
+    /// It is handling notices that it has taken out of its mailbox, or an acquire's effects.
     Taken,
-    /// It does, and has submitted something since: there may be more in the mailbox.
+    /// Like `Taken`, but it has submitted an input since, so the mailbox may have new notices.
     More,
 }
 
@@ -152,7 +145,7 @@ pub(crate) enum End {
 }
 
 impl Session {
-    /// A session that has just connected.
+    /// Creates the session of a client that has just connected.
     #[must_use]
     pub(crate) fn new(id: SessionId, shared: Arc<Shared>, mailbox: Arc<Mailbox>, codec: Codec) -> Self {
         Self {
@@ -182,7 +175,7 @@ impl Session {
         }
     }
 
-    /// Its identity.
+    /// Returns the session's number.
     #[must_use]
     pub(crate) fn id(&self) -> SessionId {
         self.id
@@ -200,57 +193,57 @@ impl Session {
         &self.codec
     }
 
-    /// Why it ends, if it does: nothing more may be read.
+    /// Returns why the session is over, if it is. No more input may be read then.
     #[must_use]
     pub(crate) fn ended(&self) -> Option<&End> {
         self.end.as_ref()
     }
 
-    /// Whether it may receive its next message: requests of version 0.1 are answered one after the
-    /// other.
+    /// Whether the session may handle its next message. It must wait while a request of version 0.1
+    /// is unanswered, since those are answered in order, and while too many requests are
+    /// unanswered.
     fn can_receive(&self) -> bool {
         self.is_attentive() && !self.requests.any_of_v0() && !self.asks_too_much()
     }
 
-    /// Whether it is not about to end or to go to the next process, and has read its notices.
+    /// Whether the session is in normal service: it is not ending or being handed over, and it has
+    /// no notices left over from its last turn.
     fn is_attentive(&self) -> bool {
         self.end.is_none() && self.bye.is_none() && !self.hands_over && !self.unread
     }
 
-    /// Handles the first message of `input`, if all of it is there. Returns how many bytes it had.
+    /// Handles the first message of `input`, and returns its length in bytes. Returns `None` if the
+    /// message is incomplete, or if it breaks the protocol, which ends the session.
     fn receive(&mut self, input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
-        match self.codec.next(input, out) {
-            Ok(None) => None,
-            Ok(Some((bytes, incoming))) => {
-                self.count(&incoming);
-                match incoming {
-                    Incoming::Nothing => {}
-                    Incoming::Closed => self.end_by(End::Goodbye),
-                    Incoming::V0(..) if self.is_restricted => self.refuse_restricted(None, out),
-                    Incoming::V1(Ok(request)) if self.is_restricted && !is_about_held(&request.op) => {
-                        self.refuse_restricted(request.id.as_ref(), out);
-                    }
-                    Incoming::V0(request, form) => self.request_v0(&request, form, out),
-                    Incoming::V1(Ok(request)) => {
-                        if agreement::is_withdrawn(&request, &input[bytes..], &self.codec) {
-                            self.agreement = Agreement::Refused;
-                        }
-                        self.request_v1(request, out);
-                    }
-                    Incoming::V1(Err(Rejected { id, error, message })) => {
-                        self.refuse(id.as_ref(), error, &message, out)
-                    }
-                }
-                Some(bytes)
-            }
+        let (bytes, incoming) = match self.codec.next(input, out) {
+            Ok(Some(message)) => message,
+            Ok(None) => return None,
             Err(violation) => {
                 self.violate(violation, out);
-                None
+                return None;
             }
+        };
+        self.count(&incoming);
+        match incoming {
+            Incoming::Nothing => {}
+            Incoming::Closed => self.end_by(End::Goodbye),
+            Incoming::V0(..) if self.is_restricted => self.refuse_restricted(None, out),
+            Incoming::V1(Ok(request)) if self.is_restricted && !is_about_held(&request.op) => {
+                self.refuse_restricted(request.id.as_ref(), out);
+            }
+            Incoming::V0(request, form) => self.request_v0(&request, form, out),
+            Incoming::V1(Ok(request)) => {
+                if agreement::is_withdrawn(&request, &input[bytes..], &self.codec) {
+                    self.agreement = Agreement::Refused;
+                }
+                self.request_v1(request, out);
+            }
+            Incoming::V1(Err(Rejected { id, error, message })) => self.refuse(id.as_ref(), error, &message, out),
         }
+        Some(bytes)
     }
 
-    /// Counts a request, and keeps what the client speaks for those who look.
+    /// Counts a request for the metrics, and records the client's dialect for listings.
     fn count(&self, incoming: &Incoming) {
         let op = match incoming {
             Incoming::Nothing | Incoming::Closed => return,
@@ -263,52 +256,20 @@ impl Session {
         self.mailbox.facts.speaks(dialect);
     }
 
-    /// Ends a session whose client does not read its replies.
+    /// Ends a session whose client does not read its replies: `bytes` are waiting to be sent, and
+    /// `bytes_max` is the limit.
     pub(crate) fn give_up(&mut self, bytes: usize, bytes_max: usize) {
         self.end_by(End::Violation(Violation::SlowReader { bytes, bytes_max }));
     }
 
-    /// The peer broke the protocol.
+    /// Ends the session because the peer broke the protocol, and tells the peer so where possible.
     fn violate(&mut self, violation: Violation, out: &mut Vec<u8>) {
         self.codec.violated(&violation, out);
         self.end_by(End::Violation(violation));
     }
 
-    /// Handles the notices in the mailbox, and those that follow from what they make the session
-    /// ask, until none is left or the time is over.
-    fn read_notices(&mut self, slice: &mut TimeSlice, out: &mut Vec<u8>) {
-        assert_eq!(
-            self.reading,
-            Reading::Idle,
-            "a notice never makes the session read the next ones before it is handled"
-        );
-        let mut notices = NOTICES.take();
-        self.unread = loop {
-            self.reading = Reading::Taken;
-            let more = self.mailbox.drain_into(&mut notices, NOTICES_AT_ONCE);
-            for notice in notices.drain(..) {
-                self.handle(notice, out);
-            }
-            if !more && self.reading == Reading::Taken {
-                break false;
-            }
-            if slice.is_over() {
-                break !self.mailbox.is_empty();
-            }
-        };
-        self.reading = Reading::Idle;
-        NOTICES.set(notices);
-        self.charge();
-        self.mailbox.facts.holds(self.held.len());
-        self.mailbox.facts.set_has_deadline(self.requests.deadline().is_some());
-        // All answers are in: a request that is still pending waits.
-        if !self.unread && std::mem::take(&mut self.needs_deadlock_check) && self.requests.waits() > 0 {
-            self.shared.deadlocks.look();
-        }
-    }
-
-    /// Ends the waits whose time is over, as many as this turn has time for, and the session if its
-    /// own time is over.
+    /// Ends the session if it is revoked and its time is over. Then withdraws the waits whose
+    /// deadlines have passed, as many as the time slice allows.
     fn expire(&mut self, now: Instant, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         self.end_if_revoked(now, out);
         while let Some(pending) = self.requests.take_overdue(now) {
@@ -320,103 +281,14 @@ impl Session {
         }
     }
 
+    /// Asks the engine to take a request out of its queue. The request still gets exactly one
+    /// answer (I6), which is a grant if the withdrawal comes too late.
     fn withdraw(&mut self, asked: Asked, why: Withdrawal, out: &mut Vec<u8>) {
         self.submit(&asked.name.clone(), Input::Withdraw { asked, why }, out);
     }
 
-    fn handle(&mut self, notice: Notice, out: &mut Vec<u8>) {
-        self.mark_if_replaced(&notice);
-        match notice {
-            Notice::Answer { name, request, answer } => self.answered(&name, request, answer, out),
-            Notice::Lost { name, reason } => {
-                let was_reserved = self.is_reserved(&name);
-                self.forget(&name);
-                self.part_gone(&name, Answer::Lost(reason), out);
-                if was_reserved {
-                    // The client was never told that it holds the lock: the refusal is enough.
-                } else if self.codec.dialect() == Dialect::JsonV1 {
-                    self.codec.send_v1(&Event::Lost { lock: name.as_str().into(), reason: Some(reason.into()) }, out);
-                } else {
-                    self.finish(End::LockLost, CloseCode::Error, &format!("the lock {name} is lost: {reason}"), out);
-                }
-            }
-            // Version 0.1 has no message for it.
-            Notice::Doubt { name, valid_ms } if self.codec.dialect() == Dialect::JsonV1 => {
-                let lock = name.as_str().into();
-                let event = match valid_ms {
-                    Some(valid_ms) => Event::Suspect { lock, valid_ms },
-                    None => Event::Held { lock },
-                };
-                self.codec.send_v1(&event, out);
-            }
-            Notice::Doubt { .. } => {}
-            Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
-            Notice::SettingsChanged(request) => self.drive(request, AcquireInput::SettingsChanged, out),
-            Notice::NewSnapshot => self.snapshot_is_new(),
-            Notice::Revoked(revocation) => self.revoked(&revocation, out),
-            Notice::Replaced(replacement) => self.replaced(*replacement, out),
-            Notice::Inherited(request, place_ms) => self.drive(request, AcquireInput::Inherited(place_ms), out),
-            Notice::Checked(request, verdict) => match self.requests.get(request).map(|pending| pending.kind) {
-                Some(RequestKind::Sequence) => self.reply_to_sequence(request, *verdict, out),
-                _ => self.drive(request, AcquireInput::Verdict(*verdict), out),
-            },
-            // It has asked for something just now.
-            Notice::Unused if self.rights.has_place => {}
-            Notice::Unused => {
-                let reason = "closed to make room: it has not asked anything";
-                self.finish(End::Unused, CloseCode::Policy, reason, out);
-            }
-            Notice::Draining => self.refuse_waits(),
-            Notice::RulesChanged(after) => self.check_what_it_holds(after, out),
-            Notice::HandOver => {
-                self.hands_over = true;
-                self.answer_all_questions(out);
-            }
-            Notice::Stop => self.stop(out),
-        }
-        self.say_bye(out);
-    }
-
-    /// The engine has answered a request.
-    fn answered(&mut self, name: &LockName, request: RequestId, answer: Answer, out: &mut Vec<u8>) {
-        let acquire = self.requests.acquire_of(name);
-        let is_verifying = acquire.is_some_and(|acquire| acquire.machine.is_verifying(name));
-        if let Some(number) = acquire.filter(|it| it.engine_request == request).map(|it| it.number) {
-            if matches!(answer, Answer::Lost(_)) {
-                self.forget(name);
-            }
-            return self.drive(number, AcquireInput::Answer(answer), out);
-        }
-        let Some(Pending { kind, to, .. }) = self.requests.remove(request) else { return };
-        if kind == RequestKind::Release && is_verifying {
-            // It was sent before the grant was read. The older request gets its reply first.
-            self.part_gone(name, Answer::Cancelled, out);
-        }
-        if kind == RequestKind::Release || matches!(answer, Answer::Lost(_)) {
-            self.forget(name);
-        }
-        match (to, answer) {
-            (ReplyTo::V0(form, command), answer) => self.reply_v0(form, command, name, answer, out),
-            (ReplyTo::V1(id), Answer::Peeked(view)) if kind == RequestKind::PeekAll => {
-                self.look_everywhere(Question::Peek { id, lock: name.clone(), view }, out);
-            }
-            (ReplyTo::V1(id), answer) => self.reply_v1(id.as_ref(), name, answer, out),
-            (ReplyTo::ReleaseAll(release), _) => {
-                if let Some((id, locks)) = Arc::into_inner(release) {
-                    self.reply_to_release_all(id.as_ref(), &locks, out);
-                }
-            }
-            // Its acquire has abandoned it.
-            (ReplyTo::Nobody, Answer::Granted { already: false, .. }) => self.release_silently(name, out),
-            (ReplyTo::Nobody, _) => {}
-        }
-        if kind == RequestKind::Release {
-            // A batch may have counted on it, since the session held it before.
-            self.part_gone(name, Answer::Cancelled, out);
-        }
-    }
-
-    /// The session does not hold a lock any more.
+    /// Records that the session no longer holds a lock, because it was released or lost. This does
+    /// not tell the engine or the client.
     fn forget(&mut self, name: &LockName) {
         if self.held.contains(name) {
             self.requests.no_longer_held(name);
@@ -425,21 +297,25 @@ impl Session {
         }
     }
 
+    /// Gives the engine an input, and handles the notices that follow from it. If the session is
+    /// already handling notices, the loop that does so picks them up instead.
     fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
-        // Without a consent, a batch that starts over only returns to its own place.
+        // The history marks a request that takes the place of one that it replaces. Without a
+        // consent, an advance is only a batch that starts over and returns to its own place.
         if matches!(input, Input::Advance { .. }) && !self.consents.is_empty() {
             self.shared.telemetry.history.marks.inherits(name, self.id);
         }
         self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         match self.reading {
-            // All notices are read: those that others have posted before come first, in the
-            // engine's order.
+            // Read the whole mailbox, not just this answer: notices that were posted earlier must
+            // reach the client first.
             Reading::Idle => self.read_notices(&mut TimeSlice::begin(), out),
             Reading::Taken | Reading::More => self.reading = Reading::More,
         }
     }
 
-    /// Asks the engine, and remembers how to answer.
+    /// Sends the engine a request other than an acquire, and remembers where its answer goes.
+    /// `input` builds the engine's input once the request has a number.
     fn ask(
         &mut self,
         name: &LockName,
@@ -451,7 +327,7 @@ impl Session {
         if kind == RequestKind::Release {
             self.end_consent_of_holder(name);
         }
-        let asked = self.pend(name, kind, to);
+        let asked = self.add_pending(name, kind, to);
         self.submit(name, input(asked), out);
     }
 
@@ -460,23 +336,27 @@ impl Session {
         self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
     }
 
-    fn pend(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo) -> Asked {
-        let request = self.number();
+    /// Records a new unanswered request, and returns how the engine will know it.
+    fn add_pending(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo) -> Asked {
+        let request = self.new_request_id();
         self.requests.add(Pending::new(request, name, kind, to));
         Asked { name: name.clone(), session: self.id, request }
     }
 
-    fn number(&mut self) -> RequestId {
+    /// Returns a number that no request of this session has had.
+    fn new_request_id(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request - 1)
     }
 
-    /// Nothing that it has begun matters any more.
+    /// Marks the session as over, and drops its unfinished work. Its locks are not released yet.
     fn end_by(&mut self, end: End) {
         self.end = Some(end);
         self.work.clear();
     }
 
+    /// Ends the session and closes the connection with this code and reason. If the session is
+    /// already over, the first reason stands.
     fn finish(&mut self, end: End, code: CloseCode, reason: &str, out: &mut Vec<u8>) {
         if self.end.is_none() {
             self.codec.end(code, reason, out);

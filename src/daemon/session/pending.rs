@@ -1,12 +1,12 @@
-//! [`PendingRequests`]: the one table of a session's unanswered requests. A few are searched; for
-//! more it keeps an index, so that no lookup depends on how many there are.
+//! [`PendingRequests`]: the one table of a session's unanswered requests. A small table is
+//! searched. A large one keeps an index, so that no lookup has to go through all requests.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::acquire::machine::Acquire;
+use super::acquire::machine::{Acquire, Waiting};
 use super::held::Held;
 use crate::daemon::locks::gathering::{Gathering, Gatherings};
 use crate::limits::FEW_REQUESTS_MAX;
@@ -27,9 +27,12 @@ pub(super) struct Pending {
     pub(super) acquire: Option<Box<PendingAcquire>>,
 }
 
+/// What an unanswered request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestKind {
+    /// An acquire whose current part does not queue.
     Try,
+    /// An acquire whose current part queues if the lock is busy.
     Wait,
     /// A part of an acquire that was refused before the engine had answered.
     Abandoned,
@@ -38,19 +41,50 @@ pub(super) enum RequestKind {
     Peek,
     PeekAll,
     Stamp,
-    /// Not to the engine, but to the records of sequence numbers.
+    /// The op `sequence`, which goes to the lock directory and not to the engine.
     Sequence,
 }
 
 /// Where the answer goes, and how it is written.
 #[derive(Clone, Debug)]
 pub(super) enum ReplyTo {
+    /// A client of version 0.1: the encoding of its request, and the command.
     V0(Form, u8),
+    /// A client of version 1, with the id that it gave the request.
     V1(Option<Id>),
     /// The session asks for its own sake.
     Nobody,
     /// A release of these locks. The part that is answered last sends the reply.
-    ReleaseAll(Arc<(Option<Id>, Vec<LockName>)>),
+    ReleaseAll(Arc<ReleaseAll>),
+}
+
+/// What the one reply to a release of several locks needs.
+#[derive(Debug)]
+pub(super) struct ReleaseAll {
+    pub(super) id: Option<Id>,
+    pub(super) locks: Vec<LockName>,
+}
+
+/// When a wait runs out. Earlier deadlines sort first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Deadline {
+    pub(super) at: Instant,
+    request: RequestId,
+}
+
+/// How far a walk over the waits has come. It includes the request to the engine, so that a batch
+/// which has moved on to another part is visited again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WaitCursor {
+    number: RequestId,
+    engine_request: RequestId,
+}
+
+/// Whether a step of an acquire has sent the engine a new request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EngineRequest {
+    New,
+    Unchanged,
 }
 
 /// An acquire's state machine, and what its driver keeps for it.
@@ -67,26 +101,31 @@ pub(super) struct PendingAcquire {
 }
 
 impl PendingAcquire {
+    /// Wraps a state machine for the table, and counts its locks against the session's limits.
     pub(super) fn new(number: RequestId, machine: Acquire, deadline: Option<Instant>, held: &Held) -> Box<Self> {
         let charged_locks = machine.locks().filter(|lock| !machine.is_batch || !held.contains(lock)).count();
         Box::new(Self { machine, number, engine_request: number, deadline, gathering: None, charged_locks })
     }
 
-    /// Its current request to the engine.
+    /// Returns how the engine knows the request for the current part.
     pub(super) fn asked(&self, session: SessionId) -> Asked {
         Asked { name: self.machine.current().lock.clone(), session, request: self.engine_request }
     }
 
     /// Publishes the locks that it still needs, for listings and pauses.
     pub(super) fn publish(&mut self, session: SessionId, all: &Gatherings) {
-        // First, since dropping it removes whatever is published under this number.
+        // Drop the old entry first: dropping it removes whatever is published under this number.
         self.gathering = None;
         let locks = self.machine.locks().cloned().collect();
         self.gathering = Some(all.add((session, self.number), locks, self.machine.granted).into());
     }
 
+    /// Returns whether the current part waits or is only tried.
     fn kind(&self) -> RequestKind {
-        if self.machine.waits_for(self.machine.current()) { RequestKind::Wait } else { RequestKind::Try }
+        match self.machine.waiting_for(self.machine.current()) {
+            Waiting::Yes => RequestKind::Wait,
+            Waiting::No => RequestKind::Try,
+        }
     }
 }
 
@@ -98,20 +137,26 @@ enum Key<'a> {
     Stamp(&'a LockName),
 }
 
-/// What is summed over all requests: the positions in [`Pending::counts`].
-#[derive(Clone, Copy)]
-enum Count {
-    Waits,
-    OfV0,
-    Locks,
-    Reserving,
+/// What is summed over all requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Counts {
+    /// Requests that wait.
+    waits: usize,
+    /// Requests of version 0.1.
+    of_v0: usize,
+    /// Locks that are being acquired, and count against the limits.
+    locks: usize,
+    /// Acquires that have reserved a part.
+    reserving: usize,
 }
 
 impl Pending {
+    /// Creates an entry without a deadline or an acquire.
     pub(super) fn new(number: RequestId, name: &LockName, kind: RequestKind, to: ReplyTo) -> Self {
         Self { number, name: name.clone(), kind, to, deadline: None, acquire: None }
     }
 
+    /// Creates the entry of an acquire, with the name and kind of its current part.
     pub(super) fn of_acquire(to: ReplyTo, acquire: Box<PendingAcquire>) -> Self {
         let pending = Self::new(acquire.number, &acquire.machine.current().lock, acquire.kind(), to);
         Self { acquire: Some(acquire), ..pending }
@@ -122,25 +167,63 @@ impl Pending {
         self.acquire.as_ref().map_or(self.number, |acquire| acquire.engine_request)
     }
 
+    /// Returns how the engine knows this request.
     pub(super) fn asked(&self, session: SessionId) -> Asked {
         Asked { name: self.name.clone(), session, request: self.engine_request() }
     }
 
+    /// Returns the position of this request in a walk over the waits.
+    pub(super) fn cursor(&self) -> WaitCursor {
+        WaitCursor { number: self.number, engine_request: self.engine_request() }
+    }
+
+    /// Returns when this wait has to be withdrawn, if it has a time limit.
+    fn as_deadline(&self) -> Option<Deadline> {
+        Some(Deadline { at: self.deadline?, request: self.number })
+    }
+
+    /// Returns all keys by which this request can be found: the client's id, the lock whose stamp
+    /// it asks for, and every lock of its acquire.
     fn keys(&self) -> impl Iterator<Item = Key<'_>> {
-        let id = if let ReplyTo::V1(Some(id)) = &self.to { Some(Key::Id(id)) } else { None };
-        let stamp = (self.kind == RequestKind::Stamp).then_some(Key::Stamp(&self.name));
-        id.into_iter().chain(stamp).chain(self.acquire.iter().flat_map(|it| it.machine.locks()).map(Key::Acquire))
+        let id = match &self.to {
+            ReplyTo::V1(Some(id)) => Some(Key::Id(id)),
+            _ => None,
+        };
+        let stamp = match self.kind {
+            RequestKind::Stamp => Some(Key::Stamp(&self.name)),
+            _ => None,
+        };
+        let parts = match &self.acquire {
+            Some(acquire) => &acquire.machine.parts[..],
+            None => &[],
+        };
+        let locks = parts.iter().map(|part| Key::Acquire(&part.lock));
+        [id, stamp].into_iter().flatten().chain(locks)
     }
 
-    fn counts(&self) -> [usize; 4] {
-        [
-            (self.kind == RequestKind::Wait).into(),
-            matches!(self.to, ReplyTo::V0(..)).into(),
-            self.acquire.as_ref().map_or(0, |acquire| acquire.charged_locks),
-            self.acquire.as_ref().is_some_and(|acquire| acquire.machine.reserved().next().is_some()).into(),
-        ]
+    fn has_key(&self, key: Key<'_>) -> bool {
+        self.keys().any(|own| own == key)
     }
 
+    /// Returns what this request adds to the sums over all requests.
+    fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        if self.kind == RequestKind::Wait {
+            counts.waits = 1;
+        }
+        if matches!(self.to, ReplyTo::V0(..)) {
+            counts.of_v0 = 1;
+        }
+        if let Some(acquire) = &self.acquire {
+            counts.locks = acquire.charged_locks;
+            if acquire.machine.reserved().next().is_some() {
+                counts.reserving = 1;
+            }
+        }
+        counts
+    }
+
+    /// Whether this is the entry of an acquire that [`PendingRequests::lend`] has taken out.
     fn is_lent(&self) -> bool {
         matches!(self.kind, RequestKind::Try | RequestKind::Wait) && self.acquire.is_none()
     }
@@ -154,13 +237,14 @@ pub(super) struct PendingRequests {
     index: Option<Box<Index>>,
 }
 
+/// Speeds up the lookups in a table with many requests.
 #[derive(Debug, Default)]
 struct Index {
     /// The hash of each [`Key`].
     keys: BTreeSet<(u64, RequestId)>,
     hasher: RandomState,
-    deadlines: BTreeSet<(Instant, RequestId)>,
-    counts: [usize; 4],
+    deadlines: BTreeSet<Deadline>,
+    counts: Counts,
 }
 
 /// Lookups.
@@ -177,96 +261,124 @@ impl PendingRequests {
         self.all.iter()
     }
 
+    /// Returns the unfinished acquires, except one that is lent out.
     pub(super) fn acquires(&self) -> impl Iterator<Item = &PendingAcquire> {
         self.iter().filter_map(|pending| pending.acquire.as_deref())
     }
 
+    /// Finds a request by the number that the session gave it.
     pub(super) fn get(&self, number: RequestId) -> Option<&Pending> {
         self.all.get(self.position(number).ok()?)
     }
 
+    /// Finds a request by the id that the client gave it.
     pub(super) fn with_id(&self, id: &Id) -> Option<&Pending> {
         self.find(Key::Id(id))
     }
 
-    /// The acquire that wants a lock. Admission allows only one.
+    /// Finds the acquire that wants a lock. Admission allows only one (I8).
     pub(super) fn acquire_of(&self, lock: &LockName) -> Option<&PendingAcquire> {
         self.find(Key::Acquire(lock))?.acquire.as_deref()
     }
 
+    /// Whether a request to read or write the stamp of a lock is unanswered.
     pub(super) fn asks_for_stamp(&self, lock: &LockName) -> bool {
         self.find(Key::Stamp(lock)).is_some()
     }
 
     /// How many requests wait.
     pub(super) fn waits(&self) -> usize {
-        self.count(Count::Waits)
+        self.sum(|counts| counts.waits)
     }
 
     /// How many locks are being acquired.
     pub(super) fn acquiring(&self) -> usize {
-        self.count(Count::Locks)
+        self.sum(|counts| counts.locks)
     }
 
+    /// Whether a request of version 0.1 is unanswered.
     pub(super) fn any_of_v0(&self) -> bool {
-        self.count(Count::OfV0) > 0
+        self.sum(|counts| counts.of_v0) > 0
     }
 
+    /// Whether an unfinished acquire has been granted a part that the session did not hold before.
     pub(super) fn any_reserved(&self) -> bool {
-        self.count(Count::Reserving) > 0
+        self.sum(|counts| counts.reserving) > 0
     }
 
-    /// The first wait after the one with this number and this request to the engine.
-    pub(super) fn next_wait(&self, after: Option<(RequestId, RequestId)>) -> Option<&Pending> {
-        let start = self.all.partition_point(|pending| Some((pending.number, pending.engine_request())) <= after);
+    /// Returns the first waiting request after the cursor, or the first of all.
+    pub(super) fn next_wait(&self, after: Option<WaitCursor>) -> Option<&Pending> {
+        let start = match after {
+            Some(after) => self.all.partition_point(|pending| pending.cursor() <= after),
+            None => 0,
+        };
         self.all.range(start..).find(|pending| pending.kind == RequestKind::Wait)
     }
 
-    /// The earliest deadline, and whose it is.
-    pub(super) fn deadline(&self) -> Option<(Instant, RequestId)> {
+    /// Returns the earliest deadline of all waits.
+    pub(super) fn deadline(&self) -> Option<Deadline> {
         match &self.index {
             Some(index) => index.deadlines.first().copied(),
-            None => self.iter().filter_map(|pending| Some((pending.deadline?, pending.number))).min(),
+            None => self.iter().filter_map(Pending::as_deadline).min(),
         }
     }
 
+    /// Returns where the request with this number is, or as the error where it would be inserted.
     fn position(&self, number: RequestId) -> Result<usize, usize> {
         self.all.binary_search_by_key(&number, |pending| pending.number)
     }
 
+    /// Finds the oldest request that has a key.
     fn find(&self, key: Key<'_>) -> Option<&Pending> {
-        let has_key = |pending: &&Pending| pending.keys().any(|own| own == key);
-        let Some(index) = &self.index else { return self.iter().find(has_key) };
+        let Some(index) = &self.index else {
+            return self.iter().find(|pending| pending.has_key(key));
+        };
         let hash = index.hasher.hash_one(key);
-        let numbers = index.keys.range((hash, RequestId(0))..=(hash, RequestId(u64::MAX)));
-        numbers.filter_map(|(_, number)| self.get(*number)).find(has_key)
+        for (_, number) in index.keys.range((hash, RequestId(0))..=(hash, RequestId(u64::MAX))) {
+            // The index has only hashes, which can collide, and keeps those of a lent acquire.
+            if let Some(pending) = self.get(*number)
+                && pending.has_key(key)
+            {
+                return Some(pending);
+            }
+        }
+        None
     }
 
-    fn count(&self, which: Count) -> usize {
+    /// Sums one field of [`Counts`] over all requests.
+    fn sum(&self, field: impl Fn(Counts) -> usize) -> usize {
         match &self.index {
-            Some(index) => index.counts[which as usize],
-            None => self.iter().map(|pending| pending.counts()[which as usize]).sum(),
+            Some(index) => field(index.counts),
+            None => self.iter().map(|pending| field(pending.counts())).sum(),
         }
     }
 }
 
 /// Changes.
 impl PendingRequests {
+    /// Adds a request, whose number must not be in the table.
     pub(super) fn add(&mut self, pending: Pending) {
         let position = self.position(pending.number).expect_err("each request has its own number");
-        self.index.iter_mut().for_each(|index| index.add(&pending));
-        // Most sessions have one at a time.
-        self.all.reserve_exact(self.all.is_empty().into());
+        if let Some(index) = &mut self.index {
+            index.add(&pending);
+        }
+        // Most sessions have one request at a time, and a `VecDeque` would make room for four.
+        if self.all.is_empty() {
+            self.all.reserve_exact(1);
+        }
         self.all.insert(position, pending);
         self.index_if_many();
     }
 
+    /// Removes a request and returns it. A table that has become small drops its index and its
+    /// spare memory.
     pub(super) fn remove(&mut self, number: RequestId) -> Option<Pending> {
-        let pending = self.all.remove(self.position(number).ok()?)?;
+        let position = self.position(number).ok()?;
+        let pending = self.all.remove(position)?;
         if let Some(index) = &mut self.index {
-            index.uncount(&pending);
-            pending.keys().for_each(|key| _ = index.keys.remove(&(index.hasher.hash_one(key), number)));
+            index.remove(&pending);
         }
+        // Half the limit, so that a table near the limit does not rebuild its index all the time.
         if self.index.is_some() && !self.weighs_more_than(FEW_REQUESTS_MAX / 2) {
             self.index = None;
         }
@@ -277,19 +389,23 @@ impl PendingRequests {
         Some(pending)
     }
 
-    /// Takes an acquire out of its entry for one step, until [`Self::restore`].
+    /// Takes an acquire out of its entry until [`Self::restore`], so that its driver can change it
+    /// and the session at the same time. Returns `None` if there is no such acquire.
     pub(super) fn lend(&mut self, number: RequestId) -> Option<Box<PendingAcquire>> {
         self.update(number, |pending| pending.acquire.take())?
     }
 
-    /// Puts an acquire back, or removes its entry if it is done. `has_asked`: it has made a new
-    /// request to the engine.
-    pub(super) fn restore(&mut self, acquire: Box<PendingAcquire>, has_asked: bool) {
-        let (number, is_done) = (acquire.number, acquire.machine.is_done());
+    /// Puts a lent acquire back, or removes its entry if it is done. After a new request to the
+    /// engine, the entry takes the name, kind and deadline of the current part.
+    pub(super) fn restore(&mut self, acquire: Box<PendingAcquire>, request: EngineRequest) {
+        let number = acquire.number;
+        let is_done = acquire.machine.is_done();
+        // Even a finished acquire goes back first: `remove` needs it to find its keys in the index.
         self.update(number, |pending| {
-            if has_asked {
-                (pending.name, pending.kind) = (acquire.machine.current().lock.clone(), acquire.kind());
-                pending.deadline = acquire.deadline.filter(|_| pending.kind == RequestKind::Wait);
+            if request == EngineRequest::New {
+                pending.name = acquire.machine.current().lock.clone();
+                pending.kind = acquire.kind();
+                pending.deadline = if pending.kind == RequestKind::Wait { acquire.deadline } else { None };
             }
             pending.acquire = Some(acquire);
         });
@@ -299,58 +415,105 @@ impl PendingRequests {
         self.index_if_many();
     }
 
-    /// The session no longer holds a lock, so a batch that wants it is charged for it.
+    /// Charges a batch for a lock that it wants and that the session has ceased to hold. Until
+    /// then, that lock was counted among the held ones.
     pub(super) fn no_longer_held(&mut self, lock: &LockName) {
-        if let Some(batch) = self.acquire_of(lock).filter(|acquire| acquire.machine.is_batch) {
-            self.update(batch.number, |pending| pending.acquire.iter_mut().for_each(|it| it.charged_locks += 1));
+        let Some(acquire) = self.acquire_of(lock) else { return };
+        if !acquire.machine.is_batch {
+            return;
         }
+        self.update(acquire.number, |pending| {
+            if let Some(batch) = &mut pending.acquire {
+                batch.charged_locks += 1;
+            }
+        });
     }
 
     /// Clears the earliest deadline if it has passed, and returns its request.
     pub(super) fn take_overdue(&mut self, now: Instant) -> Option<&Pending> {
-        let (_, number) = self.deadline().filter(|(deadline, _)| *deadline <= now)?;
-        self.update(number, |pending| pending.deadline = None);
-        self.get(number)
+        let deadline = self.deadline()?;
+        if deadline.at > now {
+            return None;
+        }
+        self.update(deadline.request, |pending| pending.deadline = None);
+        self.get(deadline.request)
     }
 
-    /// Changes a request. Its keys stay in the index.
+    /// Changes a request, and keeps the index's counts and deadlines in step. Its keys stay in the
+    /// index as they are. Returns `None` if there is no such request.
     fn update<T>(&mut self, number: RequestId, change: impl FnOnce(&mut Pending) -> T) -> Option<T> {
-        let pending = self.all.get_mut(self.position(number).ok()?)?;
-        self.index.iter_mut().for_each(|index| index.uncount(pending));
+        let position = self.position(number).ok()?;
+        let pending = self.all.get_mut(position)?;
+        if let Some(index) = &mut self.index {
+            index.uncount(pending);
+        }
         let result = change(pending);
-        self.index.iter_mut().for_each(|index| index.count(pending));
+        if let Some(index) = &mut self.index {
+            index.count(pending);
+        }
         Some(result)
     }
 
-    /// Whether a search would go through more than so many requests, or parts of acquires.
+    /// Whether a search without the index would go through more than `limit` requests, or more than
+    /// `limit` parts of acquires.
     fn weighs_more_than(&self, limit: usize) -> bool {
         self.len() > limit || self.acquires().map(|acquire| acquire.machine.parts.len()).sum::<usize>() > limit
     }
 
+    /// Builds the index if the table has become too large to search.
     fn index_if_many(&mut self) {
-        // The keys of a lent acquire would be missed.
-        if self.index.is_none() && self.weighs_more_than(FEW_REQUESTS_MAX) && !self.iter().any(Pending::is_lent) {
-            let index = self.index.insert(Box::default());
-            self.all.iter().for_each(|pending| index.add(pending));
+        if self.index.is_some() || !self.weighs_more_than(FEW_REQUESTS_MAX) {
+            return;
+        }
+        // The keys of a lent acquire would be missed. `restore` tries again.
+        if self.iter().any(Pending::is_lent) {
+            return;
+        }
+        let index = self.index.insert(Box::default());
+        for pending in &self.all {
+            index.add(pending);
         }
     }
 }
 
 impl Index {
+    /// Adds a request's keys, counts and deadline.
     fn add(&mut self, pending: &Pending) {
-        self.keys.extend(pending.keys().map(|key| (self.hasher.hash_one(key), pending.number)));
+        for key in pending.keys() {
+            self.keys.insert((self.hasher.hash_one(key), pending.number));
+        }
         self.count(pending);
     }
 
-    fn count(&mut self, pending: &Pending) {
-        self.counts.iter_mut().zip(pending.counts()).for_each(|(sum, own)| *sum += own);
-        self.deadlines.extend(pending.deadline.map(|deadline| (deadline, pending.number)));
+    /// Removes a request's keys, counts and deadline.
+    fn remove(&mut self, pending: &Pending) {
+        self.uncount(pending);
+        for key in pending.keys() {
+            self.keys.remove(&(self.hasher.hash_one(key), pending.number));
+        }
     }
 
+    /// Adds a request's counts and deadline, which can change during its life.
+    fn count(&mut self, pending: &Pending) {
+        let own = pending.counts();
+        self.counts.waits += own.waits;
+        self.counts.of_v0 += own.of_v0;
+        self.counts.locks += own.locks;
+        self.counts.reserving += own.reserving;
+        if let Some(deadline) = pending.as_deadline() {
+            self.deadlines.insert(deadline);
+        }
+    }
+
+    /// Undoes [`Self::count`]. The request must not have changed since.
     fn uncount(&mut self, pending: &Pending) {
-        self.counts.iter_mut().zip(pending.counts()).for_each(|(sum, own)| *sum -= own);
-        if let Some(deadline) = pending.deadline {
-            self.deadlines.remove(&(deadline, pending.number));
+        let own = pending.counts();
+        self.counts.waits -= own.waits;
+        self.counts.of_v0 -= own.of_v0;
+        self.counts.locks -= own.locks;
+        self.counts.reserving -= own.reserving;
+        if let Some(deadline) = pending.as_deadline() {
+            self.deadlines.remove(&deadline);
         }
     }
 }

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
+use super::questions::question::Question;
+use super::work::{NextWork, Outbox};
 use super::*;
 use crate::access::{Identity, Rules};
 use crate::daemon::locks::CountFrom;
+use crate::daemon::locks::mailbox::Notice;
 use crate::daemon::locks::mailbox::Ticket;
 use crate::daemon::shared::Budgets;
 use crate::limits::{BOARD_QUESTIONS_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
@@ -217,11 +220,11 @@ fn one_stamp_at_a_time() {
     for lock in ["a", "b"] {
         client.ask(&format!(r#"{{"op":"acquire","lock":"{lock}"}}"#));
     }
-    client.0.pend(&name("a"), RequestKind::Stamp, ReplyTo::V1(None));
+    client.0.add_pending(&name("a"), RequestKind::Stamp, ReplyTo::V1(None));
     let refused = r#"{"ok":false,"error":"bad_request","message":"a request of this session already asks for the stamp of the lock a"}"#;
     for request in 0..2 * FEW_REQUESTS_MAX {
         assert_eq!(client.ask(r#"{"op":"stamp","lock":"a","age_ms":0}"#), [refused]);
-        client.0.pend(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None));
+        client.0.add_pending(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None));
         client.0.requests.check(|lock| client.0.held.contains(lock));
     }
     let answer = client.ask(r#"{"op":"stamp","lock":"b"}"#);
@@ -403,8 +406,8 @@ fn losses_come_first() {
     let mut client = table.session();
     client.0.begin(Work::Withdraw { after: None, why: Withdrawal::Cancelled });
     client.0.begin(Work::TellLosses { after: None });
-    assert_eq!(client.0.next_work(true), Some((Needs::Reader, 1)));
-    assert_eq!(client.0.next_work(false), Some((Needs::TimeSlice, 0)));
+    assert_eq!(client.0.next_work(Outbox::HasRoom), Some(NextWork { needs: Needs::Reader, index: 1 }));
+    assert_eq!(client.0.next_work(Outbox::Full), Some(NextWork { needs: Needs::TimeSlice, index: 0 }));
 }
 
 /// Answers to questions about other daemons may be as long as lists: they come one after the other,
@@ -721,8 +724,8 @@ fn new_rules_hold_for_version_0() {
     let mut client = table.session();
     let to = ReplyTo::V0(distrilock_protocol::Form::Json, distrilock_protocol::v0::ACQUIRE);
     let want = distrilock_engine::Mode::Exclusive.into();
-    let machine = acquire::machine::Acquire::single(name("a"), want, BTreeMap::new(), false);
-    let acquire = pending::PendingAcquire::new(client.0.number(), machine, None, &client.0.held);
+    let machine = acquire::machine::Acquire::single(name("a"), want, BTreeMap::new(), acquire::machine::Waiting::No);
+    let acquire = pending::PendingAcquire::new(client.0.new_request_id(), machine, None, &client.0.held);
     let asked = acquire.asked(client.0.id);
     client.0.requests.add(Pending::of_acquire(to, acquire));
     table.shared.locks.submit(&name("a"), Input::Acquire { asked, want, wait: false }, Source::Daemon);
@@ -826,7 +829,7 @@ fn a_replaced_holder_that_still_stops_keeps_its_lock() {
         if is_kicked {
             use crate::daemon::stop_time::{Cause, Revocation};
             let kick = Revocation::of_daemon(Cause::NamedTime, "a test", 60_000);
-            old.0.revoked(&kick, &mut Vec::new());
+            old.0.revoke(&kick, &mut Vec::new());
         }
         old.ask(r#"{"op":"stopping"}"#);
         let end_ms = old.0.revoked.as_ref().unwrap().why.end_ms();

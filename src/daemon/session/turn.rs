@@ -36,7 +36,8 @@ pub(crate) enum Next {
 pub(crate) struct WaitsFor {
     /// Its client's next message.
     pub message: bool,
-    /// There may be one in the input already: the turn was over, or the client has to read first.
+    /// Whether the input may already have a whole message that was not handled, because the turn
+    /// was over or the client has to read its replies first.
     pub held_back: bool,
     /// What its unfinished work needs, if some of it can go on.
     pub work: Option<Needs>,
@@ -50,20 +51,19 @@ impl WaitsFor {
 }
 
 impl Session {
-    /// Has a turn. Takes every whole message from the front of `input`, unless it has to wait.
+    /// Gives the session a turn: it deals with what has woken it, and then handles as many whole
+    /// messages from the front of `input` as it can. Returns what its connection has to do next.
     pub(crate) fn turn(&mut self, wake: Wake, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> Next {
         match wake {
             Wake::Input if self.mailbox.is_empty() => {}
             // A notice may have come after the mailbox was polled, and still before the input.
             Wake::Input | Wake::Notices => self.read_notices(slice, out),
             Wake::Deadline => self.expire(Instant::now(), slice, out),
-            Wake::Work => self.go_on(slice, out),
+            Wake::Work => self.run_work(slice, out),
         }
         // Unfinished work goes before further messages.
-        let held_back = match wake {
-            Wake::Work if self.work_needs().is_some() => !input.is_empty(),
-            _ => self.receive_all(input, slice, out),
-        };
+        let has_work_left = wake == Wake::Work && self.work_needs().is_some();
+        let held_back = if has_work_left { !input.is_empty() } else { self.receive_all(input, slice, out) };
         if self.revoked.is_some() {
             self.renew_promise();
             self.end_if_stopped(out);
@@ -77,27 +77,31 @@ impl Session {
         }
     }
 
-    /// What it waits for, if all of its input is handled.
+    /// Returns what should wake the session next, assuming that all of its input is handled.
     #[must_use]
     pub(crate) fn waits_for(&self) -> WaitsFor {
         if self.is_quiet() {
             return WaitsFor::MESSAGE;
         }
-        let own = self.revoked.as_ref().map(|revoked| revoked.until);
-        WaitsFor {
-            message: self.can_receive(),
-            held_back: false,
-            work: self.work_needs(),
-            deadline: self.requests.deadline().map(|(deadline, _)| deadline).into_iter().chain(own).min(),
+        let mut deadline = self.requests.deadline().map(|deadline| deadline.at);
+        if let Some(revoked) = &self.revoked
+            && deadline.is_none_or(|of_requests| revoked.until < of_requests)
+        {
+            deadline = Some(revoked.until);
         }
+        WaitsFor { message: self.can_receive(), held_back: false, work: self.work_needs(), deadline }
     }
 
-    /// Returns whether there may be a whole message left.
+    /// Handles messages from the front of `input` while the session can take them. Returns true if
+    /// it stopped early, to give other sessions a turn or to let the client read its replies.
     fn receive_all(&mut self, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> bool {
         let mut requests = 0;
         while !input.is_empty() && self.can_receive() {
-            let enough = requests == REQUESTS_PER_TURN_MAX || out.len() >= OUTBOX_BYTES_PAUSE;
-            if enough || (requests > 0 && slice.is_over()) {
+            if requests == REQUESTS_PER_TURN_MAX || out.len() >= OUTBOX_BYTES_PAUSE {
+                return true;
+            }
+            // The first message is handled even if the time is over, so every turn makes progress.
+            if requests > 0 && slice.is_over() {
                 return true;
             }
             let Some(bytes) = self.receive(input, out) else { break };

@@ -1,10 +1,12 @@
 //! Requests of version 0.1 and their replies, word for word like the original's
-//! (docs/reference/protocol.md, chapter 8).
+//! (docs/reference/protocol.md, section 8).
 
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::acquire::machine::Acquire;
-use super::budgets::Full;
+use super::acquire::machine::Waiting;
+use super::budgets::LockLimit;
+use super::fast_path::FileCheck;
 use super::pending::PendingAcquire;
 use super::{End, ReplyTo, RequestKind, Session};
 use distrilock_engine::fault::{Fault, Operation};
@@ -20,7 +22,8 @@ const TOO_MANY: &str = "too many requests";
 const STOPS: &str = "the daemon stops";
 const DENIED: &str = "access denied";
 
-/// What version 1 calls a command.
+/// Returns the name that version 1 has for a command, for the metrics. It is empty if the command
+/// is unknown.
 pub(super) fn op_of(command: u8) -> &'static str {
     match command {
         v0::PEEK => "peek",
@@ -31,9 +34,9 @@ pub(super) fn op_of(command: u8) -> &'static str {
     }
 }
 
-/// What version 1 calls a refusal, if it is one.
+/// Returns the error word that version 1 has for a reply, for the metrics, or `None` for a success.
 fn error_of(outcome: Outcome, reason: &str) -> Option<ErrorWord> {
-    Some(match (outcome, reason) {
+    let word = match (outcome, reason) {
         (Outcome::Success, _) => return None,
         (_, v0::OTHER_SESSION | v0::OTHER_PROCESS) => ErrorWord::Busy,
         (_, v0::NOT_FOUND) => ErrorWord::NotHeld,
@@ -45,103 +48,108 @@ fn error_of(outcome: Outcome, reason: &str) -> Option<ErrorWord> {
         (_, TOO_MANY) | (Outcome::Failed, _) => ErrorWord::Limit,
         (Outcome::InternalError, _) => ErrorWord::Storage,
         (Outcome::BadRequest, _) => ErrorWord::BadRequest,
-    })
+    };
+    Some(word)
 }
 
 impl Session {
+    /// Checks a request of version 0.1 and carries it out. A request of a later major version gets
+    /// no reply.
     pub(super) fn request_v0(&mut self, request: &Request, form: Form, out: &mut Vec<u8>) {
         if request.major > 0 {
             return;
         }
         let command = request.command;
-        let known = (v0::PEEK..=v0::VERIFY).contains(&command);
+        let is_known = (v0::PEEK..=v0::VERIFY).contains(&command);
         let name = match LockName::parse(&request.name) {
             Err(NameError::Empty | NameError::Byte { .. }) => {
                 return self.answer_v0(form, command, &request.name, Outcome::BadRequest, v0::INVALID_NAME, out);
             }
-            _ if !known => {
+            _ if !is_known => {
                 return self.answer_v0(form, command, &request.name, Outcome::BadRequest, v0::UNKNOWN_COMMAND, out);
             }
-            Err(NameError::TooLong { .. }) => return self.too_long(form, command, &request.name, out),
+            Err(NameError::TooLong { .. }) => return self.refuse_long_name(form, command, &request.name, out),
             Ok(name) => name,
         };
-        let to = ReplyTo::V0(form, command);
-        if let Some(limit) = self.refusal_of_session() {
+        if let Err(limit) = self.refresh_rights() {
             self.answer_v0(form, command, &request.name, Outcome::Failed, &limit, out);
             return self.finish(End::Refused, CloseCode::Policy, &limit, out);
         }
-        let too_often = || self.asks_too_often().then(|| "too many requests a second".to_owned());
-        let refusal = match command {
-            v0::ACQUIRE => too_often(),
-            v0::PEEK => too_often().or_else(|| (!self.sees(&name)).then(|| DENIED.to_owned())),
-            _ => None,
-        };
-        if let Some(reason) = refusal {
-            return self.answer_v0(form, command, &request.name, Outcome::Failed, &reason, out);
+        let is_rate_limited = matches!(command, v0::ACQUIRE | v0::PEEK);
+        if is_rate_limited && self.asks_too_often() {
+            return self.answer_v0(form, command, &request.name, Outcome::Failed, "too many requests a second", out);
         }
+        if command == v0::PEEK && !self.sees(&name) {
+            return self.answer_v0(form, command, &request.name, Outcome::Failed, DENIED, out);
+        }
+
+        let to = ReplyTo::V0(form, command);
         match command {
-            // The session waits for this name with a request of version 1.
+            // The session already waits for this name with a request of version 1 (I8).
             v0::ACQUIRE if self.requests.acquire_of(&name).is_some() => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::OTHER_SESSION, out);
             }
-            // Such a request may have reserved the name already.
+            // Such a request may have reserved the name, which the client does not hold yet.
             v0::RELEASE | v0::VERIFY if self.may_be_reserved(&name) => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::NOT_FOUND, out);
             }
-            v0::ACQUIRE if self.acquire_at_once(&name, Mode::Exclusive.into()).is_some() => {
-                self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
-            }
-            v0::ACQUIRE => self.acquire_v0(&name, form, command, out),
+            v0::ACQUIRE => match self.acquire_at_once(&name, Mode::Exclusive.into()) {
+                Some(_) => self.answer_v0(form, command, &request.name, Outcome::Success, "", out),
+                None => self.acquire_v0(&name, form, command, out),
+            },
             // The original deletes the file, and reports if somebody has already done so.
-            v0::RELEASE if self.release_at_once(&name, true) => {
-                self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
+            v0::RELEASE => {
+                if self.release_at_once(&name, FileCheck::ReportDeletion) {
+                    self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
+                } else {
+                    self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook);
+                }
             }
-            v0::RELEASE => self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook),
             v0::VERIFY => self.ask(&name, RequestKind::Verify, to, out, Input::Verify),
             _ => self.ask(&name, RequestKind::Peek, to, out, Input::Peek),
         }
     }
 
-    /// Version 0.1 has its own words for refusals, and checks the limits last.
+    /// Admits and starts an acquire of version 0.1, which is exclusive and never waits. Unlike
+    /// version 1, it has its own words for refusals, and checks the limits last.
     fn acquire_v0(&mut self, name: &LockName, form: Form, command: u8, out: &mut Vec<u8>) {
-        let refusal = if self.is_granted_nothing_new() {
-            Some("the daemon grants nothing new")
-        } else {
-            self.denial_of_lock(name, Mode::Exclusive.into()).map(|_| DENIED)
-        };
-        if let Some(reason) = refusal {
-            return self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, reason, out);
+        let name_bytes = name.as_str().as_bytes();
+        if self.is_granted_nothing_new() {
+            return self.answer_v0(form, command, name_bytes, Outcome::Failed, "the daemon grants nothing new", out);
         }
-        if let Some((word, reason)) = self.refusal_by_settings(name, false) {
-            let outcome = if word == ErrorWord::Storage { Outcome::InternalError } else { Outcome::Failed };
-            return self.answer_v0(form, command, name.as_str().as_bytes(), outcome, &reason, out);
+        if self.denial_of_lock(name, Mode::Exclusive.into()).is_some() {
+            return self.deny_v0(form, command, name, out);
         }
-        let new = usize::from(!self.held.contains(name));
-        if let Some(limit) = self.rights.share.as_ref().and_then(|share| share.refusal(new, false)) {
-            let reason = format!("the sessions of {} have {limit}", self.mailbox.identity());
-            return self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, &reason, out);
+        if let Some(refused) = self.refusal_by_settings(name, Waiting::No) {
+            let outcome = if refused.word == ErrorWord::Storage { Outcome::InternalError } else { Outcome::Failed };
+            return self.answer_v0(form, command, name_bytes, outcome, &refused.message, out);
         }
-        if let Some(full) = self.refusal_of_locks(new) {
-            let reason = match full {
-                Full::Session => {
+        let new_locks = if self.held.contains(name) { 0 } else { 1 };
+        if let Some(reason) = self.refusal_by_quota(new_locks, Waiting::No) {
+            return self.answer_v0(form, command, name_bytes, Outcome::Failed, &reason, out);
+        }
+        if let Some(limit) = self.exceeded_lock_limit(new_locks) {
+            let reason = match limit {
+                LockLimit::Session => {
                     format!("this session has {} locks, as many as it may", self.shared.settings.locks_per_session)
                 }
-                Full::Daemon => "all sessions together have as many locks as they may".into(),
+                LockLimit::Daemon => "all sessions together have as many locks as they may".into(),
             };
-            return self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, &reason, out);
+            return self.answer_v0(form, command, name_bytes, Outcome::Failed, &reason, out);
         }
-        let machine = Acquire::single(name.clone(), Mode::Exclusive.into(), Labels::new(), false);
-        let acquire = PendingAcquire::new(self.number(), machine, None, &self.held);
+        let machine = Acquire::single(name.clone(), Mode::Exclusive.into(), Labels::new(), Waiting::No);
+        let acquire = PendingAcquire::new(self.new_request_id(), machine, None, &self.held);
         self.start_acquire(ReplyTo::V0(form, command), acquire, out);
     }
 
-    /// The access rules do not allow a request.
+    /// Refuses a request of version 0.1 as "access denied".
     pub(super) fn deny_v0(&mut self, form: Form, command: u8, name: &LockName, out: &mut Vec<u8>) {
         self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, DENIED, out);
     }
 
-    /// The original notices when it opens the file. Commands that open none find no lock.
-    fn too_long(&mut self, form: Form, command: u8, name: &[u8], out: &mut Vec<u8>) {
+    /// Refuses a name that is too long for a file, as the original does: it fails when it opens the
+    /// file. Release and verify open no file there, and so only find no lock.
+    fn refuse_long_name(&mut self, form: Form, command: u8, name: &[u8], out: &mut Vec<u8>) {
         if matches!(command, v0::RELEASE | v0::VERIFY) {
             return self.answer_v0(form, command, name, Outcome::Failed, v0::NOT_FOUND, out);
         }
@@ -150,6 +158,8 @@ impl Session {
         self.answer_v0(form, command, name, Outcome::InternalError, &fault.to_string(), out);
     }
 
+    /// Translates an answer of the engine into the outcome and reason that the original would give,
+    /// and sends them.
     pub(super) fn reply_v0(&mut self, form: Form, command: u8, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
         let (outcome, reason) = match answer {
             Answer::Granted { already: true, .. } => (Outcome::Success, v0::NO_OP.into()),
@@ -159,7 +169,7 @@ impl Session {
             | Answer::RealWith { .. }
             // Version 0.1 cannot ask for a stamp.
             | Answer::Stamped(_) => (Outcome::Success, "".into()),
-            Answer::Released { file_gone: true } => (Outcome::InternalError, self.removed(name)),
+            Answer::Released { file_gone: true } => (Outcome::InternalError, self.file_gone_message(name)),
             Answer::QueueFull if matches!(command, v0::PEEK | v0::VERIFY) => {
                 (Outcome::InternalError, TOO_MANY.into())
             }
@@ -192,11 +202,14 @@ impl Session {
         self.answer_v0(form, command, name.as_str().as_bytes(), outcome, &reason, out);
     }
 
-    fn removed(&self, name: &LockName) -> std::borrow::Cow<'static, str> {
+    /// Returns the original's error text for a release whose lock file somebody has already
+    /// deleted.
+    fn file_gone_message(&self, name: &LockName) -> std::borrow::Cow<'static, str> {
         let path = self.shared.locks.storage.lock_path(name.as_str());
         Fault::system(Operation::Remove, path, nix::libc::ENOENT).to_string().into()
     }
 
+    /// Sends a reply of version 0.1, and counts it for the metrics if it is a refusal.
     fn answer_v0(&mut self, form: Form, command: u8, name: &[u8], outcome: Outcome, reason: &str, out: &mut Vec<u8>) {
         if let Some(error) = error_of(outcome, reason) {
             self.shared.telemetry.counts.refused(&error);

@@ -1,48 +1,68 @@
-//! Requests of version 1 and their replies (docs/reference/protocol.md, chapters 3 to 5).
+//! Requests of version 1 and their replies (docs/reference/protocol.md, sections 3 to 5).
 
 use std::sync::Arc;
 
-use super::acquire::reply::refusal_naming;
+use serde::Serialize;
+
+use super::Session;
+use super::acquire::machine::Input as AcquireInput;
 use super::agreement::Agreement;
-use super::listing::PartialListing;
-use super::question::Question;
-use super::{AcquireInput, Pending, ReplyTo, RequestKind, Session};
-use crate::access::{Demand, Origin, Right};
-use crate::account::LockView;
-use crate::base::clock::millis;
+use super::pending::{Pending, ReleaseAll, ReplyTo, RequestKind};
+use super::questions::admin::{self, Drain};
+use super::questions::listing::{ListQuery, PartialListing};
+use super::questions::peek::{self, Scope};
+use super::questions::question::Question;
+use super::questions::{stamps, welcome};
+use super::refused::Refused;
+use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::mailbox::Verdict;
-use crate::daemon::views::conditions::Conditions;
-use crate::daemon::views::listing::hide_unseen;
 use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    Cancelled, Done, ErrorWord, Grant, Grants, HelloReply, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply,
-    Request, Stamped, Token, VERSION, Welcome, is_about_job,
+    Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply, Request,
+    Stamped, Token, is_about_job,
 };
 
+/// What the op `sequence` does with a lock's sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SequenceOp {
+    Read,
+    Reset,
+}
+
 impl Session {
+    /// Handles a request of version 1: on the fast path if possible, and otherwise after the checks
+    /// that apply to every op.
     pub(super) fn request_v1(&mut self, request: Request, out: &mut Vec<u8>) {
         if self.answer_at_once(&request, out) {
             return;
         }
         let Request { id, op } = request;
-        // A token says whose limits count, and comes before them.
+        // A token decides whose limits apply, so `hello` checks them after it has read the token.
         let presents_token = matches!(op, Op::Hello { token: Some(_), .. });
-        if !presents_token && let Some(limit) = self.refusal_of_session() {
+        if !presents_token && let Err(limit) = self.refresh_rights() {
             return self.turn_away(id.as_ref(), &limit, out);
         }
-        // A conditional acquire is counted when it is unwrapped.
-        if op.kind() == OpKind::Limited && !matches!(op, Op::IfAgreed(_)) && self.asks_too_often() {
+        // A conditional acquire is counted when it is unwrapped and comes here again.
+        let is_rate_limited = op.kind() == OpKind::Limited && !matches!(op, Op::IfAgreed(_));
+        if is_rate_limited && self.asks_too_often() {
             let message =
                 "these are more requests a second than the access rules allow (requests_per_second); slow down";
             return self.refuse(id.as_ref(), ErrorWord::Limit, message, out);
         }
-        if let Some(used) = id.as_ref().filter(|id| self.requests.with_id(id).is_some()) {
+        if let Some(id) = &id
+            && self.requests.with_id(id).is_some()
+        {
             let message = "a request with this id is still unanswered; give each request its own id";
-            return self.refuse(Some(used), ErrorWord::BadRequest, message, out);
+            return self.refuse(Some(id), ErrorWord::BadRequest, message, out);
         }
+        self.dispatch(id, op, out);
+    }
+
+    /// Passes a request that has passed the common checks to the function for its op.
+    fn dispatch(&mut self, id: Option<Id>, op: Op, out: &mut Vec<u8>) {
         match op {
             Op::Hello { introduction, token } => self.hello(id.as_ref(), introduction, token.as_ref(), out),
             Op::HostNames(names) => {
@@ -51,22 +71,24 @@ impl Session {
             }
             op @ (Op::Acquire { .. } | Op::AcquireAll { .. }) => self.acquire(id, op, out),
             Op::IfAgreed(acquire) => self.acquire_if_agreed(Request { id, op: *acquire }, out),
-            Op::Sequence { lock, reset } => self.sequence(id, lock, reset, out),
+            Op::Sequence { lock, reset: false } => self.sequence(id, lock, SequenceOp::Read, out),
+            Op::Sequence { lock, reset: true } => self.sequence(id, lock, SequenceOp::Reset, out),
             Op::ReleaseAll(locks) => self.release_all(id, &locks, out),
+            // The engine would take the session for a holder, but the client has no grant yet.
             Op::Release(lock) | Op::Verify(lock) | Op::Stamp { lock, .. } | Op::StampOfJob { lock, .. }
                 if self.may_be_reserved(&lock) =>
             {
                 self.reply_v1(id.as_ref(), &lock, Answer::NotHeld { by_another: false }, out);
             }
             Op::Stamp { lock, run } => self.stamp(id, &lock, run, out),
-            Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(super::stamps::of_job(&names, run)), out),
+            Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(stamps::run_of_job(&names, run)), out),
             Op::Report { lock, status } => self.report(id, &lock, status, out),
             Op::PeekStamp { lock, names } => self.peek_stamp(id, lock, names, out),
             Op::Release(lock) => self.ask(&lock, RequestKind::Release, ReplyTo::V1(id), out, Input::Release),
             Op::Verify(lock) => self.ask(&lock, RequestKind::Verify, ReplyTo::V1(id), out, Input::Verify),
             Op::Peek { lock, .. } if !self.sees(&lock) => {
                 let demand = Demand { right: Right::Look, lock: Some(&lock), want: None };
-                let denial = self.denial(demand).unwrap_or_default();
+                let denial = self.caller().denial(&self.shared, demand).unwrap_or_default();
                 self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
             }
             Op::Peek { lock, all } => {
@@ -74,21 +96,22 @@ impl Session {
                 self.ask(&lock, kind, ReplyTo::V1(id), out, Input::Peek);
             }
             Op::Cancel(request) => self.cancel(id.as_ref(), &request, out),
-            Op::List { after, all, runs } => self.list(id, after, all, runs, out),
-            Op::ListOne(lock) => self.look_everywhere(Question::List { id, page: PartialListing::of(lock) }, out),
+            Op::List { after, all, runs } => self.list(id, ListQuery { after, all, runs }, out),
+            Op::ListOne(lock) => self.answer_from_boards(Question::List { id, page: PartialListing::of(lock) }, out),
             Op::History(query) => self.history(id, *query, out),
-            Op::Watch { all } => self.watch(id.as_ref(), all, out),
-            Op::Kick(kick) => self.kick(id.as_ref(), *kick, out),
-            Op::Drain { end } => self.drain(id.as_ref(), end, out),
+            Op::Watch { all } => self.watch(id.as_ref(), Scope::of_flag(all), out),
+            Op::Kick(kick) => self.reply(id.as_ref(), admin::kick(self.caller(), &self.shared, *kick), out),
+            Op::Drain { end: false } => self.drain(id, Drain::Start, out),
+            Op::Drain { end: true } => self.drain(id, Drain::End, out),
             Op::Timing(timing) => self.timing(id.as_ref(), &timing, out),
             Op::Stopping => self.stopping(id.as_ref(), out),
-            Op::Stopped(key) => self.stopped(id.as_ref(), &key, out),
+            Op::Stopped(key) => self.reply(id.as_ref(), admin::stopped(&self.shared, &key), out),
             Op::Restrict => self.restrict(id.as_ref(), out),
             Op::Job(job) => self.job(id.as_ref(), *job, out),
             Op::Alias { lock, of } => self.alias(id.as_ref(), lock, of, out),
             Op::Settings(query) => self.answer_now(Question::Settings { id, query: *query }, out),
             Op::Configure(configure) => self.configure(id, *configure, out),
-            Op::CheckHost(lock) => self.check_host(id.as_ref(), &lock, out),
+            Op::CheckHost(lock) => self.reply(id.as_ref(), peek::check_host(self.caller(), &self.shared, &lock), out),
             Op::Health => self.health(id, out),
             Op::Ping => {
                 let valid_ms = self.shared.locks.storage.valid_ms();
@@ -101,36 +124,25 @@ impl Session {
         }
     }
 
+    /// Handles `hello`: checks the token, if there is one, records how the client introduces
+    /// itself, and replies with the daemon's description.
     fn hello(&mut self, id: Option<&Id>, introduction: Box<Introduction>, token: Option<&Token>, out: &mut Vec<u8>) {
-        if let Some(Err(denial)) = token.map(|token| self.present(token)) {
+        if let Some(token) = token
+            && let Err(denial) = self.present(token)
+        {
             return self.refuse(id, ErrorWord::Denied, &denial, out);
         }
-        if let Some(limit) = self.refusal_of_session() {
+        if let Err(limit) = self.refresh_rights() {
             return self.turn_away(id, &limit, out);
         }
         self.mailbox.introduce(introduction);
         self.agreement = self.agreement.after_hello();
-        let identity = self.mailbox.identity();
-        let is_neighbour = matches!(identity.origin, Origin::Unix(_));
-        let welcome = Welcome {
-            version: VERSION,
-            session: self.id.to_string(),
-            node: self.shared.node.to_string(),
-            directory: self.shared.locks.storage.kind().to_owned(),
-            dead_after_ms: millis(self.shared.settings.dead_after),
-            stop_ms: self.shared.locks.storage.stop_ms(),
-            valid_ms_min: self.shared.locks.storage.valid_ms_min(),
-            identity: Some(identity).filter(|it| it.is_known()).map(|it| it.to_string()),
-            path: self.shared.locks.storage.files.directory().to_str().filter(|_| is_neighbour).map(str::to_owned),
-            log: self.shared.telemetry.log_place.get().filter(|_| is_neighbour).cloned(),
-            directory_id: self.shared.locks.storage.shared_id.get().cloned(),
-        };
-        let mut reply = HelloReply::new(welcome, self.shared.settings.lock_delay_ms(), self.shared.access.has_tokens());
-        reply.settings = self.shared.locks.name_settings.any();
-        reply.sessions_limited = self.rights.share.as_ref().is_some_and(|share| share.limits_sessions());
+        let reply = welcome::reply(self.caller(), &self.shared);
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
+    /// Handles an acquire with `if_agreed`, which the client has sent without waiting for the
+    /// replies to `hello` and `timing`. It counts only if the timing fits this daemon.
     fn acquire_if_agreed(&mut self, acquire: Request, out: &mut Vec<u8>) {
         if self.agreement == Agreement::Agreed {
             return self.request_v1(acquire, out);
@@ -140,7 +152,8 @@ impl Session {
         self.codec.send_v1(&Reply::no(acquire.id.as_ref(), Refusal::new(ErrorWord::BadRequest, message)), out);
     }
 
-    /// Stamps are read and written one by one, so that those of a session must not pile up.
+    /// Asks the engine to read or write the stamp of a lock. The stamps of a lock are read and
+    /// written one by one, so a session may have only one such request for it at a time.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
         if self.requests.asks_for_stamp(lock) {
             let message = format!("a request of this session already asks for the stamp of the lock {lock}");
@@ -149,58 +162,89 @@ impl Session {
         self.ask(lock, RequestKind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
     }
 
+    /// Handles `report`: records the exit status of the job that ran under a held lock. If the lock
+    /// is a pool with `pause_after`, the reply waits until a resulting pause is in force.
+    fn report(&mut self, id: Option<Id>, lock: &LockName, status: u8, out: &mut Vec<u8>) {
+        if !self.held.contains(lock) {
+            return self.reply_v1(id.as_ref(), lock, Answer::NotHeld { by_another: false }, out);
+        }
+        // Only a hold's first report counts, so that one job cannot pause a member by repetition.
+        let is_first = self.held.report(lock);
+        if !is_first {
+            return self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
+        }
+        self.shared.telemetry.history.reported(lock, self.id, status);
+        let Some(share) = self.shared.locks.shards.share_of(lock, self.id) else {
+            return self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out);
+        };
+        match self.shared.settings_store.report(lock, share, status) {
+            None => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
+            Some(Ok(change)) => self.answer_with(change, |outcome| Question::Configured { id, outcome }),
+            Some(Err((word, message))) => self.refuse(id.as_ref(), word, &message, out),
+        }
+    }
+
+    /// Handles `cancel`: withdraws the waiting acquire whose id is `request`, and replies whether
+    /// that has cancelled it.
     fn cancel(&mut self, id: Option<&Id>, request: &Id, out: &mut Vec<u8>) {
-        let waiting = self.requests.with_id(request).filter(|it| it.kind == RequestKind::Wait);
-        let number = waiting.map(|pending| pending.number);
-        let is_batch = waiting.and_then(|it| it.acquire.as_ref()).is_some_and(|it| it.machine.is_batch);
-        if let Some(number) = number {
+        let mut cancelled = false;
+        if let Some(pending) = self.requests.with_id(request)
+            && pending.kind == RequestKind::Wait
+        {
+            let number = pending.number;
+            let is_batch = pending.acquire.as_ref().is_some_and(|acquire| acquire.machine.is_batch);
             self.drive(number, AcquireInput::Cancel, out);
-            // Its answer is the last one in the mailbox.
+            // The engine's answer is the last notice in the mailbox.
             while self.unread {
                 self.read_notices(&mut TimeSlice::endless(), out);
             }
+            // The engine may have granted a single lock a moment before, and then the cancel came
+            // too late. A batch is always cancelled, even if `last_cancelled` has moved on since.
+            cancelled = is_batch || self.last_cancelled == Some(number);
         }
-        // A request that the engine granted a moment before has been answered as well, but it was
-        // not cancelled. A batch always is, whatever the notices have cancelled after it.
-        let cancelled = is_batch || number.is_some() && self.last_cancelled == number;
         self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled }), out);
     }
 
-    /// Releases several locks, all of which the session has to hold.
+    /// Releases several locks, and replies once when the engine has answered for all of them. If
+    /// the session does not hold one of them, none is released.
     fn release_all(&mut self, id: Option<Id>, locks: &[LockName], out: &mut Vec<u8>) {
         if let Some(lock) = locks.iter().find(|lock| !self.held.contains(lock)) {
             let message = format!("this session does not hold the lock {lock}; none was released");
-            return self.send_refusal(id.as_ref(), refusal_naming(lock, ErrorWord::NotHeld, message), out);
+            return self.send_refusal(id.as_ref(), Refused::new(ErrorWord::NotHeld, message).naming(lock), out);
         }
-        let to = ReplyTo::ReleaseAll(Arc::new((id, locks.to_vec())));
+        let to = ReplyTo::ReleaseAll(Arc::new(ReleaseAll { id, locks: locks.to_vec() }));
         // `repeat_n` keeps no clone, so the last answer finds the only reference.
         for (lock, to) in locks.iter().zip(std::iter::repeat_n(to, locks.len())) {
             self.ask(lock, RequestKind::Release, to, out, Input::Release);
         }
     }
 
-    pub(super) fn reply_to_release_all(&mut self, id: Option<&Id>, locks: &[LockName], out: &mut Vec<u8>) {
+    /// Sends the one reply to a release of several locks, after the last of them is released.
+    pub(super) fn reply_to_release_all(&mut self, release: &ReleaseAll, out: &mut Vec<u8>) {
+        let id = release.id.as_ref();
         if self.is_cut_short() {
             return self.released_as_lost(id, out);
         }
-        let locks = locks.iter().map(Grant::of).collect();
+        let locks = release.locks.iter().map(Grant::of).collect();
         self.codec.send_v1(&Reply::yes(id, Grants { locks, valid_ms: None }), out);
     }
 
-    /// Reads or resets the sequence number of a lock.
-    fn sequence(&mut self, id: Option<Id>, lock: LockName, reset: bool, out: &mut Vec<u8>) {
-        let denial = match reset {
-            true => self.denial_of_lock(&lock, Mode::Exclusive.into()),
-            false => self.denial(Demand { right: Right::Look, lock: Some(&lock), want: None }),
+    /// Has another thread read or reset the sequence number of a lock. Its verdict arrives as a
+    /// notice. A reset takes the right to acquire the lock exclusively.
+    fn sequence(&mut self, id: Option<Id>, lock: LockName, op: SequenceOp, out: &mut Vec<u8>) {
+        let demand = match op {
+            SequenceOp::Reset => Demand { right: Right::Lock, lock: Some(&lock), want: Some(Mode::Exclusive.into()) },
+            SequenceOp::Read => Demand { right: Right::Look, lock: Some(&lock), want: None },
         };
-        if let Some(denial) = denial {
+        if let Some(denial) = self.caller().denial(&self.shared, demand) {
             return self.refuse(id.as_ref(), ErrorWord::Denied, &denial, out);
         }
-        let request = self.pend(&lock, RequestKind::Sequence, ReplyTo::V1(id)).request;
+        let request = self.add_pending(&lock, RequestKind::Sequence, ReplyTo::V1(id)).request;
         self.charge();
-        self.shared.newest.look((self.id, request), lock, reset);
+        self.shared.newest.look((self.id, request), lock, op == SequenceOp::Reset);
     }
 
+    /// Replies to the op `sequence` with the verdict from the lock directory.
     pub(super) fn reply_to_sequence(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
         let Some(Pending { to: ReplyTo::V1(id), .. }) = self.requests.remove(request) else { return };
         match verdict {
@@ -210,25 +254,13 @@ impl Session {
         }
     }
 
-    /// Answers `check_host`. Of a lock that the session may not see, it reveals nothing.
-    fn check_host(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) {
-        let mut view = LockView::default();
-        if self.sees(lock) {
-            if let Some((error, message)) = self.wrong_host(lock) {
-                self.record_skip(lock);
-                return self.refuse(id, error, &message, out);
-            }
-            Conditions::now(&self.shared.locks).apply(&mut view, lock);
-            hide_unseen(&mut view, |pool| self.sees(pool));
-        }
-        self.codec.send_v1(&Reply::yes(id, view.settings), out);
-    }
-
     /// Records that two names are one lock to this session, so that lists show it once.
     fn alias(&mut self, id: Option<&Id>, lock: LockName, of: LockName, out: &mut Vec<u8>) {
-        // Lists are made again only when a lock changes. The history leaves aliases out, which must
-        // not be a way to hide the use of any lock.
-        if self.held.contains(&lock) || lock == of || !lock.as_str().starts_with("__") {
+        // Lists are rebuilt only when a lock changes, so an alias must precede its acquire.
+        let is_too_late = self.held.contains(&lock);
+        // The history leaves aliases out, which must not be a way to hide the use of any lock.
+        let is_path = lock.as_str().starts_with("__");
+        if is_too_late || lock == of || !is_path {
             let message = "send \"alias\" with the names of two different paths, and before the acquire";
             return self.refuse(id, ErrorWord::BadRequest, message, out);
         }
@@ -242,7 +274,7 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// Replies to a request other than an acquire.
+    /// Sends the engine's answer to a release, verify, stamp or peek as a reply of version 1.
     pub(super) fn reply_v1(&mut self, id: Option<&Id>, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
         match answer {
             Answer::Released { .. } if self.is_cut_short() => self.released_as_lost(id, out),
@@ -255,24 +287,37 @@ impl Session {
                 self.codec.send_v1(&Reply::yes(id, Stamped { lock: name.as_str().into(), age_ms }), out);
             }
             Answer::Peeked(view) => {
-                let peeked = self.peeked(name, &view, false);
+                let peeked = peek::reply(self.caller(), &self.shared, name, &view, Scope::ThisDaemon);
                 self.codec.send_v1(&Reply::yes(id, peeked), out);
             }
-            answer => {
-                let (error, message) = self.refusal(name, &answer);
-                self.refuse(id, error, &message, out);
-            }
+            answer => self.send_refused(id, self.word_refusal(name, &answer), out),
         }
     }
 
+    /// Sends the result of a question: its reply, or its refusal.
+    pub(super) fn reply(&mut self, id: Option<&Id>, result: Result<impl Serialize, Refused>, out: &mut Vec<u8>) {
+        match result {
+            Ok(body) => self.codec.send_v1(&Reply::yes(id, body), out),
+            Err(refused) => self.send_refused(id, refused, out),
+        }
+    }
+
+    /// Refuses a request with this word and this message.
     pub(super) fn refuse(&mut self, id: Option<&Id>, error: ErrorWord, message: &str, out: &mut Vec<u8>) {
         self.send_refusal(id, Refusal::new(error, message), out);
     }
 
-    /// Sends a refusal.
+    /// Refuses a request for a reason that a check has returned.
+    pub(super) fn send_refused(&mut self, id: Option<&Id>, refused: Refused, out: &mut Vec<u8>) {
+        self.send_refusal(id, refused.into_refusal(), out);
+    }
+
+    /// Counts a refusal for the metrics, and sends it. A refusal before the timing is agreed also
+    /// voids a conditional acquire that the client may have sent behind the refused request.
     pub(super) fn send_refusal(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
         self.shared.telemetry.counts.refused(&refusal.error);
         self.agreement = self.agreement.after_refusal();
+        // A deadlock with the client's own job is marked as such in the reply.
         if refusal.error == ErrorWord::Deadlock && is_about_job(&refusal.message) {
             return self.codec.send_v1(&Reply { id, ok: false, body: OfJob::from(refusal) }, out);
         }

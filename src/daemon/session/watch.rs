@@ -1,10 +1,11 @@
-//! `watch`: a session is shown all locks, and from then on what changes. There is a new snapshot of
-//! the locks once a second at most (`peers::board`), and the client gets it in pieces, as
-//! fast as it reads.
+//! The op `watch`: a client is shown all locks, and from then on what changes. The daemon takes a
+//! new snapshot of the locks at most once a second, and the client gets it in pieces, as fast as it
+//! reads.
 
 use std::sync::Arc;
 
 use super::Session;
+use super::questions::peek::Scope;
 use super::work::{Showing, Work};
 use crate::access::Allowed;
 use crate::base::time_slice::TimeSlice;
@@ -15,48 +16,52 @@ use distrilock_protocol::v1::{Done, ErrorWord, Id, Reply};
 /// What a session that watches has been shown.
 #[derive(Debug)]
 pub(super) struct Watching {
-    /// Whether it is shown the locks of other daemons as well.
-    all: bool,
-    /// The last snapshot that its client has all of; `None`: it has none.
+    scope: Scope,
+    /// The last snapshot that the client has received completely, if any.
     shown: Option<Arc<Snapshot>>,
 }
 
 impl Session {
-    pub(super) fn watch(&mut self, id: Option<&Id>, all: bool, out: &mut Vec<u8>) {
+    /// Handles `watch`: registers the session for new snapshots, unless too many sessions watch.
+    pub(super) fn watch(&mut self, id: Option<&Id>, scope: Scope, out: &mut Vec<u8>) {
         if let Err(too_many) = self.shared.watchers.watch(self.id) {
             return self.refuse(id, ErrorWord::Limit, &too_many.to_string(), out);
         }
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
-        self.begin_watching(all);
+        self.begin_watching(scope);
     }
 
-    /// Goes on in the next process of the daemon: its client is shown everything again.
-    pub(super) fn watch_again(&mut self, all: bool) {
-        // Those who watch cannot be more than may.
+    /// Resumes a watch after a hand-over. The client is shown all locks again.
+    pub(super) fn watch_again(&mut self, scope: Scope) {
+        // The previous process has enforced the limit on watchers, so this is not expected to fail.
         if self.shared.watchers.watch(self.id).is_ok() {
-            self.begin_watching(all);
+            self.begin_watching(scope);
         }
     }
 
-    fn begin_watching(&mut self, all: bool) {
+    /// Forgets what the client has been shown, so that it gets the next snapshot in full.
+    fn begin_watching(&mut self, scope: Scope) {
         self.work.retain(|work| !matches!(work, Work::Show(_)));
-        self.watching = Some(Watching { all, shown: None });
+        self.watching = Some(Watching { scope, shown: None });
     }
 
-    /// Whether it watches, and also the locks of other daemons.
-    pub(super) fn watches(&self) -> Option<bool> {
-        self.watching.as_ref().map(|watching| watching.all)
+    /// Returns whose locks the session watches, if it watches.
+    pub(super) fn watches(&self) -> Option<Scope> {
+        self.watching.as_ref().map(|watching| watching.scope)
     }
 
-    pub(super) fn snapshot_is_new(&mut self) {
+    /// Queues the work of showing the latest snapshot. If one is being shown already, that work
+    /// looks for a newer one when it ends.
+    pub(super) fn on_new_snapshot(&mut self) {
         if self.watching.is_some() && !self.work.iter().any(|work| matches!(work, Work::Show(_))) {
             self.begin(Work::Show(Showing::default()));
         }
     }
 
-    /// Sends a part of what has changed. Returns what is left, if that was not all.
+    /// Sends the next piece of the difference between the snapshot that the client has and a newer
+    /// one. Returns how far it has come, or `None` if it has finished.
     pub(super) fn show(&mut self, showing: Showing, slice: &mut TimeSlice, out: &mut Vec<u8>) -> Option<Showing> {
-        let allowed = self.sight();
+        let allowed = self.caller().sight(&self.shared);
         let watching = self.watching.as_mut()?;
         let Showing { next, after, has_sent } = showing;
         let next = next.unwrap_or_else(|| self.shared.watchers.snapshot());
@@ -65,7 +70,7 @@ impl Session {
             shown: watching.shown.as_ref(),
             after: after.as_ref(),
             has_sent,
-            all: watching.all,
+            all: watching.scope == Scope::AllDaemons,
             picked: allowed.as_ref().map(Allowed::picked),
         };
         let page = next.page(&cursor, may_see, slice);
@@ -76,11 +81,11 @@ impl Session {
             let has_sent = has_sent || page.event.is_some();
             return Some(Showing { next: Some(next), after: page.last.clone(), has_sent });
         }
-        // Another one may have been taken meanwhile.
+        // The notice of a snapshot that was taken meanwhile has been ignored.
         let is_latest = Arc::ptr_eq(&self.shared.watchers.snapshot(), &next);
         watching.shown = Some(next);
         if !is_latest {
-            self.snapshot_is_new();
+            self.on_new_snapshot();
         }
         None
     }

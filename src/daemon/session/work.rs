@@ -1,23 +1,25 @@
-//! [`Work`]: what a session has begun and could not finish in one turn, so that others have theirs
-//! in between. One queue has all of it, and [`Session::go_on`] takes one small step after another.
+//! [`Work`]: what a session has started and could not finish in one turn, because other sessions
+//! need their turns too. One queue has all of it, and [`Session::run_work`] takes one small step
+//! after another.
 
 use std::sync::Arc;
 
 use super::Session;
-use super::question::Question;
+use super::pending::WaitCursor;
+use super::questions::question::Question;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Source;
 use crate::daemon::locks::mailbox::Ticket;
 use crate::daemon::views::snapshot::Snapshot;
 use crate::limits::OUTBOX_BYTES_PAUSE;
-use distrilock_engine::{Input, RequestId, Withdrawal};
+use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::name::LockName;
 
 /// A piece of unfinished work, and how far it has come.
 #[derive(Debug)]
 pub(super) enum Work {
     /// Withdraws the requests that wait, from the first one after this.
-    Withdraw { after: Option<(RequestId, RequestId)>, why: Withdrawal },
+    Withdraw { after: Option<WaitCursor>, why: Withdrawal },
     /// Releases what the session holds, from the first lock after this one, for a goodbye.
     Release { after: Option<LockName> },
     /// Gives up these names, since the session is over.
@@ -33,11 +35,11 @@ pub(super) enum Work {
 /// How much of the next snapshot the client has.
 #[derive(Debug, Default)]
 pub(super) struct Showing {
-    /// `None`: nothing of it yet, and it will be the latest one.
+    /// The snapshot that is being sent. If this is `None`, the first step takes the latest one.
     pub(super) next: Option<Arc<Snapshot>>,
-    /// Up to which name.
+    /// The last name that has been dealt with.
     pub(super) after: Option<LockName>,
-    /// Whether that was worth a message.
+    /// Whether a message about this snapshot has been sent.
     pub(super) has_sent: bool,
 }
 
@@ -46,12 +48,28 @@ pub(super) struct Showing {
 pub(crate) enum Needs {
     /// The session's next turn.
     TimeSlice,
-    /// A client that reads, too: it may write as much as a list has.
+    /// A turn, and a client that reads its replies: the work may write as much as a whole list.
     Reader,
 }
 
+/// Whether more may be written for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outbox {
+    HasRoom,
+    /// The client has to read first.
+    Full,
+}
+
+/// The piece of work that goes next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct NextWork {
+    pub(super) needs: Needs,
+    /// Its position in the queue.
+    pub(super) index: usize,
+}
+
 impl Work {
-    /// `None`: a notice.
+    /// Returns what this work needs for its next step, or `None` if it waits for a notice.
     fn needs(&self) -> Option<Needs> {
         match self {
             Self::Withdraw { .. } | Self::Release { .. } | Self::Leave(_) => Some(Needs::TimeSlice),
@@ -60,58 +78,75 @@ impl Work {
         }
     }
 
-    /// Whether a goodbye is answered only after it.
+    /// Whether this work must be finished before the session answers `bye`.
     pub(super) fn precedes_bye(&self) -> bool {
         !matches!(self, Self::TellLosses { .. } | Self::Show(_))
     }
 }
 
 impl Session {
-    /// The session begins something. One that is over begins nothing.
+    /// Queues a piece of work, unless the session is over.
     pub(super) fn begin(&mut self, work: Work) {
         if self.end.is_none() {
             self.work.push_back(work);
         }
     }
 
-    /// What can go on next, and its place in the queue. Losses come first, if the client `reads`.
-    /// Others wait for locks and places in queues, but not for what else it is told.
-    pub(super) fn next_work(&self, reads: bool) -> Option<(Needs, usize)> {
-        let place = |is_it: &dyn Fn(&Work) -> bool| self.work.iter().position(is_it);
-        let first = |needs| Some((needs, place(&|work| work.needs() == Some(needs))?));
-        let losses = place(&|work| reads && matches!(work, Work::TellLosses { .. }));
-        losses.map(|place| (Needs::Reader, place)).or_else(|| first(Needs::TimeSlice)).or_else(|| first(Needs::Reader))
+    /// Queues the work of refusing all waiting requests as `closing`.
+    pub(super) fn refuse_waits(&mut self) {
+        self.begin(Work::Withdraw { after: None, why: Withdrawal::Closing });
     }
 
-    /// What its unfinished work needs, if some of it can go on.
+    /// Chooses the work that goes next, or returns `None` if none can go on.
+    ///
+    /// Telling the client of lost locks comes first, if there is room for it. Next comes work that
+    /// frees locks and places in queues, since other sessions wait for that. Replies come last.
+    pub(super) fn next_work(&self, outbox: Outbox) -> Option<NextWork> {
+        if outbox == Outbox::HasRoom
+            && let Some(index) = self.work.iter().position(|work| matches!(work, Work::TellLosses { .. }))
+        {
+            return Some(NextWork { needs: Needs::Reader, index });
+        }
+        for needs in [Needs::TimeSlice, Needs::Reader] {
+            if let Some(index) = self.work.iter().position(|work| work.needs() == Some(needs)) {
+                return Some(NextWork { needs, index });
+            }
+        }
+        None
+    }
+
+    /// Returns the least that some unfinished work needs to go on, or `None` if none can.
     pub(super) fn work_needs(&self) -> Option<Needs> {
-        self.next_work(false).map(|(needs, _)| needs)
+        self.next_work(Outbox::Full).map(|next| next.needs)
     }
 
-    /// Goes on with unfinished work until none can go on, or the time is over.
-    pub(super) fn go_on(&mut self, slice: &mut TimeSlice, out: &mut Vec<u8>) {
+    /// Takes steps of unfinished work until none can go on, or the time slice is over. Then answers
+    /// a goodbye that has only been waiting for that work.
+    pub(super) fn run_work(&mut self, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         loop {
             // Replies as long as lists must not add up to more than is kept for a client.
-            let reads = out.len() < OUTBOX_BYTES_PAUSE;
-            let Some((needs, place)) = self.next_work(reads) else { break };
-            if needs == Needs::Reader && !reads {
+            let outbox = if out.len() < OUTBOX_BYTES_PAUSE { Outbox::HasRoom } else { Outbox::Full };
+            let Some(next) = self.next_work(outbox) else { break };
+            if next.needs == Needs::Reader && outbox == Outbox::Full {
                 break;
             }
-            self.step(place, slice, out);
+            self.step(next.index, slice, out);
             if slice.is_over() {
                 break;
             }
         }
-        self.say_bye(out);
+        self.finish_bye_if_done(out);
     }
 
-    /// Takes one step. Its piece of work says so before anything else happens, since notices may
-    /// come of it that change the queue.
-    pub(super) fn step(&mut self, place: usize, slice: &mut TimeSlice, out: &mut Vec<u8>) {
-        match &mut self.work[place] {
+    /// Takes one step of the work at `index`, and removes that work from the queue if it is done.
+    ///
+    /// A step that goes to the engine records its progress first, and returns right afterwards: the
+    /// resulting notices may change the queue, so that `index` means something else.
+    pub(super) fn step(&mut self, index: usize, slice: &mut TimeSlice, out: &mut Vec<u8>) {
+        match &mut self.work[index] {
             Work::Withdraw { after, why } => {
                 if let Some(pending) = self.requests.next_wait(*after) {
-                    *after = Some((pending.number, pending.engine_request()));
+                    *after = Some(pending.cursor());
                     let why = why.clone();
                     let asked = pending.asked(self.id);
                     return self.withdraw(asked, why, out);
@@ -137,16 +172,20 @@ impl Session {
             }
             Work::Answer { .. } | Work::Show(_) => {}
         }
-        // Either it is done, or no notices come of its step.
-        let rest = match self.work.remove(place) {
+
+        // The work is either done, or of a kind that handles no notices, so `index` stays valid.
+        match self.work.remove(index) {
             Some(Work::Answer { question, .. }) => {
-                self.answer(*question, out).map(|rest| Work::Answer { question: rest.into(), awaited: None })
+                if let Some(rest) = self.answer(*question, out) {
+                    self.work.insert(index, Work::Answer { question: rest.into(), awaited: None });
+                }
             }
-            Some(Work::Show(showing)) => self.show(showing, slice, out).map(Work::Show),
-            _ => None,
-        };
-        if let Some(rest) = rest {
-            self.work.insert(place, rest);
+            Some(Work::Show(showing)) => {
+                if let Some(rest) = self.show(showing, slice, out) {
+                    self.work.insert(index, Work::Show(rest));
+                }
+            }
+            _ => {}
         }
         if self.work.is_empty() {
             self.work.shrink_to_fit();

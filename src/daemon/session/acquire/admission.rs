@@ -2,10 +2,11 @@
 //! runs. The engine keeps waiters out of a paused name (decision 40); this refuses early, and says
 //! why.
 
-use super::machine::{Acquire, Part, Reason, Rules};
-use super::reply::{describe_pause, is_overlong, overlong_pool, refusal_naming};
+use super::machine::{Acquire, Part, Reason, Rules, Veto, Waiting};
+use super::reply::{describe_pause, is_overlong, overlong_pool};
 use crate::base::omit::is_omitted;
 use crate::daemon::session::Session;
+use crate::daemon::session::refused::Refused;
 use distrilock_engine::pool::Pool;
 use distrilock_engine::{Answer, Extent, Mode, Want};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
@@ -13,114 +14,129 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{ErrorWord, Pause, Refusal, held_around};
 
-/// Returns why a part cannot be acquired, if it cannot.
-type PartCheck<'a> = &'a dyn Fn(&Part) -> Option<(ErrorWord, String)>;
+/// Builds the refusal of an acquire because of one part. It names the lock if the request had a
+/// list of locks, or if the client's own job holds it.
+fn refusal_of_part<'a>(acquire: &Acquire, part: &'a Part, refused: Refused) -> Refusal<'a> {
+    if acquire.is_batch || refused.word == ErrorWord::Deadlock {
+        refused.naming(&part.lock)
+    } else {
+        refused.into_refusal()
+    }
+}
 
 impl Session {
-    /// The admission checks of version 1. Each runs on all parts before the next one, and the first
-    /// refusal counts.
+    /// Checks whether an acquire of version 1 may start: the limits, the access rules, the
+    /// session's own job, and the settings. Each check runs on all parts before the next one, and
+    /// the first refusal counts.
     pub(super) fn admit<'a>(&self, acquire: &'a Acquire) -> Result<(), Refusal<'a>> {
-        if let Some((word, message)) = self.refusal_by_limits(acquire.locks(), acquire.waits) {
-            return Err(Refusal::new(word, message));
+        let waiting = if acquire.waits { Waiting::Yes } else { Waiting::No };
+        if let Some(refused) = self.refusal_by_limits(acquire.locks(), waiting) {
+            return Err(refused.into_refusal());
         }
-        let access = |part: &Part| Some((ErrorWord::Denied, self.denial_of_lock(&part.lock, part.want)?));
-        let own_job = |part: &Part| {
-            let is_blocked = acquire.waits_for(part) && self.is_blocked_by_job(&part.lock, part.want, &part.labels);
-            is_blocked.then(|| (ErrorWord::Deadlock, held_around(&part.lock)))
-        };
-        let settings = |part: &Part| {
-            self.refusal_by_settings(&part.lock, acquire.waits_for(part)).or_else(|| self.pool_mismatch(part))
-        };
-        let checks: [PartCheck<'_>; 3] = [&access, &own_job, &settings];
-        match checks.iter().find_map(|check| acquire.parts.iter().find_map(|part| Some((part, check(part)?)))) {
-            None => Ok(()),
-            Some((part, (word, message))) if acquire.is_batch || word == ErrorWord::Deadlock => {
-                Err(refusal_naming(&part.lock, word, message))
+        for part in &acquire.parts {
+            if let Some(denial) = self.denial_of_lock(&part.lock, part.want) {
+                return Err(refusal_of_part(acquire, part, Refused::new(ErrorWord::Denied, denial)));
             }
-            Some((_, (word, message))) => Err(Refusal::new(word, message)),
         }
+        for part in &acquire.parts {
+            let waits = acquire.waiting_for(part) == Waiting::Yes;
+            if waits && self.is_blocked_by_job(&part.lock, part.want, &part.labels) {
+                let refused = Refused::new(ErrorWord::Deadlock, held_around(&part.lock));
+                return Err(refusal_of_part(acquire, part, refused));
+            }
+        }
+        for part in &acquire.parts {
+            if let Some(refused) = self.refusal_by_settings(&part.lock, acquire.waiting_for(part)) {
+                return Err(refusal_of_part(acquire, part, refused));
+            }
+            if let Some(refused) = self.pool_mismatch(part) {
+                return Err(refusal_of_part(acquire, part, refused));
+            }
+        }
+        Ok(())
     }
 
-    /// Why the settings refuse a new request, if they do. One that `waits` queues for a paused
-    /// lock. What the session holds is not new, and a pause does not stop what its job holds.
-    pub(in crate::daemon::session) fn refusal_by_settings(
-        &self,
-        lock: &LockName,
-        waits: bool,
-    ) -> Option<(ErrorWord, String)> {
+    /// Returns a refusal if the settings stop a new request: its host is not allowed, the settings
+    /// cannot be read, or it only tries a paused lock. A waiting request queues for a paused lock.
+    /// Nothing stops a request for a lock that the session already holds.
+    pub(in crate::daemon::session) fn refusal_by_settings(&self, lock: &LockName, waiting: Waiting) -> Option<Refused> {
         let settings = &self.shared.locks.name_settings;
         if !settings.any() || self.held.contains(lock) {
             return None;
         }
-        if let Some(refusal) = self.wrong_host(lock) {
-            self.record_skip(lock);
-            return Some(refusal);
+        if let Some(refused) = self.caller().wrong_host(&self.shared, lock) {
+            self.caller().record_skip(&self.shared, lock);
+            return Some(refused);
         }
         let table = settings.current();
-        let refusal = match table.fault() {
-            Some(fault) => Some((ErrorWord::Storage, fault.to_owned())),
-            None if waits => None,
-            None => self.pause_in_the_way(lock).map(|pause| (ErrorWord::Busy, describe_pause(&pause))),
+        let refused = match table.fault() {
+            Some(fault) => Refused::new(ErrorWord::Storage, fault),
+            None if waiting == Waiting::Yes => return None,
+            None => {
+                let pause = self.pause_in_the_way(lock)?;
+                Refused::new(ErrorWord::Busy, describe_pause(&pause))
+            }
         };
-        refusal.filter(|_| !self.is_held_around(lock))
+        // A job that already holds the lock may go on.
+        if self.is_held_around(lock) {
+            return None;
+        }
+        Some(refused)
     }
 
-    /// The pause of a whole lock that the session may not pass.
+    /// Returns the pause of a whole lock, if there is one that applies to this session's identity.
     pub(super) fn pause_in_the_way(&self, lock: &LockName) -> Option<Pause> {
         let locks = &self.shared.locks;
-        let table = locks.name_settings.any().then(|| locks.name_settings.current())?;
-        table.pause_for(lock, locks.identity_for(&table, self.id).as_deref())
+        if !locks.name_settings.any() {
+            return None;
+        }
+        let table = locks.name_settings.current();
+        let identity = locks.identity_for(&table, self.id);
+        table.pause_for(lock, identity.as_deref())
     }
 
-    /// Whether a part has to wait for a member that is paused, or reserved for others.
+    /// Whether a part has to wait for a pool's member that is paused, or reserved for others.
     pub(super) fn needs_paused_member(&self, Part { lock, want, labels, .. }: &Part) -> bool {
+        if want.mode() != Mode::POOL {
+            return false;
+        }
         let locks = &self.shared.locks;
-        want.mode() == Mode::POOL
-            && locks.shards.pool(lock).is_some_and(|pool| {
-                let identity = locks.identity_for(&locks.name_settings.current(), self.id);
-                !pool.serves(&Share::wanted(want.extent.slots(), labels.clone()), identity.as_deref())
-            })
+        let Some(pool) = locks.shards.pool(lock) else { return false };
+        let identity = locks.identity_for(&locks.name_settings.current(), self.id);
+        let wanted = Share::wanted(want.extent.slots(), labels.clone());
+        !pool.serves(&wanted, identity.as_deref())
     }
 
-    /// Why the session's host may not hold a lock, if it may not.
-    pub(in crate::daemon::session) fn wrong_host(&self, lock: &LockName) -> Option<(ErrorWord, String)> {
-        let locks = &self.shared.locks;
-        let message =
-            locks.name_settings.any().then(|| locks.wrong_host(&locks.name_settings.current(), lock, self.id))??;
-        Some((ErrorWord::WRONG_HOST.into(), message))
-    }
-
-    /// Leaves a trace in the history: the client usually says nothing of a job that is not for its
-    /// host.
-    pub(in crate::daemon::session) fn record_skip(&self, lock: &LockName) {
-        self.shared.telemetry.history.backlog.add_skip(lock, self.id, self.mailbox.description());
-    }
-
-    /// Why a pool could never grant a part, if that is so. That is most likely a typo; the engine
-    /// would let the request wait for the settings to change.
-    fn pool_mismatch(&self, Part { lock, want, labels, .. }: &Part) -> Option<(ErrorWord, String)> {
+    /// Returns a refusal if a pool could never grant a part. The engine would let the request wait
+    /// for the settings to change, but the cause is most likely a typo.
+    fn pool_mismatch(&self, Part { lock, want, labels, .. }: &Part) -> Option<Refused> {
         if want.mode() != Mode::POOL || self.held.contains(lock) {
             return None;
         }
         let why = self.shared.locks.shards.misfit(lock, &Share::wanted(want.extent.slots(), labels.clone()))?;
-        Some((ErrorWord::Mismatch, self.with_pool_of_member(lock, why)))
+        Some(Refused::new(ErrorWord::Mismatch, self.with_pool_of_member(lock, why)))
     }
 }
 
 impl Rules for Session {
+    /// Whether the whole lock is paused for this session's identity.
     fn is_paused(&self, lock: &LockName) -> bool {
         self.pause_in_the_way(lock).is_some()
     }
 
+    /// Whether this session, or one at this daemon that encloses it, holds a lock.
     fn is_held_by_job(&self, lock: &LockName) -> bool {
         self.held.contains(lock) || self.is_held_around(lock)
     }
 
+    /// Whether a reserved share of a pool is no longer valid: the pool has shrunk since the grant,
+    /// or one of the members was paused, removed or given other labels.
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
         let locks = &self.shared.locks;
         if part.has_pool_slots() {
-            // Nobody knows here what other daemons hold. Only another take shows what still fits.
+            // This daemon does not know what others hold. After any shrinking, only taking the
+            // slots again shows whether they still fit.
             let is_as_large = match (part.pool_size, self.pool_size(&part.lock)) {
                 (Some(before), Some(now)) => now >= before,
                 _ => false,
@@ -128,13 +144,17 @@ impl Rules for Session {
             let has_shrunk = !is_as_large || locks.shards.has_shrunk_under(&part.lock, self.id);
             return has_shrunk && !is_omitted("reserved-slots");
         }
-        let (pool, identity) =
-            (locks.shards.pool(&part.lock), locks.identity_for(&locks.name_settings.current(), self.id));
+        let pool = locks.shards.pool(&part.lock);
+        let identity = locks.identity_for(&locks.name_settings.current(), self.id);
         let members = pool.as_ref().and_then(|pool| pool.members());
-        let is_unchanged = |member| members.is_some_and(|members| members.offers(member, identity.as_deref()));
-        !share.members.iter().all(is_unchanged) && !is_omitted("reserved-member")
+        let has_changed = match members {
+            Some(members) => !share.members.iter().all(|member| members.offers(member, identity.as_deref())),
+            None => !share.members.is_empty(),
+        };
+        has_changed && !is_omitted("reserved-member")
     }
 
+    /// Returns the number of slots of a pool, or `None` if it has members or is not a pool.
     fn pool_size(&self, lock: &LockName) -> Option<u32> {
         match *self.shared.locks.shards.pool(lock)? {
             Pool::Size(size) => Some(size),
@@ -142,47 +162,60 @@ impl Rules for Session {
         }
     }
 
+    /// Returns how to refuse an unfinished batch if the client has said goodbye, the session is
+    /// revoked, or the daemon is draining.
     fn closing(&self) -> Option<Answer> {
         if self.bye.is_some() {
             Some(Answer::Cancelled)
+        } else if self.is_granted_nothing_new() {
+            Some(Answer::Closing)
         } else {
-            self.is_granted_nothing_new().then_some(Answer::Closing)
+            None
         }
     }
 
+    /// Returns why the session may not keep a part that was just granted. The access rules or the
+    /// allowed hosts may have changed during the wait, or the grant may not fit into a reply.
     fn veto_part(&self, part: &Part) -> Option<Reason> {
         let granted = Want { extent: Extent::new(part.mode, part.slots.count()), ..Want::PLAIN };
-        let denial = self.denial_of_lock(&part.lock, granted).map(|denial| (ErrorWord::Denied, denial));
-        let too_long = || {
-            is_overlong(part).then(|| {
-                (
-                    ErrorWord::Limit,
-                    format!(
-                        "these members and their labels do not fit into a reply of {FRAME_BYTES_MAX} bytes; take fewer"
-                    ),
-                )
-            })
-        };
-        denial
-            .or_else(|| self.wrong_host(&part.lock))
-            .or_else(too_long)
-            .map(|(word, message)| Reason::Rule(word, message))
+        if let Some(denial) = self.denial_of_lock(&part.lock, granted) {
+            return Some(Reason::Rule(ErrorWord::Denied, denial));
+        }
+        if let Some(refused) = self.caller().wrong_host(&self.shared, &part.lock) {
+            return Some(Reason::Rule(refused.word, refused.message));
+        }
+        if is_overlong(part) {
+            let message = format!(
+                "these members and their labels do not fit into a reply of {FRAME_BYTES_MAX} bytes; take fewer"
+            );
+            return Some(Reason::Rule(ErrorWord::Limit, message));
+        }
+        None
     }
 
-    fn veto_batch(&self, batch: &Acquire) -> Option<(LockName, Reason)> {
-        const TOO_LONG: &str =
-            "the members of these pools do not fit into one reply; take fewer, or one pool at a time";
-        // The rules may have changed since the first parts were granted. A batch that waits has
-        // started over if one was paused.
-        let is_paused =
-            |part: &&Part| self.is_stale(part) || self.is_paused(&part.lock) && !self.is_held_by_job(&part.lock);
-        if let Some(part) = batch.reserved().filter(|_| !batch.waits).find(is_paused) {
-            return Some((part.lock.clone(), Reason::Engine(Answer::BusyHere(None))));
+    /// Returns why the session may not keep a complete batch. All parts are checked again, since
+    /// the rules and settings may have changed after the first ones were granted.
+    fn veto_batch(&self, batch: &Acquire) -> Option<Veto> {
+        // A batch that waits has already started over if a part was stale or paused.
+        if !batch.waits {
+            for part in batch.reserved() {
+                if self.is_stale(part) || (self.is_paused(&part.lock) && !self.is_held_by_job(&part.lock)) {
+                    return Some(Veto { lock: part.lock.clone(), reason: Reason::Engine(Answer::BusyHere(None)) });
+                }
+            }
         }
-        let denial = |part: &Part| Some((ErrorWord::Denied, self.denial_of_lock(&part.lock, part.want)?));
-        let (part, (word, message)) = (batch.parts.iter().find_map(|part| Some((part, denial(part)?))))
-            .or_else(|| batch.reserved().find_map(|part| Some((part, self.wrong_host(&part.lock)?))))
-            .or_else(|| Some((overlong_pool(batch)?, (ErrorWord::Limit, TOO_LONG.into()))))?;
-        Some((part.lock.clone(), Reason::Rule(word, message)))
+        for part in &batch.parts {
+            if let Some(denial) = self.denial_of_lock(&part.lock, part.want) {
+                return Some(Veto { lock: part.lock.clone(), reason: Reason::Rule(ErrorWord::Denied, denial) });
+            }
+        }
+        for part in batch.reserved() {
+            if let Some(refused) = self.caller().wrong_host(&self.shared, &part.lock) {
+                return Some(Veto { lock: part.lock.clone(), reason: Reason::Rule(refused.word, refused.message) });
+            }
+        }
+        let pool = overlong_pool(batch)?;
+        let message = "the members of these pools do not fit into one reply; take fewer, or one pool at a time";
+        Some(Veto { lock: pool.lock.clone(), reason: Reason::Rule(ErrorWord::Limit, message.into()) })
     }
 }

@@ -3,39 +3,61 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::machine::{Acquire, Effect, Input, Part};
+use super::machine::{Acquire, Effect, Input, Part, Waiting};
 use super::replace::Precedence;
 use crate::base::clock::now_ms;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::session::job::Nesting;
-use crate::daemon::session::pending::{Pending, PendingAcquire, ReplyTo, RequestKind};
+use crate::daemon::session::pending::{EngineRequest, Pending, PendingAcquire, ReplyTo, RequestKind};
 use crate::daemon::session::{Reading, Session};
 use crate::limits::FEW_REQUESTS_MAX;
 use distrilock_engine::{Answer, Input as EngineInput, RequestId, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Id, Op, Wait};
 
+/// Returns whether a request with this time limit queues for a busy lock.
+fn waiting_of(wait: Wait) -> Waiting {
+    if wait == Wait::No { Waiting::No } else { Waiting::Yes }
+}
+
 impl Session {
-    /// Handles the op `acquire`, in either form.
+    /// Handles the op `acquire`, for one lock or for a list, by building its state machine.
     pub(in crate::daemon::session) fn acquire(&mut self, id: Option<Id>, op: Op, out: &mut Vec<u8>) {
-        let (mut machine, wait, precedence) = match op {
-            Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
-                // Many waits share the memory of their names with the engine.
+        match op {
+            Op::Acquire { mut lock, want, wait, replacing, sequence, labels } => {
+                // A session with many waits shares the memory of their names with the engine.
                 let is_one_of_many = wait != Wait::No && self.requests.len() >= FEW_REQUESTS_MAX;
-                let lock = is_one_of_many.then(|| self.shared.locks.shards.own_name(&lock)).flatten().unwrap_or(lock);
+                if is_one_of_many && let Some(shared_name) = self.shared.locks.shards.own_name(&lock) {
+                    lock = shared_name;
+                }
+                let machine = Acquire::single(lock, want, labels, waiting_of(wait));
                 let precedence = Precedence { replacing, sequence, resources: Vec::new() };
-                (Acquire::single(lock, want, labels, wait != Wait::No), wait, precedence)
+                self.admit_and_start(id, machine, wait, &precedence, out);
             }
             Op::AcquireAll { wants, wait, replacing, sequence, resources, labels } => {
-                let parts = wants.into_iter().enumerate().map(|(position, (lock, want))| {
-                    let labels = labels.iter().find(|(name, _)| *name == lock).map(|(_, labels)| labels.clone());
-                    Part::new(position, lock, want, labels.unwrap_or_default())
-                });
+                let mut parts = Vec::with_capacity(wants.len());
+                for (position, (lock, want)) in wants.into_iter().enumerate() {
+                    let own_labels = labels.iter().find(|(name, _)| *name == lock).map(|(_, labels)| labels.clone());
+                    parts.push(Part::new(position, lock, want, own_labels.unwrap_or_default()));
+                }
+                let machine = Acquire::batch(parts.into(), waiting_of(wait), Some(now_ms()));
                 let precedence = Precedence { replacing, sequence, resources };
-                (Acquire::batch(parts.collect(), wait != Wait::No, Some(now_ms())), wait, precedence)
+                self.admit_and_start(id, machine, wait, &precedence, out);
             }
             op => unreachable!("{} is not an acquire", op.word()),
-        };
+        }
+    }
+
+    /// Refuses an acquire of version 1 that fails the admission checks. Otherwise it gives it a
+    /// deadline, a number and, with `replace` or `sequence`, a check, and starts it.
+    fn admit_and_start(
+        &mut self,
+        id: Option<Id>,
+        mut machine: Acquire,
+        wait: Wait,
+        precedence: &Precedence,
+        out: &mut Vec<u8>,
+    ) {
         if let Err(refusal) = self.admit(&machine) {
             return self.send_refusal(id.as_ref(), refusal, out);
         }
@@ -44,22 +66,26 @@ impl Session {
             // A time beyond the clock's range is as good as no limit.
             Wait::Millis(millis) => Instant::now().checked_add(Duration::from_millis(millis)),
         };
-        let number = self.number();
-        machine.check = self.newest_check(number, &machine, &precedence);
-        if machine.check.is_some() {
-            machine.since_ms.get_or_insert_with(now_ms);
+        let number = self.new_request_id();
+        machine.check = self.newest_check(number, &machine, precedence);
+        // A request with a check may have to ask again, and then needs its place in the queue.
+        if machine.check.is_some() && machine.since_ms.is_none() {
+            machine.since_ms = Some(now_ms());
         }
         self.start_acquire(ReplyTo::V1(id), PendingAcquire::new(number, machine, deadline, &self.held), out);
     }
 
-    /// Starts an acquire that has been admitted.
+    /// Records an admitted acquire, and asks the engine for its first part. One with a check goes
+    /// on to the lock directory only after the engine's immediate answers, so that a request which
+    /// is refused at once replaces nobody.
     pub(in crate::daemon::session) fn start_acquire(
         &mut self,
         to: ReplyTo,
         acquire: Box<PendingAcquire>,
         out: &mut Vec<u8>,
     ) {
-        let (number, is_checked) = (acquire.number, acquire.machine.check.is_some());
+        let number = acquire.number;
+        let is_checked = acquire.machine.check.is_some();
         self.requests.add(Pending::of_acquire(to, acquire));
         self.drive(number, Input::Start, out);
         if is_checked {
@@ -70,7 +96,8 @@ impl Session {
         }
     }
 
-    /// Gives an acquire an input and runs the effects. Does nothing if the acquire has ended.
+    /// Gives the acquire with this number an input, and runs the effects. Does nothing if the
+    /// acquire has already ended, as can happen before a late notice about it is read.
     pub(in crate::daemon::session) fn drive(&mut self, number: RequestId, input: Input, out: &mut Vec<u8>) {
         let Some(mut acquire) = self.requests.lend(number) else { return };
         let mut effects = Vec::new();
@@ -87,7 +114,8 @@ impl Session {
         if acquire.machine.is_done() {
             self.unwatch_sequence(&acquire);
         }
-        self.requests.restore(acquire, has_asked);
+        let request = if has_asked { EngineRequest::New } else { EngineRequest::Unchanged };
+        self.requests.restore(acquire, request);
         if was_idle {
             self.reading = Reading::Idle;
             self.read_notices(&mut TimeSlice::begin(), out);
@@ -104,26 +132,33 @@ impl Session {
     /// Whether the engine may count the session as a holder of a lock that the client has not been
     /// granted. The client must not release, verify or stamp it.
     pub(in crate::daemon::session) fn may_be_reserved(&self, lock: &LockName) -> bool {
-        let may_have = |it: &PendingAcquire| it.machine.is_batch || it.machine.is_verifying(lock);
-        self.requests.acquire_of(lock).is_some_and(may_have) && !self.held.contains(lock)
+        let Some(acquire) = self.requests.acquire_of(lock) else { return false };
+        // Any other acquire replies as soon as the session reads the engine's grant.
+        let delays_reply = acquire.machine.is_batch || acquire.machine.is_verifying(lock);
+        delays_reply && !self.held.contains(lock)
     }
 
-    /// Whether an acquire has a lock of which the client does not know yet.
+    /// Whether an acquire has been granted a lock of which the client does not know yet.
     pub(in crate::daemon::session) fn is_reserved(&self, lock: &LockName) -> bool {
-        self.requests.acquire_of(lock).is_some_and(|PendingAcquire { machine, .. }| {
-            machine.reserved().any(|part| part.lock == *lock) || machine.is_verifying(lock) && !self.held.contains(lock)
-        })
+        let Some(acquire) = self.requests.acquire_of(lock) else { return false };
+        if acquire.machine.reserved().any(|part| part.lock == *lock) {
+            return true;
+        }
+        acquire.machine.is_verifying(lock) && !self.held.contains(lock)
     }
 
-    /// Undoes [`Effect::WatchSequence`].
+    /// Stops the verdicts that [`Effect::WatchSequence`] has subscribed an acquire to.
     pub(in crate::daemon::session) fn unwatch_sequence(&self, acquire: &PendingAcquire) {
         if let Some(check) = &acquire.machine.check {
             self.shared.newest.unwatch((self.id, acquire.number), &check.candidate);
         }
     }
 
+    /// Carries out one effect of an acquire's state machine: a request to the engine or to the lock
+    /// directory, or the reply to the client.
     fn run_effect(&mut self, acquire: &mut PendingAcquire, effect: Effect, out: &mut Vec<u8>) {
-        let (asker, asked) = ((self.id, acquire.number), acquire.asked(self.id));
+        let asker = (self.id, acquire.number);
+        let asked = acquire.asked(self.id);
         match (effect, &mut acquire.machine.check) {
             (Effect::Ask(want), _) => self.ask_for_part(acquire, want, out),
             (Effect::Advance(since_ms), _) => {
@@ -131,6 +166,7 @@ impl Session {
             }
             (Effect::Withdraw, _) => self.withdraw(asked, Withdrawal::Cancelled, out),
             (Effect::Abandon, _) => {
+                // This entry outlives the acquire, and releases the lock if it is still granted.
                 self.requests.add(Pending::new(asked.request, &asked.name, RequestKind::Abandoned, ReplyTo::Nobody));
                 self.withdraw(asked, Withdrawal::Cancelled, out);
             }
@@ -138,13 +174,20 @@ impl Session {
             (Effect::Publish, _) => acquire.publish(self.id, &self.shared.locks.gatherings),
             (Effect::Grant, _) => self.grant(acquire, out),
             (Effect::Refuse(lock, reason), _) => {
-                // The session has one wait less that could end.
-                self.needs_deadlock_check |= acquire.machine.waits;
-                acquire.machine.locks().for_each(|lock| self.end_consent(lock, acquire.number));
+                // The session has one wait less that could end, so its others may be deadlocked.
+                if acquire.machine.waits {
+                    self.needs_deadlock_check = true;
+                }
+                for wanted in acquire.machine.locks() {
+                    self.end_consent(wanted, acquire.number);
+                }
                 self.reply_refused(acquire, &lock, reason, out);
             }
             (Effect::CheckArrival, Some(check)) => {
-                let (shared, replaces) = (Arc::clone(&self.shared), check.is_due_to_replace);
+                // The verdict lets the request replace older ones. It is held back for a moment
+                // while a file operation or a search for deadlocks may still refuse the request.
+                let shared = Arc::clone(&self.shared);
+                let replaces = check.is_due_to_replace;
                 let is_undecided = move || {
                     replaces && (shared.locks.shards.is_in_flight(&asked.name) || shared.deadlocks.is_looking())
                 };
@@ -160,16 +203,21 @@ impl Session {
         }
     }
 
+    /// Asks the engine for an acquire's current part, and notes whether that could close a cycle of
+    /// waiting sessions.
     fn ask_for_part(&mut self, acquire: &mut PendingAcquire, want: Want, out: &mut Vec<u8>) {
-        let (machine, part) = (&acquire.machine, acquire.machine.current());
+        let machine = &acquire.machine;
+        let part = machine.current();
         if machine.is_batch {
-            acquire.engine_request = self.number();
-            acquire.gathering.iter().for_each(|gathering| gathering.set_granted(machine.granted));
+            acquire.engine_request = self.new_request_id();
+            if let Some(gathering) = &acquire.gathering {
+                gathering.set_granted(machine.granted);
+            }
         }
-        let waits = machine.waits_for(part);
-        // Others may wait for what the session has, or an enclosing one.
-        self.needs_deadlock_check |= machine.granted > 0
-            || waits && (!self.held.is_empty() || self.requests.any_reserved() || self.nesting == Nesting::Inner);
+        let waits = machine.waiting_for(part) == Waiting::Yes;
+        if machine.granted > 0 || (waits && self.may_be_waited_for()) {
+            self.needs_deadlock_check = true;
+        }
         if waits && acquire.deadline.is_some() {
             self.mailbox.facts.set_has_deadline(true);
         }
@@ -177,10 +225,20 @@ impl Session {
         self.submit(&part.lock, EngineInput::acquire(acquire.asked(self.id), want, waits, part.labels.clone()), out);
     }
 
+    /// Whether others may be waiting for this session: for a lock that it holds or has reserved, or
+    /// for a session that encloses it.
+    fn may_be_waited_for(&self) -> bool {
+        !self.held.is_empty() || self.requests.any_reserved() || self.nesting == Nesting::Inner
+    }
+
+    /// Completes an acquire that has all its parts: records them as held, and sends the grant.
     fn grant(&mut self, acquire: &mut PendingAcquire, out: &mut Vec<u8>) {
         acquire.gathering = None;
         let machine = &acquire.machine;
-        self.needs_deadlock_check |= machine.waits || machine.reserved().next().is_some();
+        // With one wait less or new locks, the session's other waits may be deadlocked.
+        if machine.waits || machine.reserved().next().is_some() {
+            self.needs_deadlock_check = true;
+        }
         if let Some(check) = &machine.check {
             for (_, newer) in self.consents_of(acquire.number, &check.candidate.own) {
                 self.shared.locks.replacements.granted(self.id, newer);
@@ -188,18 +246,21 @@ impl Session {
         }
         for Part { lock, already, .. } in &machine.parts {
             if *already {
+                // This request did not start the hold, so its consent does not apply to it.
                 self.end_consent(lock, acquire.number);
                 continue;
             }
             self.held.insert(lock.clone());
-            if machine.is_batch && machine.waits {
+            // Turn the engine's reservation into an ordinary hold.
+            if machine.is_waiting_batch() {
                 self.submit(lock, EngineInput::Confirm { name: lock.clone(), session: self.id }, out);
             }
+            // A goodbye's walk over the held locks may already have passed this name.
             if self.bye.is_some() {
                 self.release_silently(lock, out);
             }
         }
         self.reply_granted(acquire, out);
-        self.has_new_losses();
+        self.queue_losses_if_revoked();
     }
 }

@@ -26,7 +26,7 @@
 //!  v                                                                                          v
 //! Done: grant; the session holds all parts                 Done: refuse; release what is reserved
 //!
-//! * only with `sequence` or `replace`, which the lock directory checks (`peers::newest`). If a
+//! * only with `sequence` or `replace`, which the lock directory checks (`daemon::sequence`). If a
 //!   part is stale after that check, the request goes back to Asking; if one is paused, a request
 //!   that waits does
 //! ** its pool has shrunk, or one of its members was paused, removed or given other labels
@@ -48,6 +48,6 @@ mod admission;
 mod driver;
 pub(super) mod machine;
 pub(super) mod replace;
-pub(super) mod reply;
+mod reply;
 #[cfg(test)]
 mod tests;

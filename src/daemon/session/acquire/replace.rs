@@ -1,9 +1,9 @@
 //! `replace`: a request replaces older ones, and consents to be replaced itself. The consent is for
 //! one lock, and ends when the request is refused or the lock is released or lost.
 
-use super::machine::{Acquire, Input, NewestCheck, Rules};
+use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
 use crate::base::clock::now_ms;
-use crate::daemon::locks::mailbox::Replacement;
+use crate::daemon::locks::mailbox::{Notice, Replacement, Verdict};
 use crate::daemon::locks::replacements::{Supersede, one_line};
 use crate::daemon::sequence::{Age, Candidate};
 use crate::daemon::session::Session;
@@ -11,7 +11,7 @@ use crate::daemon::session::pending::RequestKind;
 use crate::daemon::stop_time::{Cause, Revocation};
 use distrilock_engine::{Mode, RequestId};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Replace, Replacing};
+use distrilock_protocol::v1::{ErrorWord, Replace, Replacing};
 
 /// What an acquire says about older and newer ones.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Precedence {
 }
 
 impl Precedence {
-    /// Whether it says anything.
+    /// Whether the request has `replace` or `sequence`.
     pub(super) fn matters(&self) -> bool {
         self.replacing.is_some() || self.sequence.is_some()
     }
@@ -34,65 +34,109 @@ impl Precedence {
 pub(crate) struct Consent {
     pub(crate) request: RequestId,
     pub(crate) newer: Supersede,
-    /// How long its holder needs to stop.
+    /// How many milliseconds its holder needs to stop.
     pub(crate) stop_ms: u32,
 }
 
+/// Returns the locks that an acquire wants shared or with slots, for which the current holders'
+/// mode can get it refused. A wait for a pool is left out: it outlasts holders in other modes.
+fn modes_that_may_disagree(acquire: &Acquire) -> Vec<(LockName, Mode)> {
+    let mut modes = Vec::new();
+    for part in &acquire.parts {
+        let mode = part.want.mode();
+        let waits_for_pool = mode == Mode::POOL && acquire.waiting_for(part) == Waiting::Yes;
+        if mode != Mode::Exclusive && !waits_for_pool {
+            modes.push((part.lock.clone(), mode));
+        }
+    }
+    modes
+}
+
 impl Session {
-    /// Records the consents of a new acquire, and returns its check if it needs one.
+    /// Prepares a new acquire for `replace` and `sequence`. It records the request's consents to be
+    /// replaced, and returns the check that keeps it from being granted after a newer request.
+    /// Returns `None` if neither option applies to any of its locks.
     pub(super) fn newest_check(
         &mut self,
         request: RequestId,
         acquire: &Acquire,
         precedence: &Precedence,
     ) -> Option<Box<NewestCheck>> {
-        let Precedence { replacing, sequence, resources } = precedence.matters().then_some(precedence)?;
+        if !precedence.matters() {
+            return None;
+        }
+        let Precedence { replacing, sequence, resources } = precedence;
         let mut own: Vec<LockName> = acquire.locks().filter(|lock| !resources.contains(lock)).cloned().collect();
         own.sort_unstable();
-        let (since_ms, by) = (now_ms(), one_line(&self.describe_to_replaced()));
-        let (mut replaced, mut keys) = (Vec::new(), Vec::new());
+        let since_ms = now_ms();
+        let by = one_line(&self.describe_to_replaced());
+
+        let mut replaced = Vec::new();
+        let mut keys = Vec::new();
         if let Some(Replacing { whom, stop_ms }) = *replacing {
             // A request that cannot start during a pause must not end the work that is under way.
-            let all = whom == Replace::All
-                && !acquire.parts.iter().any(|part| self.is_paused(&part.lock) || self.needs_paused_member(part));
+            let replaces_holders = whom == Replace::All && !self.is_stopped_by_pause(acquire);
             let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {
                 self.end_consent_of_holder(lock);
-                let newer = Supersede::new(lock, &identity, *sequence, since_ms, all, &by);
+                let newer = Supersede::new(lock, &identity, *sequence, since_ms, replaces_holders, &by);
                 keys.push(newer.key);
                 self.consents.insert(lock.clone(), Consent { request, newer, stop_ms });
             }
         }
+
         let is_due_to_replace = !replaced.is_empty();
-        let (own, age) = match sequence {
-            Some(sequence) => (own, Age::Number(*sequence)),
-            None => (replaced, Age::Arrival { since_ms, keys, ignored: Vec::new() }),
+        let modes = if is_due_to_replace { modes_that_may_disagree(acquire) } else { Vec::new() };
+        // Without a sequence number, only the locks for which it replaces others are checked.
+        let candidate = match sequence {
+            Some(sequence) => Candidate { own, age: Age::Number(*sequence), by, modes },
+            None => Candidate { own: replaced, age: Age::Arrival { since_ms, keys, ignored: Vec::new() }, by, modes },
         };
-        // A waiter for a pool outlasts holders in other modes.
-        let parts = acquire.parts.iter().filter(|part| part.want.mode() != Mode::POOL || !acquire.waits_for(part));
-        let modes = parts.map(|part| (part.lock.clone(), part.want.mode()));
-        let modes = modes.filter(|(_, mode)| is_due_to_replace && *mode != Mode::Exclusive).collect();
-        let candidate = (!own.is_empty()).then_some(Candidate { own, age, by, modes })?;
+        if candidate.own.is_empty() {
+            return None;
+        }
         Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place_ms: None }))
     }
 
-    /// Whether an acquire of a lock would start a hold, rather than repeat or join one.
+    /// Whether one of an acquire's locks is paused, or a pool's member that it needs.
+    fn is_stopped_by_pause(&self, acquire: &Acquire) -> bool {
+        acquire.parts.iter().any(|part| self.is_paused(&part.lock) || self.needs_paused_member(part))
+    }
+
+    /// Whether an acquire of a lock would start a hold, rather than repeat the session's own or
+    /// join that of an enclosing session. A hold whose release is under way does not count.
     fn is_new_to_job(&self, lock: &LockName) -> bool {
-        let is_released = || self.requests.iter().any(|it| it.kind == RequestKind::Release && it.name == *lock);
-        (!self.held.contains(lock) || is_released()) && !self.is_held_around(lock)
+        if self.held.contains(lock) {
+            let is_being_released = self.requests.iter().any(|it| it.kind == RequestKind::Release && it.name == *lock);
+            if !is_being_released {
+                return false;
+            }
+        }
+        !self.is_held_around(lock)
     }
 
-    /// Who the session is, for people on any host. They know its identity, which is their own.
+    /// Describes this session to the clients that it replaces, on any host. It omits the identity,
+    /// which is the same as theirs.
     fn describe_to_replaced(&self) -> String {
-        let said = self.mailbox.introduction().as_deref().cloned().unwrap_or_default();
-        let name = said.name.unwrap_or_else(|| format!("session {} at {}", self.id, self.shared.node));
-        let parts = [Some(name), said.pid.map(|pid| format!("pid {pid}")), said.note.filter(|note| !note.is_empty())];
-        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+        let introduction = self.mailbox.introduction().as_deref().cloned().unwrap_or_default();
+        let name = introduction.name.unwrap_or_else(|| format!("session {} at {}", self.id, self.shared.node));
+        let mut parts = vec![name];
+        if let Some(pid) = introduction.pid {
+            parts.push(format!("pid {pid}"));
+        }
+        if let Some(note) = introduction.note
+            && !note.is_empty()
+        {
+            parts.push(note);
+        }
+        parts.join(", ")
     }
 
+    /// Returns the session's consent to be replaced for a lock, if this request has given it.
     fn consent(&self, lock: &LockName, request: RequestId) -> Option<&Consent> {
-        self.consents.get(lock).filter(|consent| consent.request == request)
+        let consent = self.consents.get(lock)?;
+        if consent.request == request { Some(consent) } else { None }
     }
 
     /// The consents that a request has given for any of these locks.
@@ -104,7 +148,8 @@ impl Session {
         locks.iter().filter_map(move |lock| Some((lock, &self.consent(lock, request)?.newer)))
     }
 
-    /// Ends the consent that a request has given for a lock, if it has.
+    /// Ends the consent to be replaced that a request has given for a lock, if it has given one.
+    /// Newer requests then no longer find it.
     pub(super) fn end_consent(&mut self, lock: &LockName, request: RequestId) {
         if let Some(consent) = self.consent(lock, request) {
             self.shared.locks.replacements.remove(self.id, &consent.newer);
@@ -112,37 +157,64 @@ impl Session {
         }
     }
 
-    /// The session gives up a lock, or has lost it. An unfinished acquire keeps its consent.
+    /// Ends the consent that belongs to the hold of a lock, which the session gives up or has lost.
+    /// The consent of an unfinished acquire for the same lock stays.
     pub(in crate::daemon::session) fn end_consent_of_holder(&mut self, lock: &LockName) {
-        if let Some(consent) = self.consents.get(lock).filter(|it| self.requests.get(it.request).is_none()) {
+        let Some(consent) = self.consents.get(lock) else { return };
+        let is_unfinished = self.requests.get(consent.request).is_some();
+        if !is_unfinished {
             self.end_consent(lock, consent.request);
         }
     }
 
-    /// The session is over.
+    /// Ends all consents of a session that is over, so that newer requests no longer find it.
     pub(in crate::daemon::session) fn end_all_consents(&mut self) {
         for consent in std::mem::take(&mut self.consents).values() {
             self.shared.locks.replacements.remove(self.id, &consent.newer);
         }
     }
 
-    /// A newer request replaces one of this session, unless its consent has ended meanwhile.
-    pub(in crate::daemon::session) fn replaced(
+    /// Gives way to a newer request, unless the consent has ended meanwhile. An unfinished acquire
+    /// is refused. A holder is revoked, but only if the newer request replaces holders too.
+    pub(in crate::daemon::session) fn on_replaced(
         &mut self,
-        Replacement { lock, request, all, by }: Replacement,
+        Replacement { lock, request, all: replaces_holders, by }: Replacement,
         out: &mut Vec<u8>,
     ) {
         let Some(&Consent { stop_ms, .. }) = self.consent(&lock, request) else { return };
         if self.requests.get(request).is_some() {
             let message = format!("replaced by a newer request of {by}");
-            self.drive(request, Input::Replaced(lock, message), out);
-        } else if self.is_paused(&lock) {
+            return self.drive(request, Input::Replaced(lock, message), out);
+        }
+        if self.is_paused(&lock) {
             // The newer request could not take its place, and the work would be left half done.
-        } else if all && self.revoked.is_none() && self.bye.is_none() && self.end.is_none() {
+            return;
+        }
+        let is_ending = self.revoked.is_some() || self.bye.is_some() || self.end.is_some();
+        if replaces_holders && !is_ending {
             let reason = format!("replaced by a newer request for the lock {lock}");
             let revocation = Revocation::new(Cause::Replacement, by.to_string(), reason, stop_ms.into());
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
-            self.revoked(&revocation, out);
+            self.revoke(&revocation, out);
+        }
+    }
+
+    /// Tells the history if a notice is about to replace a waiting request. Without this mark, the
+    /// history would show what the engine sees, which is only a cancellation.
+    pub(in crate::daemon::session) fn mark_if_replaced(&self, notice: &Notice) {
+        let request = match notice {
+            Notice::Replaced(replacement) => replacement.request,
+            Notice::Checked(request, verdict) => match &**verdict {
+                Verdict::Refused(_, word, _) if *word == ErrorWord::REPLACED => *request,
+                _ => return,
+            },
+            _ => return,
+        };
+        if let Some(pending) = self.requests.get(request)
+            && pending.kind == RequestKind::Wait
+            && let Some(acquire) = &pending.acquire
+        {
+            self.shared.telemetry.history.marks.replaced(&acquire.machine.current().lock, self.id);
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::base::human_values::time_in_words;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::session::Session;
 use crate::daemon::session::pending::{PendingAcquire, ReplyTo};
+use crate::daemon::session::refused::Refused;
 use crate::daemon::views::conditions::Conditions;
 use crate::daemon::views::listing::{claimant, delay_here, later, withheld};
 use distrilock_engine::limits::{POOL_QUEUE_MAX, QUERIES_MAX, QUEUE_MAX};
@@ -14,15 +15,18 @@ use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Refusal, Reply, held_around, is_held_around,
+    CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Reply, held_around, is_held_around,
 };
 
 /// How many paused members a refusal names.
 const NAMED_MAX: usize = 3;
 
 impl Session {
+    /// Sends the grant of an acquire, in the form that suits its request.
     pub(super) fn reply_granted(&mut self, acquire: &PendingAcquire, out: &mut Vec<u8>) {
-        let (part, valid_ms) = (acquire.machine.current(), self.shared.locks.storage.valid_ms());
+        let part = acquire.machine.current();
+        let valid_ms = self.shared.locks.storage.valid_ms();
+        let has_only_name_and_fence = part.mode == Mode::Exclusive && !part.already && valid_ms.is_none();
         match self.reply_to(acquire) {
             ReplyTo::V0(form, command) => {
                 let Part { mode, already, slots, fence, .. } = part.clone();
@@ -31,14 +35,14 @@ impl Session {
             ReplyTo::V1(id) if acquire.machine.is_batch => {
                 self.codec.send_v1(&Reply::yes(id.as_ref(), grants(&acquire.machine, valid_ms)), out);
             }
-            ReplyTo::V1(id) if part.mode == Mode::Exclusive && !part.already && valid_ms.is_none() => {
-                self.codec.send_yes(id.as_ref(), &part.lock, part.fence, out);
-            }
+            ReplyTo::V1(id) if has_only_name_and_fence => self.codec.send_yes(id.as_ref(), &part.lock, part.fence, out),
             ReplyTo::V1(id) => self.codec.send_v1(&Reply::yes(id.as_ref(), Grant { valid_ms, ..grant(part) }), out),
             to => unreachable!("an acquire has a client, not {to:?}"),
         }
     }
 
+    /// Sends the refusal of an acquire. The reply names `lock` if the request had a list of locks,
+    /// or if the client's own job holds it.
     pub(super) fn reply_refused(
         &mut self,
         acquire: &PendingAcquire,
@@ -49,30 +53,36 @@ impl Session {
         if matches!(reason, Reason::Engine(Answer::Cancelled)) {
             self.last_cancelled = Some(acquire.number);
         }
-        let mut names_lock = acquire.machine.is_batch;
-        let (id, (word, message)) = match (self.reply_to(acquire), reason) {
-            (ReplyTo::V0(form, command), Reason::Engine(answer)) => {
-                return self.reply_v0(form, command, lock, answer, out);
+        let id = match self.reply_to(acquire) {
+            ReplyTo::V1(id) => id,
+            ReplyTo::V0(form, command) => {
+                return match reason {
+                    Reason::Engine(answer) => self.reply_v0(form, command, lock, answer, out),
+                    Reason::Rule(..) => self.deny_v0(form, command, lock, out),
+                };
             }
-            (ReplyTo::V0(form, command), Reason::Rule(..)) => return self.deny_v0(form, command, lock, out),
-            (ReplyTo::V1(id), Reason::Engine(Answer::Deadlock(cycle))) if !names_lock && is_held_around(&cycle) => {
-                names_lock = true;
-                (id, (ErrorWord::Deadlock, held_around(lock)))
-            }
-            (ReplyTo::V1(id), Reason::Engine(answer)) => (id, self.refusal(lock, &answer)),
-            (ReplyTo::V1(id), Reason::Rule(word, message)) => (id, (word, message)),
-            (to, _) => unreachable!("an acquire has a client, not {to:?}"),
+            to => unreachable!("an acquire has a client, not {to:?}"),
         };
-        let refusal = if names_lock { refusal_naming(lock, word, message) } else { Refusal::new(word, message) };
+        let mut names_lock = acquire.machine.is_batch;
+        let refused = match reason {
+            Reason::Engine(Answer::Deadlock(cycle)) if !acquire.machine.is_batch && is_held_around(&cycle) => {
+                names_lock = true;
+                Refused::new(ErrorWord::Deadlock, held_around(lock))
+            }
+            Reason::Engine(answer) => self.word_refusal(lock, &answer),
+            Reason::Rule(word, message) => Refused::new(word, message),
+        };
+        let refusal = if names_lock { refused.naming(lock) } else { refused.into_refusal() };
         self.send_refusal(id.as_ref(), refusal, out);
     }
 
+    /// Returns where the reply to an acquire goes.
     fn reply_to(&self, acquire: &PendingAcquire) -> ReplyTo {
         self.requests.get(acquire.number).expect("an acquire keeps its entry until it has replied").to.clone()
     }
 
-    /// The error word and the message of a refusal.
-    pub(in crate::daemon::session) fn refusal(&self, name: &LockName, answer: &Answer) -> (ErrorWord, String) {
+    /// Puts a refusal of the engine into words for a client of version 1. `answer` must be one.
+    pub(in crate::daemon::session) fn word_refusal(&self, name: &LockName, answer: &Answer) -> Refused {
         match answer {
             Answer::Granted { .. }
             | Answer::Released { .. }
@@ -83,74 +93,118 @@ impl Session {
                 unreachable!("{answer:?} is no refusal")
             }
             Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut => self.refusal_of_busy(name, answer),
-            Answer::QueueFull => (
-                ErrorWord::Limit,
-                format!(
-                    "{} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
-                     limit for one lock; try again later",
-                    if self.shared.locks.shards.pool(name).is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX }
-                ),
-            ),
-            Answer::Mismatch => (
+            Answer::QueueFull => {
+                let queue_max = if self.shared.locks.shards.pool(name).is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX };
+                let message = format!(
+                    "{queue_max} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
+                     limit for one lock; try again later"
+                );
+                Refused::new(ErrorWord::Limit, message)
+            }
+            Answer::Mismatch => Refused::new(
                 ErrorWord::Mismatch,
-                "this session holds the lock in another mode, or other slots of it; release it first".into(),
+                "this session holds the lock in another mode, or other slots of it; release it first",
             ),
-            Answer::Misfit(why) => (ErrorWord::Mismatch, self.with_pool_of_member(name, why.to_string())),
-            Answer::Disagrees { held, asked } => (ErrorWord::Mismatch, disagreement(*held, *asked)),
-            Answer::Deadlock(cycle) => (ErrorWord::Deadlock, cycle.to_string()),
-            Answer::Cancelled => (ErrorWord::Cancelled, "the wait was cancelled".into()),
-            Answer::Closing => self.wrong_host(name).unwrap_or_else(|| {
-                let message = self.refusal_of_anything_new();
-                (ErrorWord::Closing, message.unwrap_or_else(|| "the daemon stops; connect again".into()))
-            }),
-            Answer::NotHeld { .. } => (ErrorWord::NotHeld, format!("this session does not hold the lock {name}")),
-            Answer::Lost(reason) => (ErrorWord::Lost, format!("the lock {name} is lost: {reason}")),
-            Answer::Storage(fault) => (ErrorWord::Storage, format!("{fault}: {}", fault.remedy())),
+            Answer::Misfit(why) => Refused::new(ErrorWord::Mismatch, self.with_pool_of_member(name, why.to_string())),
+            Answer::Disagrees { held, asked } => Refused::new(ErrorWord::Mismatch, disagreement(*held, *asked)),
+            Answer::Deadlock(cycle) => Refused::new(ErrorWord::Deadlock, cycle.to_string()),
+            Answer::Cancelled => Refused::new(ErrorWord::Cancelled, "the wait was cancelled"),
+            Answer::Closing => self.refusal_of_closing(name),
+            Answer::NotHeld { .. } => {
+                Refused::new(ErrorWord::NotHeld, format!("this session does not hold the lock {name}"))
+            }
+            Answer::Lost(reason) => Refused::new(ErrorWord::Lost, format!("the lock {name} is lost: {reason}")),
+            Answer::Storage(fault) => Refused::new(ErrorWord::Storage, format!("{fault}: {}", fault.remedy())),
         }
     }
 
-    /// Replaces the advice to make a pool of a name if that is a member of one.
+    /// Finds out why a request was ended as `closing`, which the engine does not say: the host is
+    /// no longer allowed, the session is revoked, or the daemon drains or stops.
+    fn refusal_of_closing(&self, name: &LockName) -> Refused {
+        if let Some(refused) = self.caller().wrong_host(&self.shared, name) {
+            return refused;
+        }
+        match self.refusal_of_anything_new() {
+            Some(message) => Refused::new(ErrorWord::Closing, message),
+            None => Refused::new(ErrorWord::Closing, "the daemon stops; connect again"),
+        }
+    }
+
+    /// Improves the message `why` for a client that has mistaken a pool's member for a pool: it
+    /// names the pool to ask for, if the session may see one. Otherwise it returns `why`.
     pub(super) fn with_pool_of_member(&self, lock: &LockName, why: String) -> String {
         let table = self.shared.locks.name_settings.current();
         let is_pool = table.get(lock.as_str()).is_some_and(|own| own.size.is_some() || !own.members.is_empty());
-        let mut pools = table.pools_of_member(lock.as_str()).iter().flat_map(|pool| LockName::parse(pool.as_bytes()));
-        match pools.find(|pool| !is_pool && self.sees(pool)) {
-            Some(pool) => format!("{lock} is not a pool, but a member of the pool {pool}; ask for that pool"),
-            None => why,
+        for pool in table.pools_of_member(lock.as_str()).iter() {
+            if !is_pool
+                && let Ok(pool) = LockName::parse(pool.as_bytes())
+                && self.sees(&pool)
+            {
+                return format!("{lock} is not a pool, but a member of the pool {pool}; ask for that pool");
+            }
         }
+        why
     }
 
-    /// Words a `busy` or a `timeout` from the account of the name. Clients may try thousands of
-    /// times a second, so the view has one holder and no waiters.
-    fn refusal_of_busy(&self, name: &LockName, answer: &Answer) -> (ErrorWord, String) {
+    /// Explains a `busy` or a `timeout`: it names the most telling obstacle, and adds any lock
+    /// delay and paused members. If the settings cannot be read, the refusal is `storage` instead.
+    fn refusal_of_busy(&self, name: &LockName, answer: &Answer) -> Refused {
         let locks = &self.shared.locks;
-        let asker = locks.name_settings.any().then(|| self.shared.access.verified_name(&self.mailbox.identity()));
-        let (mut lock, conditions) = (self.in_the_way(name, answer), Conditions::now(locks).asked_by(asker.flatten()));
+        let settings = &locks.name_settings;
+        let asker = if settings.any() { self.shared.access.verified_name(&self.mailbox.identity()) } else { None };
+        let mut lock = self.in_the_way(name, answer);
+        let conditions = Conditions::now(locks).asked_by(asker);
         conditions.apply(&mut lock, name);
-        let settings = &self.shared.locks.name_settings;
+
         // Settings that are merely stale do not explain a holder or a timeout.
-        let is_closed =
-            matches!(answer, Answer::BusyHere(None)) || settings.any() && settings.current().fault().is_some();
-        lock.refusal.take_if(|refusal| refusal.cause != CauseWord::Storage || !is_closed);
+        let is_busy_without_holder = matches!(answer, Answer::BusyHere(None));
+        let is_closed = is_busy_without_holder || (settings.any() && settings.current().fault().is_some());
+        let blames_storage = lock.refusal.as_ref().is_some_and(|refusal| refusal.cause == CauseWord::Storage);
+        if !blames_storage || !is_closed {
+            lock.refusal = None;
+        }
+
         let word = if matches!(answer, Answer::TimedOut) { ErrorWord::Timeout } else { ErrorWord::Busy };
-        let (own, obstacle) = (conditions.own(name), lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None));
-        let why = match (obstacle, self.pause_in_the_way(name).as_ref(), lock.first_holder()) {
-            (Some(obstacle), ..) if obstacle.cause == CauseWord::Storage => return (ErrorWord::Storage, obstacle.why),
-            (_, Some(pause), _) => return (word, describe_pause(pause)),
-            _ if word == ErrorWord::Timeout => "the lock did not become free in time".to_owned(),
-            (.., Some(holder)) => describe_holder(holder),
-            (Some(_), ..) => "held through another daemon or by another process".to_owned(),
-            _ if own.is_some_and(|own| !own.members.is_empty()) => "no member is free for this request".to_owned(),
-            _ => "others wait for the lock".to_owned(),
+        let own_settings = conditions.own(name);
+        let obstacle = lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None);
+        let pause = self.pause_in_the_way(name);
+        let has_obstacle = obstacle.is_some();
+        if let Some(obstacle) = obstacle
+            && obstacle.cause == CauseWord::Storage
+        {
+            return Refused::new(ErrorWord::Storage, obstacle.why);
+        }
+        if let Some(pause) = pause {
+            return Refused::new(word, describe_pause(&pause));
+        }
+
+        let mut message = if word == ErrorWord::Timeout {
+            "the lock did not become free in time".to_owned()
+        } else if let Some(holder) = lock.first_holder() {
+            describe_holder(holder)
+        } else if has_obstacle {
+            "held through another daemon or by another process".to_owned()
+        } else if own_settings.is_some_and(|own| !own.members.is_empty()) {
+            "no member is free for this request".to_owned()
+        } else {
+            "others wait for the lock".to_owned()
         };
-        let delay = lock.delay.as_ref().map(describe_delay).unwrap_or_default();
-        let pauses = own.into_iter().flat_map(|own| &own.pauses).filter(|pause| lock.is_stopped_by(pause));
-        (word, why + &delay + &paused_members(pauses, NAMED_MAX))
+        if let Some(delay) = &lock.delay {
+            message += &describe_delay(delay);
+        }
+        let pauses = match own_settings {
+            Some(own) => &own.pauses[..],
+            None => &[],
+        };
+        message += &paused_members(pauses.iter().filter(|pause| lock.is_stopped_by(pause)), NAMED_MAX);
+        Refused::new(word, message)
     }
 
-    /// The holder and the delay behind such an answer.
+    /// Returns the holder and the lock delay behind a `busy` or a `timeout`. Clients may try
+    /// thousands of times a second, so the view has at most one holder and no waiters.
     fn in_the_way(&self, name: &LockName, answer: &Answer) -> LockView {
-        let (locks, mut lock) = (&self.shared.locks, LockView::default());
+        let locks = &self.shared.locks;
+        let mut lock = LockView::default();
         match answer {
             Answer::BusyHere(Some(holder)) => {
                 lock.holders.push(claimant(locks, name, holder, now_ms().saturating_sub(holder.since_ms)));
@@ -158,8 +212,11 @@ impl Session {
             }
             Answer::BusyElsewhere => {
                 let elsewhere = self.shared.boards.elsewhere();
-                lock.holders.extend(elsewhere.holder(name));
-                (lock.contender, lock.delay) = (true, later(elsewhere.delay(name), withheld(locks, name)));
+                if let Some(holder) = elsewhere.holder(name) {
+                    lock.holders.push(holder);
+                }
+                lock.contender = true;
+                lock.delay = later(elsewhere.delay(name), withheld(locks, name));
             }
             _ => lock.delay = withheld(locks, name),
         }
@@ -167,20 +224,24 @@ impl Session {
     }
 }
 
+/// Describes a granted part for a reply. Fields that have their default value are left out.
 fn grant(part: &Part) -> Grant<'_> {
-    let (mode, already) = ((part.mode == Mode::Shared).then_some(ModeWord::Shared), part.already.then_some(true));
+    let mode = if part.mode == Mode::Shared { Some(ModeWord::Shared) } else { None };
+    let already = if part.already { Some(true) } else { None };
     Grant { mode, already, fence: part.fence, ..Grant::of(&part.lock) }.with_slots(&part.slots)
 }
 
+/// Describes all parts of a batch for a reply, in the order in which the client listed them.
 fn grants(batch: &Acquire, valid_ms: Option<u64>) -> Grants<'_> {
     let mut parts: Vec<&Part> = batch.parts.iter().collect();
     parts.sort_unstable_by_key(|part| part.position);
     Grants { locks: parts.into_iter().map(grant).collect(), valid_ms }
 }
 
-/// One of a batch's pools, if their members make the grant too long for a message.
+/// Returns a batch's first pool if the members of its pools make the grant too long for a message.
 pub(super) fn overlong_pool(batch: &Acquire) -> Option<&Part> {
-    batch.parts.iter().find(|part| part.slots.share().is_some()).filter(|_| !fits(&grants(batch, None)))
+    let pool = batch.parts.iter().find(|part| part.slots.share().is_some())?;
+    if fits(&grants(batch, None)) { None } else { Some(pool) }
 }
 
 /// Whether the members of one part make its grant too long for a message.
@@ -188,35 +249,41 @@ pub(super) fn is_overlong(part: &Part) -> bool {
     part.slots.share().is_some_and(|share| !share.members.is_empty() && !fits(&grant(part)))
 }
 
+/// Whether the body of a reply fits into one message, with room to spare for the fields around it.
 fn fits(body: &impl serde::Serialize) -> bool {
     const ENVELOPE_BYTES: usize = 1024;
     serde_json::to_vec(body).map_or(0, |text| text.len()) + ENVELOPE_BYTES <= FRAME_BYTES_MAX
 }
 
-/// A refusal that says which lock it is about.
-pub(in crate::daemon::session) fn refusal_naming(lock: &LockName, word: ErrorWord, message: String) -> Refusal<'_> {
-    Refusal { lock: Some(lock.as_str().into()), ..Refusal::new(word, message) }
-}
-
+/// Says who holds or has reserved a lock, at which daemon, and for how long.
 fn describe_holder(holder: &Claimant) -> String {
     let held = if holder.reserved.is_some() { "reserved" } else { "held" };
     let daemon = holder.node.as_ref().map(|node| format!(" of the daemon at {node}")).unwrap_or_default();
-    let (session, since_ms) = (&holder.session, holder.since_ms);
+    let session = &holder.session;
+    let held_for_ms = holder.since_ms;
     match &holder.name {
-        Some(name) => format!("{held} by {name} (session {session}{daemon}) for {since_ms} ms"),
-        None => format!("{held} by session {session}{daemon} for {since_ms} ms"),
+        Some(name) => format!("{held} by {name} (session {session}{daemon}) for {held_for_ms} ms"),
+        None => format!("{held} by session {session}{daemon} for {held_for_ms} ms"),
     }
 }
 
+/// Describes a lock delay, as a clause to append to a refusal's message.
 fn describe_delay(delay: &LockDelay) -> String {
     format!("; lock delay, up to {} ms more: {}", delay.left_ms, delay.reason())
 }
 
-/// Times are relative, since the client may be in another time zone.
+/// Describes a pause, with when it started and when it ends. The times are relative, since the
+/// client may be in another time zone.
 pub(super) fn describe_pause(pause: &Pause) -> String {
-    let now_ms = unix_ms();
-    let pattern = pause.pattern.as_ref().map(|pattern| format!("{pattern}, ")).unwrap_or_default();
-    let left = |until_ms: u64| format!(", for another {}", time_in_words(until_ms.saturating_sub(now_ms)));
-    let since = time_in_words(now_ms.saturating_sub(pause.since_unix_ms));
-    format!("{pause} ({pattern}{since} ago{})", pause.until_unix_ms.map(left).unwrap_or_default())
+    let now_unix_ms = unix_ms();
+    let pattern = match &pause.pattern {
+        Some(pattern) => format!("{pattern}, "),
+        None => String::new(),
+    };
+    let since = time_in_words(now_unix_ms.saturating_sub(pause.since_unix_ms));
+    let left = match pause.until_unix_ms {
+        Some(until_unix_ms) => format!(", for another {}", time_in_words(until_unix_ms.saturating_sub(now_unix_ms))),
+        None => String::new(),
+    };
+    format!("{pause} ({pattern}{since} ago{left})")
 }

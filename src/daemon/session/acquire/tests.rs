@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::machine::{Acquire, Effect, Input, NewestCheck, Part, Reason, Rules};
+use super::machine::{Acquire, Effect, Input, NewestCheck, Part, Reason, Rules, Veto, Waiting};
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::sequence::{Age, Candidate};
 use distrilock_engine::{Answer, Mode, Taken, Want};
@@ -47,8 +47,9 @@ impl Rules for Condition {
         (*self == Self::PartDenied).then(|| Reason::Rule(ErrorWord::Denied, String::new()))
     }
 
-    fn veto_batch(&self, _: &Acquire) -> Option<(LockName, Reason)> {
-        (*self == Self::BatchDenied).then(|| (name("a"), Reason::Rule(ErrorWord::Denied, String::new())))
+    fn veto_batch(&self, _: &Acquire) -> Option<Veto> {
+        let reason = Reason::Rule(ErrorWord::Denied, String::new());
+        (*self == Self::BatchDenied).then(|| Veto { lock: name("a"), reason })
     }
 }
 
@@ -69,7 +70,11 @@ fn batch(letters: &str, waits: bool) -> Acquire {
     let part = |(position, letter): (usize, char)| {
         Part::new(position, name(&letter.to_string()), Want { no_wait: letter == 't', ..Want::PLAIN }, Labels::new())
     };
-    Acquire::batch(letters.chars().enumerate().map(part).collect(), waits, Some(5))
+    Acquire::batch(letters.chars().enumerate().map(part).collect(), waiting(waits), Some(5))
+}
+
+fn waiting(waits: bool) -> Waiting {
+    if waits { Waiting::Yes } else { Waiting::No }
 }
 
 fn checked(mut acquire: Acquire, age: Age) -> Acquire {
@@ -217,7 +222,7 @@ fn walk(start: &Acquire) -> usize {
 fn every_acquire_replies_once_and_a_refusal_keeps_nothing() {
     let mut states = 0;
     for waits in [false, true] {
-        let singles = ["a", "h"].map(|lock| Acquire::single(name(lock), Want::PLAIN, Labels::new(), waits));
+        let singles = ["a", "h"].map(|lock| Acquire::single(name(lock), Want::PLAIN, Labels::new(), waiting(waits)));
         for acquire in singles.into_iter().chain(["a", "cab", "zha", "hat"].map(|letters| batch(letters, waits))) {
             let ages = [Age::Number(1), Age::Arrival { since_ms: 5, keys: vec![1], ignored: Vec::new() }];
             states += walk(&acquire) + ages.map(|age| walk(&checked(acquire.clone(), age))).iter().sum::<usize>();

@@ -11,6 +11,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::held::Held;
+use super::questions::peek::Scope;
 use super::work::Needs;
 use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
@@ -24,7 +25,7 @@ use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Introduction, Refusal, Reply};
 use distrilock_protocol::{Dialect, HandedCodec};
-use requests::{HandedBatch, HandedPrecedence, HandedRequest};
+use requests::{HandedBatch, HandedPrecedence, HandedRequest, Packed, Unpacked};
 
 /// A [`Session`] on its way to the next process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,12 +37,12 @@ pub(crate) struct HandedSession {
     several: Vec<HandedBatch>,
     next_request: u64,
     introduction: Option<Box<Introduction>>,
-    /// Whether it watches the locks, and also those of other daemons.
+    /// Present if it watches the locks, and true if that includes those of other daemons.
     #[serde(default)]
     watches: Option<bool>,
     #[serde(default)]
     revocation: Option<Revocation>,
-    /// When it connected; older daemons do not say.
+    /// The monotonic moment at which it connected. Older daemons do not say.
     #[serde(default)]
     since_ms: Option<u64>,
     /// When it connected, if it has never asked anything.
@@ -69,44 +70,52 @@ pub(crate) struct HandedSession {
 }
 
 impl HandedSession {
-    /// Its identity.
+    /// Returns the session's number.
     #[must_use]
     pub(crate) fn id(&self) -> SessionId {
         self.id
     }
 
-    /// How it introduced itself.
+    /// Takes out what the client said about itself in `hello`.
     pub(crate) fn introduction(&mut self) -> Option<Box<Introduction>> {
         self.introduction.take()
     }
 
-    /// The names that it has given its host.
+    /// Takes out the names that the client has given for its host.
     pub(crate) fn host_names(&mut self) -> Option<Vec<String>> {
         self.host_names.take()
     }
 }
 
+/// Returns the place in the queues that an acquire has inherited from one that it replaced, if any.
+fn inherited_place_ms(pending: &Pending) -> Option<u64> {
+    let acquire = pending.acquire.as_ref()?;
+    let check = acquire.machine.check.as_ref()?;
+    check.place_ms
+}
+
 impl Session {
-    /// Whether it goes to the next process of the daemon: its connection must not be served any
-    /// more.
+    /// Whether the session goes to the next process of the daemon, so that this process must stop
+    /// serving its connection.
     #[must_use]
     pub(crate) fn hands_over(&self) -> bool {
-        self.hands_over && self.is_left()
+        self.hands_over && self.is_open_or_keeping()
     }
 
-    /// Whether there is something to hand over: it goes on, or at least still keeps its locks.
-    pub(super) fn is_left(&self) -> bool {
+    /// Whether the session has not ended, or has ended but still keeps locks for a lock delay.
+    pub(super) fn is_open_or_keeping(&self) -> bool {
         self.end.is_none() || self.keeps_locks_until().is_some()
     }
 
-    /// Ends it, and tells the client so with everything it waits for: its connection cannot go on.
+    /// Ends a session whose connection cannot go on. The client is told why, and its waiting
+    /// requests are refused.
     pub(crate) fn close(&mut self, reason: &str, out: &mut Vec<u8>) {
         self.announce_end(reason, out);
         self.finish(End::Stop, CloseCode::Away, reason, out);
     }
 
-    /// Ends it like [`Self::close`], since its connection cannot go on in the daemon's next
-    /// process. As at a stop, it keeps its locks until its work has stopped.
+    /// Ends a session whose connection cannot go on in the daemon's next process, like
+    /// [`Self::close`]. As at a stop, it keeps its locks until its work has stopped.
     pub(crate) fn end_at_restart(&mut self, reason: &str, out: &mut Vec<u8>) {
         // A client that has sent `timing` gets its delay when the connection ends. One that has
         // said goodbye needs none.
@@ -122,54 +131,66 @@ impl Session {
         }
     }
 
-    /// Refuses everything that it waits for, and says why.
+    /// Refuses all waiting requests, and tells a client of version 1 why its session is about to
+    /// end.
     fn announce_end(&mut self, reason: &str, out: &mut Vec<u8>) {
-        // Nothing else is told to it. A goodbye would be answered before everything is released.
+        // The client is told nothing else. Without its work, a goodbye would be answered before
+        // everything is released, so it is dropped too.
         self.work.clear();
         self.bye = None;
         self.refuse_waits();
-        self.go_on(&mut TimeSlice::endless(), out);
+        self.run_work(&mut TimeSlice::endless(), out);
         if self.codec.dialect() == Dialect::JsonV1 {
             self.codec.send_v1(&Reply::no(None, Refusal::new(ErrorWord::Closing, reason)), out);
         }
     }
 
-    /// Whether it has unfinished work for which nobody has to read.
+    /// Whether the session has unfinished work that can go on even if its client does not read.
     #[must_use]
     pub(crate) fn has_work(&self) -> bool {
         self.work_needs() == Some(Needs::TimeSlice)
     }
 
-    /// Whether it can be handed over: nothing that it asks is under way, except waits.
+    /// Whether the session can be handed over: its only unanswered requests are acquires that wait
+    /// for the engine, and abandoned parts. The hand-over's format has no form for anything else.
     #[must_use]
     pub(crate) fn is_at_rest(&self) -> bool {
-        let waits = |pending: &Pending| match &pending.acquire {
+        if !self.is_open_or_keeping() || self.bye.is_some() {
+            return false;
+        }
+        self.requests.iter().all(|pending| match &pending.acquire {
             Some(acquire) => acquire.machine.is_at_rest(),
             None => pending.kind == RequestKind::Abandoned,
-        };
-        self.is_left() && self.bye.is_none() && self.requests.iter().all(waits)
+        })
     }
 
-    /// Whether it holds, wants or asks about one of these names.
+    /// Whether the session holds, wants or asks about one of these names.
     #[must_use]
     pub(crate) fn touches(&self, names: &BTreeSet<LockName>) -> bool {
-        let asked = self.requests.iter().map(|pending| &pending.name);
-        self.held.iter().chain(asked).any(|name| names.contains(name))
-            || names.iter().any(|name| self.requests.acquire_of(name).is_some())
+        let holds_one = self.held.iter().any(|name| names.contains(name));
+        let asks_about_one = self.requests.iter().any(|pending| names.contains(&pending.name));
+        // An entry names only the current part of a batch, so look for its other parts too.
+        holds_one || asks_about_one || names.iter().any(|name| self.requests.acquire_of(name).is_some())
     }
 
-    /// Its state for the next process.
+    /// Converts a session that is at rest into the state that the next process continues with. Its
+    /// locks and waits stay in the engine, which is handed over separately.
     #[must_use]
     pub(crate) fn hand_over(self) -> HandedSession {
         let introduction = self.mailbox.introduction().as_deref().cloned().map(Box::new);
         let since_ms = self.mailbox.facts.since_ms();
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since_ms = self.mailbox.silent_since_ms();
-        let (watches, job, aliases) = (self.watches(), self.member(), self.mailbox.aliases());
+        let watches = self.watches().map(|scope| scope == Scope::AllDaemons);
+        let job = self.member();
+        let aliases = self.mailbox.aliases();
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
-        let (timing, is_keeping) = (self.mailbox.facts.timing(), self.end.is_some());
+        let timing = self.mailbox.facts.timing();
+        // A session that is over is handed over only because it keeps locks.
+        let is_keeping = self.end.is_some();
         let Self { id, codec, held, requests, next_request, consents, is_restricted, agreement, .. } = self;
-        let (pending, several, replaceable) = requests::pack(&requests, consents);
+        let Packed { requests: pending, batches: several, precedence: replaceable } =
+            requests::pack(&requests, consents);
         HandedSession {
             id,
             codec: HandedCodec::from(&codec),
@@ -193,13 +214,15 @@ impl Session {
         }
     }
 
-    /// Continues a session that the previous process has handed over.
+    /// Rebuilds a session that the previous process has handed over, and registers its requests,
+    /// job, watch and lock delay with this process.
     #[must_use]
     pub(crate) fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
         let HandedSession { id, codec, held, pending, several, next_request, watches, revocation, .. } = handed;
         let session = Self::new(id, shared, mailbox, codec.into());
         let held = Held::from(held);
-        let (pending, consents) = requests::unpack(pending, several, handed.replaceable, &held);
+        let packed = Packed { requests: pending, batches: several, precedence: handed.replaceable };
+        let Unpacked { pending, consents } = requests::unpack(packed, &held);
         let mut session = Self { held, consents, next_request, is_restricted: handed.is_restricted, ..session };
         if handed.is_agreed {
             session.agreement = Agreement::Agreed;
@@ -217,16 +240,17 @@ impl Session {
             session.mailbox.facts.connected_at(since_ms);
         }
         if let Some(all) = watches {
-            session.watch_again(all);
+            session.watch_again(Scope::of_flag(all));
         }
+        // The timing comes before the revocation, whose promise depends on it.
         if let Some(timing) = handed.timing {
             session.inherit_timing(timing);
         }
         if let Some(revocation) = revocation {
-            // The previous process has told the client, but perhaps not of each lock that it is
-            // lost. Telling that twice does no harm.
+            // The previous process has told the client, so the event is discarded. It may not have
+            // reported every lock as lost, and reporting one twice does no harm.
             session.revoke_as(revocation, &mut Vec::new());
-            session.has_new_losses();
+            session.queue_losses_if_revoked();
         }
         if handed.is_keeping {
             session.keep_locks();
@@ -238,9 +262,9 @@ impl Session {
     fn resume_requests(&mut self, requests: Vec<Pending>) {
         for mut pending in requests {
             if let Some(acquire) = &mut pending.acquire {
-                if acquire.machine.is_batch && acquire.machine.waits {
+                if acquire.machine.is_waiting_batch() {
                     acquire.publish(self.id, &self.shared.locks.gatherings);
-                    // No process was there to notice a change between the two.
+                    // The settings may have changed while neither process was watching them.
                     self.mailbox.leave(Notice::SettingsChanged(acquire.number));
                 }
                 if let Some(check) = &acquire.machine.check {
@@ -250,8 +274,9 @@ impl Session {
             self.requests.add(pending);
         }
         for (lock, consent) in &self.consents {
-            let inherited = |pending: &Pending| pending.acquire.as_ref()?.machine.check.as_ref()?.place_ms;
-            let place_ms = self.requests.get(consent.request).map(|it| inherited(it).unwrap_or(consent.newer.since_ms));
+            // Only a request that still waits has a place in the queue; a holder has none.
+            let waiting = self.requests.get(consent.request);
+            let place_ms = waiting.map(|pending| inherited_place_ms(pending).unwrap_or(consent.newer.since_ms));
             let consenting = Consenting { lock: lock.clone(), request: consent.request, place_ms };
             self.shared.locks.keep_replaceable(self.id, consenting, &consent.newer);
         }

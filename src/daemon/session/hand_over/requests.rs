@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::clock::{millis, now_ms};
 use crate::daemon::locks::replacements::Supersede;
 use crate::daemon::sequence::Candidate;
-use crate::daemon::session::acquire::machine::{Acquire, NewestCheck, Part};
+use crate::daemon::session::acquire::machine::{Acquire, NewestCheck, Part, Waiting};
 use crate::daemon::session::acquire::replace::Consent;
 use crate::daemon::session::held::Held;
 use crate::daemon::session::pending::{Pending, PendingAcquire, PendingRequests, ReplyTo, RequestKind};
@@ -27,6 +27,7 @@ pub(super) struct HandedRequest {
     name: LockName,
     kind: HandedKind,
     to: HandedReplyTo,
+    /// When the wait runs out, as a monotonic moment in milliseconds.
     deadline: Option<u64>,
     /// Whether it waits. Release 0.2 refuses a hand-over without it.
     #[serde(default)]
@@ -47,6 +48,7 @@ enum HandedReplyTo {
     Part(RequestId),
 }
 
+/// An acquire of a list of locks. Its current part is also a [`HandedRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HandedBatch {
     number: RequestId,
@@ -111,101 +113,156 @@ enum HandedStage {
     Waiting,
 }
 
-/// Converts the requests and consents of a session at rest to the format.
-pub(super) fn pack(
-    requests: &PendingRequests,
-    consents: BTreeMap<LockName, Consent>,
-) -> (Vec<HandedRequest>, Vec<HandedBatch>, Option<HandedPrecedence>) {
-    let (mut handed, mut batches, mut precedence) = (Vec::new(), Vec::new(), None::<HandedPrecedence>);
+/// A session's requests and consents in the hand-over's format.
+#[derive(Debug, Default)]
+pub(super) struct Packed {
+    pub(super) requests: Vec<HandedRequest>,
+    pub(super) batches: Vec<HandedBatch>,
+    /// `None` if no request uses `replace` or `sequence`.
+    pub(super) precedence: Option<HandedPrecedence>,
+}
+
+/// A session's requests and consents as the session keeps them.
+#[derive(Debug)]
+pub(super) struct Unpacked {
+    pub(super) pending: Vec<Pending>,
+    pub(super) consents: BTreeMap<LockName, Consent>,
+}
+
+/// Converts the requests and consents of a session at rest to the hand-over's format.
+pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Consent>) -> Packed {
+    let mut packed = Packed::default();
     for pending in requests.iter() {
-        let to = match (pending.to.clone(), &pending.acquire) {
-            (ReplyTo::V1(id), Some(acquire)) if acquire.machine.is_batch => {
-                batches.push(pack_batch(id, acquire));
-                HandedReplyTo::Part(pending.number)
-            }
-            (ReplyTo::V1(id), _) => HandedReplyTo::V1(id),
-            (ReplyTo::V0(form, command), _) => HandedReplyTo::V0(form, command),
-            (ReplyTo::Nobody | ReplyTo::ReleaseAll(_), _) => HandedReplyTo::Part(pending.number),
-        };
-        let (noted, deadline) = (pending.kind == RequestKind::Wait, pending.deadline.map(to_clock_ms));
-        let kind = if noted { HandedKind::Wait } else { HandedKind::Try };
-        let (request, name) = (pending.engine_request(), pending.name.clone());
-        handed.push(HandedRequest { request, name, kind, to, deadline, noted });
-        if let Some(check) = pending.acquire.as_ref().and_then(|acquire| acquire.machine.check.clone()) {
-            let NewestCheck { candidate, is_due_to_replace, place_ms, .. } = *check;
-            let check = HandedCheck { candidate, stage: HandedStage::Waiting, is_due_to_replace, place_ms };
-            precedence.get_or_insert_default().checks.checks.insert(pending.number, check);
-        }
-    }
-    handed.sort_unstable_by_key(|handed| handed.request);
-    for (lock, Consent { request, newer, stop_ms }) in consents {
-        precedence.get_or_insert_default().consents.insert(lock, HandedConsent { request, newer, stop_ms });
-    }
-    (handed, batches, precedence)
-}
-
-fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
-    let Acquire { ref parts, granted, waits, since_ms, has_restarted: has_started_over, .. } = acquire.machine;
-    let part = |part: &Part| {
-        let Part { lock, want, labels, position, already, slots, fence, pool_size, .. } = part.clone();
-        HandedPart { lock, want, labels, place: position, already, slots, fence, pool_size }
-    };
-    let (parts, deadline) = (parts.iter().map(part).collect(), acquire.deadline.map(to_clock_ms));
-    HandedBatch { number: acquire.number, id, parts, granted, waits, deadline, since_ms, has_started_over }
-}
-
-/// The inverse of [`pack`].
-pub(super) fn unpack(
-    requests: Vec<HandedRequest>,
-    batches: Vec<HandedBatch>,
-    precedence: Option<HandedPrecedence>,
-    held: &Held,
-) -> (Vec<Pending>, BTreeMap<LockName, Consent>) {
-    let mut batches: BTreeMap<_, _> = batches.into_iter().map(|batch| (batch.number, batch)).collect();
-    let HandedPrecedence { consents, mut checks, .. } = precedence.unwrap_or_default();
-    let pending = |HandedRequest { request, name, kind, to, deadline, .. }| {
-        let deadline = deadline.and_then(from_clock_ms);
-        // The engine knows what a single acquire wants, and is not asked again.
-        let machine = Acquire::single(name.clone(), Want::PLAIN, Labels::new(), kind == HandedKind::Wait);
-        let single = || PendingAcquire::new(request, machine, deadline, held);
-        let (to, mut acquire) = match to {
-            HandedReplyTo::V0(form, command) => (ReplyTo::V0(form, command), single()),
-            HandedReplyTo::V1(id) => (ReplyTo::V1(id), single()),
-            HandedReplyTo::Part(number) => match batches.remove(&number) {
-                Some(batch) => unpack_batch(batch, held),
-                None => return Pending::new(request, &name, RequestKind::Abandoned, ReplyTo::Nobody),
+        let to = match pending.to.clone() {
+            ReplyTo::V1(id) => match &pending.acquire {
+                Some(acquire) if acquire.machine.is_batch => {
+                    packed.batches.push(pack_batch(id, acquire));
+                    HandedReplyTo::Part(pending.number)
+                }
+                _ => HandedReplyTo::V1(id),
             },
+            ReplyTo::V0(form, command) => HandedReplyTo::V0(form, command),
+            // No batch has this number, which marks the request as abandoned.
+            ReplyTo::Nobody | ReplyTo::ReleaseAll(_) => HandedReplyTo::Part(pending.number),
         };
-        acquire.engine_request = request;
-        if let Some(HandedCheck { candidate, is_due_to_replace, place_ms, .. }) = checks.checks.remove(&acquire.number)
+        let waits = pending.kind == RequestKind::Wait;
+        packed.requests.push(HandedRequest {
+            request: pending.engine_request(),
+            name: pending.name.clone(),
+            kind: if waits { HandedKind::Wait } else { HandedKind::Try },
+            to,
+            deadline: pending.deadline.map(to_clock_ms),
+            noted: waits,
+        });
+        if let Some(acquire) = &pending.acquire
+            && let Some(check) = &acquire.machine.check
         {
-            let check = NewestCheck { candidate, is_arriving: false, is_due_to_replace, place_ms };
-            acquire.machine.check = Some(check.into());
+            let NewestCheck { candidate, is_due_to_replace, place_ms, .. } = NewestCheck::clone(check);
+            let check = HandedCheck { candidate, stage: HandedStage::Waiting, is_due_to_replace, place_ms };
+            packed.precedence.get_or_insert_default().checks.checks.insert(pending.number, check);
         }
-        Pending { deadline, ..Pending::of_acquire(to, acquire) }
-    };
-    let consent = |(lock, HandedConsent { request, newer, stop_ms })| (lock, Consent { request, newer, stop_ms });
-    (requests.into_iter().map(pending).collect(), consents.into_iter().map(consent).collect())
+    }
+    packed.requests.sort_unstable_by_key(|handed| handed.request);
+    for (lock, Consent { request, newer, stop_ms }) in consents {
+        packed.precedence.get_or_insert_default().consents.insert(lock, HandedConsent { request, newer, stop_ms });
+    }
+    packed
 }
 
-fn unpack_batch(batch: HandedBatch, held: &Held) -> (ReplyTo, Box<PendingAcquire>) {
-    let part = |part| {
-        let HandedPart { lock, want, labels, place, already, slots, fence, pool_size } = part;
-        Part { already, slots, fence, pool_size, ..Part::new(place, lock, want, labels) }
-    };
-    let mut machine = Acquire::batch(batch.parts.into_iter().map(part).collect(), batch.waits, batch.since_ms);
-    (machine.granted, machine.has_restarted) = (batch.granted, batch.has_started_over);
-    (ReplyTo::V1(batch.id), PendingAcquire::new(batch.number, machine, batch.deadline.and_then(from_clock_ms), held))
+/// Converts an acquire of a list of locks, with the parts that it has been granted so far.
+fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
+    let machine = &acquire.machine;
+    let mut parts = Vec::with_capacity(machine.parts.len());
+    for part in &machine.parts {
+        let Part { lock, want, labels, position, already, slots, fence, pool_size, .. } = part.clone();
+        parts.push(HandedPart { lock, want, labels, place: position, already, slots, fence, pool_size });
+    }
+    HandedBatch {
+        number: acquire.number,
+        id,
+        parts,
+        granted: machine.granted,
+        waits: machine.waits,
+        deadline: acquire.deadline.map(to_clock_ms),
+        since_ms: machine.since_ms,
+        has_started_over: machine.has_restarted,
+    }
 }
 
-/// A deadline on the clock that all processes of the host share. It must not come sooner, however
-/// often it is handed over, so each of the two readings that are rounded down gets a millisecond.
+/// Rebuilds the requests and consents that [`pack`] has converted. `held` has the session's locks,
+/// which a batch does not count against the limits again.
+pub(super) fn unpack(packed: Packed, held: &Held) -> Unpacked {
+    let mut batches: BTreeMap<_, _> = packed.batches.into_iter().map(|batch| (batch.number, batch)).collect();
+    let mut precedence = packed.precedence.unwrap_or_default();
+    let mut pending = Vec::with_capacity(packed.requests.len());
+    for request in packed.requests {
+        pending.push(unpack_request(request, &mut batches, &mut precedence.checks, held));
+    }
+    let mut consents = BTreeMap::new();
+    for (lock, HandedConsent { request, newer, stop_ms }) in precedence.consents {
+        consents.insert(lock, Consent { request, newer, stop_ms });
+    }
+    Unpacked { pending, consents }
+}
+
+/// Rebuilds one request, taking its batch and its check, if it has them, out of the given maps.
+fn unpack_request(
+    handed: HandedRequest,
+    batches: &mut BTreeMap<RequestId, HandedBatch>,
+    checks: &mut HandedChecks,
+    held: &Held,
+) -> Pending {
+    let HandedRequest { request, name, kind, to, deadline, .. } = handed;
+    let deadline = deadline.and_then(from_clock_ms);
+    let waiting = if kind == HandedKind::Wait { Waiting::Yes } else { Waiting::No };
+    // The format omits what a single acquire wants: the engine knows that, and is not asked again.
+    let single = Acquire::single(name.clone(), Want::PLAIN, Labels::new(), waiting);
+    let mut pending = match to {
+        HandedReplyTo::V0(form, command) => {
+            Pending::of_acquire(ReplyTo::V0(form, command), PendingAcquire::new(request, single, deadline, held))
+        }
+        HandedReplyTo::V1(id) => {
+            Pending::of_acquire(ReplyTo::V1(id), PendingAcquire::new(request, single, deadline, held))
+        }
+        HandedReplyTo::Part(number) => match batches.remove(&number) {
+            Some(batch) => unpack_batch(batch, held),
+            None => return Pending::new(request, &name, RequestKind::Abandoned, ReplyTo::Nobody),
+        },
+    };
+    pending.deadline = deadline;
+    let acquire = pending.acquire.as_mut().expect("the entry was built from an acquire");
+    acquire.engine_request = request;
+    if let Some(HandedCheck { candidate, is_due_to_replace, place_ms, .. }) = checks.checks.remove(&acquire.number) {
+        let check = NewestCheck { candidate, is_arriving: false, is_due_to_replace, place_ms };
+        acquire.machine.check = Some(check.into());
+    }
+    pending
+}
+
+/// Rebuilds an acquire of a list of locks, with the parts that it has been granted so far.
+fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
+    let mut parts = Vec::with_capacity(batch.parts.len());
+    for HandedPart { lock, want, labels, place, already, slots, fence, pool_size } in batch.parts {
+        parts.push(Part { already, slots, fence, pool_size, ..Part::new(place, lock, want, labels) });
+    }
+    let waiting = if batch.waits { Waiting::Yes } else { Waiting::No };
+    let mut machine = Acquire::batch(parts.into(), waiting, batch.since_ms);
+    machine.granted = batch.granted;
+    machine.has_restarted = batch.has_started_over;
+    let deadline = batch.deadline.and_then(from_clock_ms);
+    Pending::of_acquire(ReplyTo::V1(batch.id), PendingAcquire::new(batch.number, machine, deadline, held))
+}
+
+/// Converts a deadline to a moment on the monotonic clock that all processes of the host share. It
+/// must not come sooner, however often it is handed over, so one millisecond is added for each of
+/// the two values that are rounded down.
 fn to_clock_ms(deadline: Instant) -> u64 {
     let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
     now_ms().saturating_add(left_ms).saturating_add(2)
 }
 
-/// A time beyond the clock's range is as good as no limit.
+/// Converts a moment on the host's monotonic clock back to a deadline. Returns `None` for a time
+/// beyond the range of `Instant`, which is as good as no limit.
 fn from_clock_ms(at_ms: u64) -> Option<Instant> {
     let left_ms = at_ms.saturating_sub(now_ms());
     Instant::now().checked_add(Duration::from_millis(left_ms))
@@ -249,11 +306,12 @@ mod tests {
                     "stage":"Waiting","is_due_to_replace":false,"place_ms":null}}}}]"#
             .split_whitespace()
             .collect();
-        let (handed, batches, precedence) = serde_json::from_str(&text).unwrap();
-        let (pending, consents) = unpack(handed, batches, precedence, &Held::default());
+        let (requests, batches, precedence) = serde_json::from_str(&text).unwrap();
+        let Unpacked { pending, consents } = unpack(Packed { requests, batches, precedence }, &Held::default());
         let mut requests = PendingRequests::default();
         pending.into_iter().for_each(|pending| requests.add(pending));
         requests.check(|_| false);
-        assert_eq!(serde_json::to_string(&pack(&requests, consents)).unwrap(), text);
+        let Packed { requests, batches, precedence } = pack(&requests, consents);
+        assert_eq!(serde_json::to_string(&(requests, batches, precedence)).unwrap(), text);
     }
 }

@@ -13,38 +13,38 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Id, SettingsQuery};
 
 /// Receives a result from the disk. It is still empty if the session has to answer early.
-pub(super) type Slot<T> = Arc<OnceLock<T>>;
+pub(in crate::daemon::session) type Slot<T> = Arc<OnceLock<T>>;
 
 /// A request that has no reply yet.
 #[derive(Debug)]
-pub(super) enum Question {
-    /// Who holds a lock, which looks like this from here.
+pub(in crate::daemon::session) enum Question {
+    /// Who holds a lock at any daemon. `view` is what this daemon's engine has answered.
     Peek { id: Option<Id>, lock: LockName, view: View },
-    /// Which locks there are after a name; and perhaps how jobs last ran under the names.
+    /// A page of locks, perhaps with the last run of the job under each name.
     List { id: Option<Id>, page: PartialListing },
-    /// What is known of the job with these names, under one of them.
+    /// When the job that takes the locks `names` last ran, as recorded under `lock`.
     Stamp { id: Option<Id>, lock: LockName, names: Vec<LockName>, runs: RunsQuestion },
-    /// Who held what: another thread makes the answer.
+    /// Who held what. Another thread builds the answer.
     History { id: Option<Id>, answer: Slot<HistoryAnswer> },
-    /// How many locks are still held, for a client that drains the daemon: so many up to a place.
-    /// This needs no boards, but counting all names takes more than one turn.
+    /// How many locks are still held, for a client that drains the daemon. Counting all names
+    /// takes several turns: `locks` is the count so far, and `from` is where to continue.
     Drained { id: Option<Id>, draining: bool, locks: usize, from: CountFrom },
     /// What is wrong with the daemon: another thread checks the lock directory.
     Health { id: Option<Id>, checkup: Slot<Health> },
     /// Which settings names have.
     Settings { id: Option<Id>, query: SettingsQuery },
-    /// What has come of a change of the settings.
+    /// The outcome of a change of the settings.
     Configured { id: Option<Id>, outcome: Slot<Outcome> },
 }
 
 impl Question {
     /// Whether a goodbye waits for its result. Other questions are answered with what is known.
-    pub(super) fn delays_bye(&self) -> bool {
+    pub(in crate::daemon::session) fn delays_bye(&self) -> bool {
         matches!(self, Self::History { .. } | Self::Configured { .. })
     }
 
-    /// The runs that have to be read for it.
-    pub(super) fn runs(&self) -> Option<&RunsQuestion> {
+    /// Returns the records of job runs that must be read before this question can be answered.
+    pub(in crate::daemon::session) fn runs(&self) -> Option<&RunsQuestion> {
         match self {
             Self::List { page, .. } => page.runs(),
             Self::Stamp { runs, .. } => Some(runs),

@@ -1,0 +1,387 @@
+//! What each input does to an [`Acquire`]. A transition changes the state and appends effects.
+
+use super::state::{Acquire, Effect, Input, Part, Reason, Rules, Stage, Veto, Waiting};
+use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::sequence::Age;
+use distrilock_engine::{Answer, Want};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::ErrorWord;
+
+impl Acquire {
+    /// Takes an input, and appends the effects that the driver has to run, in their order.
+    pub(crate) fn step(&mut self, input: Input, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        assert!(!self.is_done(), "an acquire that has replied gets no input (A1)");
+        match input {
+            Input::Start => self.on_start(rules, effects),
+            Input::Queued { may_deadlock } => {
+                // A request that may still be refused must not end the older ones yet.
+                let may_disagree = self.check.as_ref().is_some_and(|check| !check.candidate.modes.is_empty());
+                let is_withdrawing = matches!(self.stage, Stage::Withdrawing(_));
+                let may_be_refused = may_deadlock || may_disagree || self.has_sequence() || is_withdrawing;
+                if !may_be_refused {
+                    self.replace_older(effects);
+                }
+                if self.is_arriving() {
+                    effects.push(Effect::CheckArrival);
+                }
+            }
+            Input::Answer(answer) => self.on_answer(answer, rules, effects),
+            Input::Verdict(verdict) => self.on_verdict(verdict, rules, effects),
+            Input::Replaced(lock, message) => {
+                self.withdraw(lock, Reason::Rule(ErrorWord::REPLACED.into(), message), effects);
+            }
+            Input::Inherited(place_ms) => {
+                if let Some(check) = &mut self.check {
+                    check.place_ms = Some(place_ms);
+                    effects.push(Effect::Advance(place_ms));
+                }
+            }
+            Input::SettingsChanged => self.on_settings(rules, effects),
+            Input::Gone(lock, why) => self.on_gone(lock, why, effects),
+            Input::Cancel if self.is_batch => {
+                self.abort(self.current().lock.clone(), Reason::Engine(Answer::Cancelled), effects);
+            }
+            // If the engine has just granted the one lock, the cancel comes too late.
+            Input::Cancel => effects.push(Effect::Withdraw),
+        }
+    }
+
+    /// Sorts the parts and asks for the first. A waiting batch with a paused lock asks for that one
+    /// first, so that it reserves nothing during the pause.
+    fn on_start(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        self.sort();
+        if let Some(paused) = self.paused_part(rules) {
+            self.restart(Some(&paused), effects);
+        } else if self.is_waiting_batch() {
+            effects.push(Effect::Publish);
+        }
+        self.ask(effects);
+    }
+
+    /// Refuses the request if a lock that it has been granted is lost or released, since it could
+    /// no longer be granted with every part (A3). A lock that it has yet to get does not matter.
+    fn on_gone(&mut self, lock: LockName, why: Answer, effects: &mut Vec<Effect>) {
+        if self.is_verifying(&lock) {
+            // That part is not counted as granted, so it is not released a second time.
+            self.refuse_and_release(lock, Reason::Engine(why), effects);
+        } else if self.parts[..self.granted].iter().any(|part| part.lock == lock) {
+            self.abort(lock, Reason::Engine(why), effects);
+        }
+    }
+
+    /// Reacts to changed settings while a batch waits with parts reserved. It gives them back if
+    /// the lock that it waits for is paused, and goes back if one of them has become stale.
+    fn on_settings(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        // Track each pool's largest size, so that shrinking is noticed even after growth.
+        for part in &mut self.parts[..self.granted] {
+            if part.pool_size.is_some() {
+                part.pool_size = part.pool_size.max(rules.pool_size(&part.lock));
+            }
+        }
+        // A try ends soon, and so does a check. Both look at the settings then.
+        let lock = self.current().lock.clone();
+        let is_try = self.waiting_for(self.current()) == Waiting::No;
+        if self.granted == 0 || is_try || self.is_verifying(&lock) {
+            return;
+        }
+        if rules.is_paused(&lock) {
+            // The request for this lock stays in the engine's queue, so it is not sent again (A2).
+            self.restart(Some(&lock), effects);
+        } else if matches!(self.stage, Stage::Asking) && self.first_stale(self.granted, rules).is_some() {
+            // If it waited on, it would keep what it cannot use, and then lose its turn for the
+            // current part.
+            self.stage = Stage::Rewinding;
+            effects.push(Effect::Withdraw);
+        }
+    }
+
+    /// Handles the engine's answer for the current part. What the answer means depends on whether
+    /// the request has been withdrawn meanwhile, and why.
+    fn on_answer(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let refusal = match answer {
+            Answer::Granted { mode, already, slots, fence } => {
+                let part = &mut self.parts[self.granted];
+                part.mode = mode;
+                part.already = already;
+                part.slots = slots;
+                part.fence = fence;
+                if part.has_pool_slots() {
+                    part.pool_size = rules.pool_size(&part.lock);
+                }
+                None
+            }
+            refusal => Some(refusal),
+        };
+        if matches!(self.stage, Stage::Rewinding) {
+            self.stage = Stage::Asking;
+            // A session that is closing cancels its requests too, and must not ask again.
+            if matches!(refusal, Some(Answer::Cancelled)) && rules.closing().is_none() {
+                let position = self.first_stale(self.granted, rules).unwrap_or(self.granted);
+                return self.ask_again_from(position, effects);
+            }
+        }
+        match &self.stage {
+            Stage::Asking => match refusal {
+                None => self.on_grant(rules, effects),
+                Some(answer) if is_busy(&answer) && self.is_arriving() && self.has_sequence() => {
+                    self.stage = Stage::Deferring(answer.into());
+                }
+                Some(answer) => self.on_refusal(answer, rules, effects),
+            },
+            Stage::Withdrawing(veto) => {
+                let Veto { lock, reason } = Veto::clone(veto);
+                // A grant that has overtaken the withdrawal must be released with the rest (A4).
+                if refusal.is_none() {
+                    self.granted += 1;
+                }
+                self.refuse_and_release(lock, reason, effects);
+            }
+            stage => unreachable!("the engine has no request to answer in {stage:?} (A2)"),
+        }
+    }
+
+    /// Handles the grant of the current part. A waiting batch first checks that the settings still
+    /// allow what it has. If the request has a check, its last part waits for the second verdict.
+    fn on_grant(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        // A batch must not be granted a lock that it reserved before a pause, nor keep other locks
+        // from everybody while the pause lasts.
+        if self.is_waiting_batch() && rules.closing().is_none() {
+            let paused = self.paused_part(rules);
+            // It asked out of order only to learn when the pause is over.
+            let is_resumed = self.granted == 0 && !self.parts.is_sorted_by_key(Part::order);
+            if paused.is_some() || is_resumed {
+                // Count the new part, so that it is released with the others.
+                self.granted += 1;
+                self.restart(paused.as_ref(), effects);
+                return self.ask(effects);
+            }
+            if let Some(position) = self.first_stale(self.granted, rules) {
+                self.granted += 1;
+                return self.ask_again_from(position, effects);
+            }
+        }
+        let is_last_part = self.granted + 1 == self.parts.len();
+        if self.check.is_some() && is_last_part {
+            self.stage = Stage::Verifying;
+            return effects.push(Effect::CheckGrant);
+        }
+        self.accept_part(rules, effects);
+    }
+
+    /// Refuses the whole request because the engine has refused the current part.
+    fn on_refusal(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        // A client may go ahead without a lock that is busy, but not without one that is paused. So
+        // the refusal names a paused lock if there is one.
+        let lock = match self.paused_part(rules) {
+            Some(paused) if is_busy(&answer) => paused,
+            _ => self.current().lock.clone(),
+        };
+        self.refuse_and_release(lock, Reason::Engine(answer), effects);
+    }
+
+    /// Handles the lock directory's verdict on whether this request is the newest: the first lets
+    /// it wait, the second lets it hold, and either can refuse it.
+    fn on_verdict(&mut self, verdict: Verdict, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let is_arriving = self.is_arriving();
+        let Some(check) = &mut self.check else { return };
+        match (verdict, &self.stage) {
+            // The sequence number is good, so the deferred `busy` is the answer.
+            (Verdict::MayWait(_), Stage::Deferring(answer)) => self.on_refusal(Answer::clone(answer), rules, effects),
+            (Verdict::MayWait(from_the_future), _) if is_arriving => {
+                check.is_arriving = false;
+                if let Age::Arrival { ignored, .. } = &mut check.candidate.age {
+                    *ignored = from_the_future;
+                }
+                effects.push(Effect::WatchSequence);
+                self.replace_older(effects);
+            }
+            (Verdict::MayHold, Stage::Verifying) => self.on_verified(rules, effects),
+            (Verdict::Refused(lock, word, message), _) => self.withdraw(lock, Reason::Rule(word, message), effects),
+            (Verdict::Disagrees(lock, answer), _) if is_arriving => {
+                self.withdraw(lock, Reason::Engine(answer), effects);
+            }
+            // The first verdict has been overtaken by the grant, or by a refusal.
+            _ => {}
+        }
+    }
+
+    /// Completes a request that the second verdict allows to hold its locks.
+    ///
+    /// The verdict may have waited for a slow disk, so the settings may have changed since the
+    /// engine granted the parts. If a part is paused or stale, the request asks again or is
+    /// refused.
+    fn on_verified(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let paused = self.first_paused(rules);
+        let stale = self.first_stale(self.parts.len(), rules);
+        if paused.is_none() && stale.is_none() {
+            self.replace_older(effects);
+            return self.accept_part(rules, effects);
+        }
+
+        // Count the last part, so that it is released with the others.
+        self.granted += 1;
+        let position = stale.unwrap_or(0);
+        // A try asks again too if only its share is stale: another member may be free.
+        let is_paused_try = paused.is_some() && !self.waits;
+        let refusal = if is_paused_try { Some(Answer::BusyHere(None)) } else { rules.closing() };
+        if let Some(answer) = refusal {
+            let lock = paused.unwrap_or_else(|| self.parts[position].lock.clone());
+            return self.refuse_and_release(lock, Reason::Engine(answer), effects);
+        }
+
+        self.stage = Stage::Asking;
+        if !self.is_batch {
+            self.parts[0].want_as_granted();
+        }
+        if self.is_batch && paused.is_some() {
+            self.restart(paused.as_ref(), effects);
+            self.ask(effects);
+        } else {
+            self.ask_again_from(position, effects);
+        }
+        // The first verdict was ignored if the grant had overtaken it.
+        if self.is_arriving() {
+            effects.push(Effect::CheckArrival);
+        }
+    }
+
+    /// Counts the current part as granted, and asks for the next one. After the last part, it
+    /// grants the request. Rules that have changed during the wait can still refuse it here.
+    fn accept_part(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let part = &self.parts[self.granted];
+        // Count it first, so that each refusal below releases it (A4).
+        self.granted += 1;
+        if !part.already
+            && let Some(reason) = rules.veto_part(part)
+        {
+            return self.refuse_and_release(part.lock.clone(), reason, effects);
+        }
+        if let Some(answer) = rules.closing()
+            && self.is_batch
+        {
+            return self.refuse_and_release(part.lock.clone(), Reason::Engine(answer), effects);
+        }
+
+        if self.granted < self.parts.len() {
+            self.ask(effects);
+            if let Some(check) = &self.check
+                && let Some(place_ms) = check.place_ms
+            {
+                effects.push(Effect::Advance(place_ms));
+            }
+            return;
+        }
+
+        if self.is_batch
+            && let Some(Veto { lock, reason }) = rules.veto_batch(self)
+        {
+            return self.refuse_and_release(lock, reason, effects);
+        }
+        debug_assert_eq!(self.granted, self.parts.len(), "A3: a grant has every part");
+        self.stage = Stage::Done;
+        effects.push(Effect::Grant);
+    }
+
+    /// Asks the engine for the current part. A request that has started over takes the place in the
+    /// queue that its first arrival gave it.
+    fn ask(&self, effects: &mut Vec<Effect>) {
+        // The engine marks the hold as a reservation if the request may go on to wait for more.
+        let reserves = self.waits && self.granted + 1 < self.parts.len();
+        effects.push(Effect::Ask(Want { reserves, ..self.current().want }));
+        if self.has_restarted
+            && let Some(since_ms) = self.since_ms
+        {
+            effects.push(Effect::Advance(since_ms));
+        }
+    }
+
+    /// Replaces the older requests, if this request is to do so and has not done it yet.
+    fn replace_older(&mut self, effects: &mut Vec<Effect>) {
+        if let Some(check) = &mut self.check
+            && check.is_due_to_replace
+        {
+            check.is_due_to_replace = false;
+            effects.push(Effect::ReplaceOlder);
+        }
+    }
+
+    /// Puts the parts into the order in which every request takes them.
+    fn sort(&mut self) {
+        self.parts.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
+    }
+
+    /// Starts over: releases what is reserved, sorts the parts, and moves `first` to the front. It
+    /// does not ask the engine for anything.
+    fn restart(&mut self, first: Option<&LockName>, effects: &mut Vec<Effect>) {
+        effects.push(Effect::Publish);
+        // Release before sorting: the reserved parts are known by their positions.
+        self.release_reserved(effects);
+        self.sort();
+        if let Some(first) = first
+            && let Some(position) = self.parts.iter().position(|part| part.lock == *first)
+        {
+            self.parts[..=position].rotate_right(1);
+        }
+        self.granted = 0;
+        self.has_restarted = true;
+    }
+
+    /// Releases the parts from this position on, and asks for the first of them at the request's
+    /// old place. It keeps the earlier ones, so it still takes all in their order.
+    fn ask_again_from(&mut self, position: usize, effects: &mut Vec<Effect>) {
+        for part in &self.parts[position..self.granted] {
+            if !part.already {
+                effects.push(Effect::Release(part.lock.clone()));
+            }
+        }
+        self.granted = position;
+        self.has_restarted = true;
+        self.ask(effects);
+    }
+
+    /// Refuses the request as soon as the engine has answered for the current part, which is at
+    /// once if it already has. If there are several reasons, the first one counts.
+    fn withdraw(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
+        match self.stage {
+            Stage::Asking | Stage::Rewinding => {
+                self.stage = Stage::Withdrawing(Box::new(Veto { lock, reason }));
+                effects.push(Effect::Withdraw);
+            }
+            Stage::Deferring(_) | Stage::Verifying => self.abort(lock, reason, effects),
+            Stage::Withdrawing(_) | Stage::Done => {}
+        }
+    }
+
+    /// Refuses the request at once. If the engine has yet to answer for the current part, that part
+    /// is abandoned, so that a late grant is released.
+    fn abort(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
+        let is_unanswered = matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Withdrawing(_));
+        // The part that awaits its verdict has been granted, and must be released as well (A4).
+        if matches!(self.stage, Stage::Verifying) {
+            self.granted += 1;
+        }
+        self.refuse_and_release(lock, reason, effects);
+        if is_unanswered {
+            effects.push(Effect::Abandon);
+        }
+    }
+
+    /// Ends the request with a refusal because of `lock`, and releases what it has reserved.
+    fn refuse_and_release(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
+        self.stage = Stage::Done;
+        effects.push(Effect::Refuse(lock, reason));
+        self.release_reserved(effects);
+    }
+
+    /// Releases the granted parts, except those that the session held before the request (A4).
+    fn release_reserved(&self, effects: &mut Vec<Effect>) {
+        for part in self.reserved() {
+            effects.push(Effect::Release(part.lock.clone()));
+        }
+    }
+}
+
+/// Whether a refusal means that the lock was not free, at once or within the time limit.
+fn is_busy(answer: &Answer) -> bool {
+    matches!(answer, Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut)
+}

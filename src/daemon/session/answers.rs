@@ -1,0 +1,196 @@
+//! Decides when a session answers a [`Question`]; the folder `questions` decides what it answers.
+//!
+//! A question that needs the disk waits in the session's queue of work until its ticket is ready
+//! (decision 47). A long answer takes several turns.
+
+use super::Session;
+use super::questions::admin::{self, Drain};
+use super::questions::backlog::Backlog;
+use super::questions::configure::{self, Search};
+use super::questions::listing::{self, ListQuery};
+use super::questions::peek::{self, Scope};
+use super::questions::question::{Question, Slot};
+use super::questions::{health, history, stamps};
+use super::work::Work;
+use crate::base::time_slice::TimeSlice;
+use crate::daemon::locks::CountFrom;
+use crate::daemon::locks::mailbox::Ticket;
+use crate::limits::BOARD_QUESTIONS_MAX;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{Configure, Done, Drained, HistoryQuery, Id, Reply};
+
+/// Requests that become questions.
+impl Session {
+    /// Handles `list`: starts a page, and answers once the boards are read, if it needs them.
+    pub(super) fn list(&mut self, id: Option<Id>, query: ListQuery, out: &mut Vec<u8>) {
+        let started = listing::start(self.caller(), &self.shared, query);
+        let question = Question::List { id, page: started.page };
+        if started.needs_boards {
+            self.answer_from_boards(question, out);
+        } else {
+            self.answer_now(question, out);
+        }
+    }
+
+    /// Handles a request for the stamp of a job whose lock the session need not hold. The reply
+    /// follows when the job's runs and the boards have been read.
+    pub(super) fn peek_stamp(&mut self, id: Option<Id>, lock: LockName, names: Vec<LockName>, out: &mut Vec<u8>) {
+        match stamps::start(self.caller(), &self.shared, &lock) {
+            Ok(runs) => self.answer_from_boards(Question::Stamp { id, lock, names, runs }, out),
+            Err(refused) => self.send_refused(id.as_ref(), refused, out),
+        }
+    }
+
+    /// Handles `history`. The reply follows when another thread has read the page.
+    pub(super) fn history(&mut self, id: Option<Id>, query: HistoryQuery, out: &mut Vec<u8>) {
+        match history::start(self.caller(), &self.shared, query, self.backlog()) {
+            Ok(reading) => self.answer_with(reading, |answer| Question::History { id, answer }),
+            Err(refused) => self.send_refused(id.as_ref(), refused, out),
+        }
+    }
+
+    /// Handles `health`. The reply follows when another thread has checked the lock directory.
+    pub(super) fn health(&mut self, id: Option<Id>, out: &mut Vec<u8>) {
+        match health::start(&self.shared, self.backlog()) {
+            Ok(check) => self.answer_with(check, |checkup| Question::Health { id, checkup }),
+            Err(refused) => self.send_refused(id.as_ref(), refused, out),
+        }
+    }
+
+    /// Handles `configure`. A part that more will follow is confirmed at once; the reply to the
+    /// last part waits for the outcome of the whole change.
+    pub(super) fn configure(&mut self, id: Option<Id>, request: Configure, out: &mut Vec<u8>) {
+        match configure::start(self.caller(), &self.shared, request) {
+            Ok(None) => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
+            Ok(Some(change)) => self.answer_with(change, |outcome| Question::Configured { id, outcome }),
+            Err(refused) => self.send_refused(id.as_ref(), refused, out),
+        }
+    }
+
+    /// Handles `drain`. It takes effect at once, and the reply follows when the locks that are
+    /// still held have been counted.
+    pub(super) fn drain(&mut self, id: Option<Id>, drain: Drain, out: &mut Vec<u8>) {
+        if let Err(refused) = admin::drain(self.caller(), &self.shared, drain) {
+            return self.send_refused(id.as_ref(), refused, out);
+        }
+        let draining = drain == Drain::Start;
+        self.answer_now(Question::Drained { id, draining, locks: 0, from: CountFrom::default() }, out);
+    }
+}
+
+/// The queue of questions.
+impl Session {
+    /// Answers a question once the boards of the other daemons have been read. It answers with what
+    /// is known if the last reading is fresh, or if the session cannot wait.
+    pub(super) fn answer_from_boards(&mut self, question: Question, out: &mut Vec<u8>) {
+        let may_wait = self.backlog() == Backlog::HasRoom && self.bye.is_none();
+        match self.shared.boards.reading(question.runs().cloned()) {
+            Some(reading) if may_wait => self.answer_after(reading, question),
+            unused_reading => {
+                drop(unused_reading);
+                self.answer_now(question, out);
+            }
+        }
+    }
+
+    /// Keeps a question until the future `result` has finished. `question` builds it around the
+    /// slot that will receive the result.
+    pub(super) fn answer_with<T: Send + Sync + 'static>(
+        &mut self,
+        result: impl Future<Output = T> + Send + 'static,
+        question: impl FnOnce(Slot<T>) -> Question,
+    ) {
+        let slot = Slot::default();
+        let question = question(Slot::clone(&slot));
+        // Nothing else fills the slot, so `set` cannot fail.
+        self.answer_after(async move { _ = slot.set(result.await) }, question);
+    }
+
+    /// Queues a question, and has the main thread notify the session when `wait` has finished.
+    fn answer_after(&mut self, wait: impl Future<Output = ()> + Send + 'static, question: Question) {
+        let ticket = self.shared.await_for(self.id, wait);
+        self.begin(Work::Answer { question: question.into(), awaited: Some(ticket) });
+    }
+
+    /// Ends the wait of the selected questions, so that the next turn answers them.
+    pub(super) fn stop_awaiting(&mut self, is_selected: impl Fn(&Question, Ticket) -> bool) {
+        for work in &mut self.work {
+            if let Work::Answer { awaited, question } = work
+                && let Some(ticket) = *awaited
+                && is_selected(question, ticket)
+            {
+                *awaited = None;
+            }
+        }
+    }
+
+    /// Returns whether the session can keep one more question waiting.
+    fn backlog(&self) -> Backlog {
+        if self.hands_over {
+            return Backlog::HandingOver;
+        }
+        let questions = self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count();
+        if questions >= BOARD_QUESTIONS_MAX { Backlog::Full } else { Backlog::HasRoom }
+    }
+
+    /// Answers a question without waiting for the disk. If the session has other unfinished work,
+    /// the question is queued behind it. An answer that takes long is continued in the next turn.
+    pub(super) fn answer_now(&mut self, question: Question, out: &mut Vec<u8>) {
+        let is_first = self.work.is_empty() && self.end.is_none();
+        self.begin(Work::Answer { question: question.into(), awaited: None });
+        if self.hands_over {
+            self.answer_all_questions(out);
+        } else if is_first {
+            self.step(0, &mut TimeSlice::begin(), out);
+            self.finish_bye_if_done(out);
+        }
+    }
+
+    /// Answers all queued questions with what is known, however long that takes. A hand-over needs
+    /// this, because questions do not go to the next process.
+    pub(super) fn answer_all_questions(&mut self, out: &mut Vec<u8>) {
+        while let Some(index) = self.work.iter().position(|work| matches!(work, Work::Answer { .. })) {
+            self.step(index, &mut TimeSlice::endless(), out);
+        }
+    }
+
+    /// Works on the answer to a question for one turn, and sends it if it is complete. Otherwise it
+    /// returns what is left of the question.
+    pub(super) fn answer(&mut self, question: Question, out: &mut Vec<u8>) -> Option<Question> {
+        let caller = self.caller();
+        let shared = &*self.shared;
+        match question {
+            Question::Peek { id, lock, view } => {
+                let peeked = peek::reply(caller, shared, &lock, &view, Scope::AllDaemons);
+                self.reply(id.as_ref(), Ok(peeked), out);
+            }
+            Question::Stamp { id, lock, names, runs } => {
+                self.reply(id.as_ref(), stamps::reply(shared, &lock, &names, &runs), out);
+            }
+            Question::List { id, mut page } => match listing::reply(caller, shared, &mut page) {
+                Ok(Some(listing)) => self.reply(id.as_ref(), Ok(listing), out),
+                Ok(None) => return Some(Question::List { id, page }),
+                Err(refused) => self.send_refused(id.as_ref(), refused, out),
+            },
+            Question::Settings { id, query } => match configure::settings(caller, shared, query) {
+                Ok(Search::Found(page)) => self.reply(id.as_ref(), Ok(page), out),
+                Ok(Search::Unfinished(query)) => return Some(Question::Settings { id, query }),
+                Err(refused) => self.send_refused(id.as_ref(), refused, out),
+            },
+            Question::Configured { id, outcome } => self.reply(id.as_ref(), configure::reply(outcome.get()), out),
+            Question::History { id, answer } => self.reply(id.as_ref(), history::reply(answer.get()), out),
+            Question::Health { id, checkup } => {
+                self.reply(id.as_ref(), health::reply(caller, shared, checkup.get()), out);
+            }
+            Question::Drained { id, draining, locks, from } => {
+                let (totals, next) = shared.locks.shards.count_from(from);
+                let locks = locks + totals.held;
+                if let Some(from) = next {
+                    return Some(Question::Drained { id, draining, locks, from });
+                }
+                self.reply(id.as_ref(), Ok(Drained { draining, locks }), out);
+            }
+        }
+        None
+    }
+}

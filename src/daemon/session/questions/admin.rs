@@ -1,0 +1,174 @@
+//! The ops `kick`, `stopped` and `drain`, which end other sessions or stop new grants.
+
+use crate::access::Right;
+use crate::base::clock::now_ms;
+use crate::daemon::session::caller::Caller;
+use crate::daemon::session::refused::Refused;
+use crate::daemon::shared::Shared;
+use crate::daemon::stop_time::{Cause, Revocation};
+use distrilock_engine::{Mode, SessionId};
+use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{DelayWord, Done, ErrorWord, Kick, KickReply, Kicked, Token, Whom};
+
+/// Whether `drain` stops new grants or allows them again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::daemon::session) enum Drain {
+    Start,
+    End,
+}
+
+/// Revokes a session, the holders of a lock, or the holders of a pool's member. They keep their
+/// locks until their time to stop is over.
+///
+/// A kick of a lock with `after_ms` 0 ends the lock's crash delay instead, if it has one.
+pub(in crate::daemon::session) fn kick(caller: Caller<'_>, shared: &Shared, kick: Kick) -> Result<KickReply, Refused> {
+    let Kick { whom, reason, after_ms } = kick;
+    let lock = match &whom {
+        Whom::Session(_) => None,
+        Whom::Holders(lock) | Whom::Member(lock, _) => Some(lock),
+    };
+    caller.require(shared, Right::Kick, lock)?;
+
+    let has_ended_delay = match &whom {
+        Whom::Holders(lock) if after_ms == Some(0) => end_crash_delay(caller, shared, lock, &reason),
+        _ => false,
+    };
+    // Such a kick is not meant for sessions that share the lock with the dead daemon's holders.
+    let mut sessions = Vec::new();
+    if !has_ended_delay {
+        sessions = sessions_to_kick(shared, &whom);
+        if sessions.is_empty() {
+            return Err(nobody_to_kick(shared, &whom));
+        }
+    }
+
+    let cause = if after_ms.is_some() { Cause::NamedTime } else { Cause::Order };
+    let stop_ms = after_ms.unwrap_or(KICK_AFTER_MS).into();
+    let revocation = Revocation::new(cause, describe_kicker(caller), reason, stop_ms);
+    // The reply needs the sessions' timings, and a revoked session may leave at once.
+    let reply = kick_reply(shared, &sessions, &revocation);
+    shared.locks.revoke(sessions, revocation.overruling());
+    Ok(reply)
+}
+
+/// Returns the sessions of this daemon that a kick is aimed at.
+fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
+    match whom {
+        Whom::Session(session) if shared.locks.mailboxes.is_open(*session) => vec![*session],
+        Whom::Session(_) => Vec::new(),
+        Whom::Holders(lock) => shared.locks.shards.holders(lock),
+        Whom::Member(pool, member) => shared.locks.shards.holders_of_member(pool, member),
+    }
+}
+
+/// Ends the delay that keeps a lock closed after a daemon has died. Returns false, and does
+/// nothing, if the lock has no such delay or a session of this daemon holds it exclusively.
+fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason: &str) -> bool {
+    let files = &shared.locks.storage.files;
+    let delay_on_boards = shared.boards.elsewhere().delay(lock);
+    let is_delayed_here = files.withheld_ms(lock).is_some();
+    let is_delayed_elsewhere = delay_on_boards.is_some_and(|delay| delay.cause == DelayWord::Crash);
+    if !is_delayed_here && !is_delayed_elsewhere {
+        return false;
+    }
+    if let Some(view) = shared.locks.shards.view(lock)
+        && view.holders.iter().any(|holder| holder.mode() == Mode::Exclusive)
+    {
+        return false;
+    }
+    tracing::warn!("{:?} ends the lock delay of {lock} after a crash: {reason:?}", describe_kicker(caller));
+    files.end_crash_delay(lock);
+    true
+}
+
+/// Builds the reply to a kick. It says how long the slowest of the sessions keeps its locks, and
+/// whether any of them may still be working when they pass on.
+fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) -> KickReply {
+    let mut after_ms = revocation.stop_ms();
+    let mut latest_end_at_ms = 0;
+    let mut may_overlap = false;
+    // Only the times matter here, so the copy that is fitted to each session has no texts.
+    let times = Revocation::new(revocation.cause, String::new(), String::new(), after_ms);
+    for session in sessions {
+        let Some(timing) = shared.locks.mailboxes.timing(*session) else { continue };
+        let fitted = times.fitted(Some(timing), shared.settings.lock_delay_ms());
+        after_ms = after_ms.max(fitted.stop_ms());
+        latest_end_at_ms = latest_end_at_ms.max(fitted.end_ms());
+        if fitted.end_ms() < timing.stopped_at_ms(timing.stop_ms.into()) {
+            may_overlap = true;
+        }
+    }
+
+    let longest_ms = latest_end_at_ms.saturating_sub(now_ms());
+    let after_ms_max = if longest_ms > after_ms { Some(longest_ms) } else { None };
+    let sessions_total = if sessions.len() > LIST_SESSIONS_MAX { Some(sessions.len()) } else { None };
+    let sessions = sessions.iter().take(LIST_SESSIONS_MAX).map(SessionId::to_string).collect();
+    KickReply::new(Kicked { sessions, sessions_total, after_ms }, after_ms_max, may_overlap)
+}
+
+/// Returns the refusal for a kick that matches no session here. If another daemon has the holder,
+/// the message names that daemon.
+fn nobody_to_kick(shared: &Shared, whom: &Whom) -> Refused {
+    match whom {
+        Whom::Session(session) => {
+            let message = format!("this daemon has no session {session}; list shows the sessions that hold locks");
+            Refused::new(ErrorWord::NoSession, message)
+        }
+        Whom::Holders(lock) => {
+            let holder = shared.boards.elsewhere().holder(lock);
+            let message = match holder.and_then(|holder| holder.info.node) {
+                Some(node) => format!("the lock {lock} is held through the daemon at {node}: kick its holder there"),
+                None => format!("nobody holds the lock {lock} through this daemon"),
+            };
+            Refused::new(ErrorWord::NotHeld, message)
+        }
+        Whom::Member(pool, member) => {
+            let remote = shared.boards.elsewhere().lock(pool);
+            let message = if let Some(remote) = &remote
+                && let Some(holder) = remote.holder_of(member)
+                && let Some(node) = &holder.node
+            {
+                format!("the member {member} of {pool} is held through the daemon at {node}: kick its holder there")
+            } else {
+                format!("nobody holds the member {member} of {pool} through this daemon")
+            };
+            Refused::new(ErrorWord::NotHeld, message)
+        }
+    }
+}
+
+/// Says who kicks and where they connected from, for the kicked sessions and for the log.
+fn describe_kicker(caller: Caller<'_>) -> String {
+    let description = caller.mailbox.description();
+    let identity = caller.mailbox.identity();
+    let peer = description.peer.as_deref().unwrap_or("unknown");
+    match description.name() {
+        Some(name) => format!("{identity} ({name}, {peer})"),
+        None => format!("{identity} ({peer})"),
+    }
+}
+
+/// Ends an earlier session of the same client at once, because the client reports that its work has
+/// stopped. The stop key proves that the session is the client's own (decision 34).
+///
+/// That session may still look connected: a proxy can lose one side of a connection and keep the
+/// other.
+pub(in crate::daemon::session) fn stopped(shared: &Shared, key: &Token) -> Result<Done, Refused> {
+    let mailboxes = &shared.locks.mailboxes;
+    let session = match mailboxes.stop_keys.session_of(key) {
+        Some(session) if mailboxes.is_open(session) => session,
+        _ => return Err(Refused::new(ErrorWord::NoSession, "no session of this daemon has this stop key")),
+    };
+    let reason = "its connection broke, and its work has stopped";
+    let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), 0);
+    shared.locks.revoke(vec![session], revocation.overruling());
+    Ok(Done {})
+}
+
+/// Makes the daemon stop granting locks, or grant them again. Only an administrator may do that.
+pub(in crate::daemon::session) fn drain(caller: Caller<'_>, shared: &Shared, drain: Drain) -> Result<(), Refused> {
+    caller.require(shared, Right::Admin, None)?;
+    shared.locks.set_draining(drain == Drain::Start);
+    Ok(())
+}

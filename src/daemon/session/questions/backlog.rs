@@ -1,0 +1,22 @@
+//! [`Backlog`]: whether a session can keep one more question until the disk has answered.
+
+use crate::daemon::session::refused::Refused;
+use crate::limits::BOARD_QUESTIONS_MAX;
+use distrilock_protocol::v1::ErrorWord;
+
+/// The state of a session's unanswered questions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::daemon::session) enum Backlog {
+    /// One more question may wait.
+    HasRoom,
+    /// [`BOARD_QUESTIONS_MAX`] questions are unanswered.
+    Full,
+    /// The session is being handed over. Questions are not handed over with it, so none may wait.
+    HandingOver,
+}
+
+/// Returns the refusal for a question that has to wait while the backlog is full.
+pub(super) fn too_many_questions() -> Refused {
+    let message = format!("{BOARD_QUESTIONS_MAX} questions of this session are unanswered; wait for the replies");
+    Refused::new(ErrorWord::Limit, message)
+}

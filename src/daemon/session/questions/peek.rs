@@ -1,0 +1,131 @@
+//! The replies to `peek` and `check_host`: what is known of one name.
+
+use serde::Serialize;
+
+use crate::account::LockView;
+use crate::daemon::session::caller::Caller;
+use crate::daemon::session::refused::Refused;
+use crate::daemon::shared::Shared;
+use crate::daemon::views::conditions::Conditions;
+use crate::daemon::views::listing::{hide_unseen, known_of};
+use distrilock_engine::{Mode, View};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{CauseWord, Obstacle, Peeked, WithDelay};
+
+/// Whose sessions a `peek` or a `watch` shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::daemon::session) enum Scope {
+    ThisDaemon,
+    AllDaemons,
+}
+
+impl Scope {
+    /// Converts the field `all` of a request.
+    pub(in crate::daemon::session) fn of_flag(all: bool) -> Self {
+        if all { Self::AllDaemons } else { Self::ThisDaemon }
+    }
+}
+
+/// Builds the reply to `peek`. It combines `view`, which the engine has just checked against the
+/// lock file, with the boards of other daemons and the settings of the name.
+pub(in crate::daemon::session) fn reply(
+    caller: Caller<'_>,
+    shared: &Shared,
+    name: &LockName,
+    view: &View,
+    scope: Scope,
+) -> WithDelay<Peeked> {
+    // Waiting commands peek now and then for hours, which must not keep the daemon reading boards.
+    let elsewhere = shared.boards.last_read();
+    let mut remote = elsewhere.lock(name);
+    if remote.is_some() && scope == Scope::ThisDaemon && elsewhere.is_outdated() {
+        remote = None;
+    }
+    if let Some(remote) = &mut remote {
+        remote.contender = false;
+        remote.delay = elsewhere.delay(name);
+        // The file says whether anybody else holds the lock; a board may be a second old.
+        let is_shared_here = view.holders.first().is_some_and(|holder| holder.mode() != Mode::Exclusive);
+        if !view.contender && !is_shared_here {
+            remote.holders = Vec::new();
+            remote.holders_total = None;
+            remote.pool = None;
+            remote.delay = None;
+        }
+    }
+    let mut lock = known_of(&shared.locks, name, Some(view), remote, elsewhere.queue(name));
+    conditions_for(caller, shared, name).explain(&mut lock, name);
+    hide_unseen(&mut lock, |lock| caller.sees(shared, lock));
+
+    let waiters_elsewhere = match scope {
+        Scope::AllDaemons => lock.waiter_count() - view.waiters_total,
+        Scope::ThisDaemon => 0,
+    };
+    // The reply only counts the waiters. Keep the caller's own entry, for its place in the queue.
+    let waiters_ahead = view.waiters.iter().position(|waiter| waiter.session == caller.id);
+    lock.waiters = match waiters_ahead {
+        Some(index) => vec![lock.waiters.swap_remove(index)],
+        None => Vec::new(),
+    };
+    lock.alias_of = None;
+    if scope == Scope::ThisDaemon {
+        lock.holders.truncate(view.holders.len());
+        let has_unlisted_holders = view.holders_total > view.holders.len();
+        lock.holders_total = if has_unlisted_holders { Some(view.holders_total) } else { None };
+        lock.waiters_on_other_hosts = 0;
+        lock.last_known = Vec::new();
+    }
+
+    lock.into_reply().map(|listed| {
+        let own_wait = match scope {
+            Scope::AllDaemons => listed.waiters.first(),
+            Scope::ThisDaemon => None,
+        };
+        Peeked {
+            lock: listed.lock,
+            locked: view.contender || view.holders_total > 0,
+            holders: listed.holders,
+            holders_total: listed.holders_total,
+            waiters: view.waiters_total,
+            place: waiters_ahead.map(|ahead| ahead + 1),
+            waiters_elsewhere,
+            waiters_on_other_hosts: listed.waiters_on_other_hosts,
+            place_everywhere: own_wait.and_then(|own| own.place),
+            place_everywhere_max: own_wait.and_then(|own| own.place_max),
+            contender: view.contender,
+            last_known: listed.last_known,
+        }
+    })
+}
+
+/// Returns the conditions that the caller would meet if it asked for a lock.
+fn conditions_for(caller: Caller<'_>, shared: &Shared, lock: &LockName) -> Conditions {
+    let asker = shared.access.verified_name(&caller.mailbox.identity());
+    let mut conditions = Conditions::now(&shared.locks).asked_by(asker);
+    // A draining daemon refuses an acquire before it checks the host.
+    if let Some(wrong_host) = caller.wrong_host(shared, lock)
+        && !shared.locks.is_draining()
+    {
+        conditions.refusal = Some(Obstacle::new(CauseWord::WrongHost, wrong_host.message));
+    }
+    conditions
+}
+
+/// Answers `check_host`: refuses if the caller's host may not hold a lock, and otherwise returns
+/// the lock's settings. It reveals nothing about a lock that the caller may not see.
+pub(in crate::daemon::session) fn check_host(
+    caller: Caller<'_>,
+    shared: &Shared,
+    lock: &LockName,
+) -> Result<impl Serialize + use<>, Refused> {
+    let mut view = LockView::default();
+    if caller.sees(shared, lock) {
+        if let Some(refused) = caller.wrong_host(shared, lock) {
+            caller.record_skip(shared, lock);
+            return Err(refused);
+        }
+        Conditions::now(&shared.locks).apply(&mut view, lock);
+        hide_unseen(&mut view, |pool| caller.sees(shared, pool));
+    }
+    Ok(view.settings)
+}

@@ -1,0 +1,110 @@
+//! The op `stamp` with `locks`: when a job last ran, and whether it is running.
+
+use crate::access::Right;
+use crate::base::clock::now_ms;
+use crate::daemon::scheduled::records::by_job::job_key;
+use crate::daemon::scheduled::records::run_end::Runner;
+use crate::daemon::scheduled::runs::RunsQuestion;
+use crate::daemon::session::caller::Caller;
+use crate::daemon::session::refused::Refused;
+use crate::daemon::shared::Shared;
+use crate::daemon::views::listing::{delay_here, seen};
+use crate::daemon::views::remote::RemoteLocks;
+use crate::limits::{BOARD_EVERY_MS, BOARD_FRESH_MS};
+use distrilock_engine::Run;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{ErrorWord, ModeWord, PeekedStamp, SessionInfo};
+
+/// For how long a release at another daemon may go unseen here, in milliseconds.
+const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
+
+/// Ties a run to the job that takes the locks `names`. Without a run, the result only asks the
+/// storage for that job's stamp.
+pub(in crate::daemon::session) fn run_of_job(names: &[LockName], run: Option<Run>) -> Run {
+    let job = job_key(names);
+    match run {
+        Some(run) => Run { job: Some(job), ..run },
+        None => Run::asking_for(job),
+    }
+}
+
+/// Returns what has to be read to tell a caller the stamp of a lock. The caller need not hold the
+/// lock: anyone who may see it may read its stamp.
+pub(in crate::daemon::session) fn start(
+    caller: Caller<'_>,
+    shared: &Shared,
+    lock: &LockName,
+) -> Result<RunsQuestion, Refused> {
+    caller.require(shared, Right::Look, Some(lock))?;
+    Ok(RunsQuestion::about(Some(lock.clone())))
+}
+
+/// Reports the last run of the job that takes the locks `names`, as recorded under `lock`. The job
+/// counts as running if the session that started that run still holds the lock.
+pub(in crate::daemon::session) fn reply(
+    shared: &Shared,
+    lock: &LockName,
+    names: &[LockName],
+    runs: &RunsQuestion,
+) -> Result<PeekedStamp, Refused> {
+    let runs = runs.answer().map_err(|error| Refused::new(ErrorWord::Storage, error.to_string()))?;
+    let elsewhere = shared.boards.elsewhere();
+    let is_only_lock = names.iter().all(|name| name == lock);
+    let holders = working_holders(shared, lock, &elsewhere);
+    let job = match runs.known.get(lock) {
+        Some(known) => known.files.of_job(job_key(names), is_only_lock),
+        None => Default::default(),
+    };
+
+    let has_just_ended = job.ended.is_some_and(|(age_ms, _)| age_ms < BOARD_LAG_MS);
+    let mut running = false;
+    for holder in &holders {
+        // Right after a run's end, another daemon's board still shows a hold that is over.
+        let is_at_another_daemon = holder.node.is_some();
+        if is_at_another_daemon && has_just_ended {
+            continue;
+        }
+        let Ok(session) = holder.session.parse() else { continue };
+        let runner = Runner { session, host: holder.host.as_deref(), pid: holder.pid };
+        if job.is_run_by(runner, holder.since_ms) {
+            running = true;
+            break;
+        }
+    }
+
+    // The recorded ages are as of the reading, which has an age of its own.
+    let reading_age_ms = runs.age_ms();
+    Ok(PeekedStamp {
+        lock: lock.to_string(),
+        age_ms: job.age_ms.map(|age_ms| age_ms.saturating_add(reading_age_ms)),
+        running,
+        ended_ms: job.ended.map(|(age_ms, _)| age_ms.saturating_add(reading_age_ms)),
+        status: job.ended.map(|(_, status)| status),
+    })
+}
+
+/// Returns the sessions, at any daemon, that hold a lock exclusively and work under it. A
+/// reservation does not count, and neither does a holder in a lock delay, whose work is ending.
+fn working_holders(shared: &Shared, lock: &LockName, elsewhere: &RemoteLocks) -> Vec<SessionInfo> {
+    let locks = &shared.locks;
+    let here = locks.shards.view(lock).map(|view| view.holders).unwrap_or_default();
+    let remote = elsewhere.lock(lock);
+    if delay_here(locks, &here).is_some() {
+        return Vec::new();
+    }
+
+    let mut holders: Vec<SessionInfo> = Vec::new();
+    if let Some(remote) = remote
+        && here.is_empty()
+        && remote.delay.is_none()
+    {
+        holders.extend(remote.working().map(|holder| holder.info.clone()));
+    } else {
+        for holder in here.iter().filter(|holder| !holder.reserved) {
+            let held_for_ms = now_ms().saturating_sub(holder.since_ms);
+            holders.push(seen(locks, holder, held_for_ms));
+        }
+    }
+    holders.retain(|holder| holder.mode == ModeWord::Exclusive);
+    holders
+}
