@@ -1,6 +1,7 @@
-//! [`ByJob`]: whose runs the stamp of a name stands for. A job is a set of names, and several jobs
-//! may have one in common (docs/internals/decisions/0036). The stamp has only the last run of any
-//! of them, and no room for more: earlier releases accept only the text that they know.
+//! [`ByJob`]: when each job last ran under a name. A job is a set of names, and several jobs may
+//! have a name in common (docs/internals/decisions/0036). The stamp records only the last run of
+//! any of them. It cannot be extended, because earlier releases accept only the text that they
+//! know.
 
 use std::collections::BTreeSet;
 
@@ -10,23 +11,26 @@ use crate::base::checksum::fnv1a;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::JobKey;
 
-/// The key of the job with these names, in whichever order. It is in files, so it never changes.
+/// Returns the key of the job with these names, in whichever order they are given. Keys are stored
+/// in files, so this computation must never change.
 #[must_use]
 pub(crate) fn job_key(names: &[LockName]) -> JobKey {
-    let names: BTreeSet<&str> = names.iter().map(LockName::as_str).collect();
-    JobKey(fnv1a(Vec::from_iter(names).join(",").as_bytes()))
+    let sorted: BTreeSet<&str> = names.iter().map(LockName::as_str).collect();
+    let joined = Vec::from_iter(sorted).join(",");
+    JobKey(fnv1a(joined.as_bytes()))
 }
 
-/// When the last runs under a name began, on the clock that stamps files; 0: never.
+/// When the last runs under a name began. All times are on the file system's clock, and 0 means
+/// never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ByJob {
-    /// What the stamp said when this was written. If it says something else, somebody who does not
-    /// tell the job has written it since.
+    /// The time in the stamp when this record was written. If the stamp has another time, a writer
+    /// that does not name its job has overwritten it since.
     stamp_ms: i64,
     /// The last run whose job is unknown. It counts for every job.
     anyone_ms: i64,
-    /// The last run of each job.
+    /// Each job with the time at which its last run began, in the order in which they were written.
     runs: Vec<(JobKey, i64)>,
 }
 
@@ -35,37 +39,49 @@ impl ByJob {
         *self == Self::default()
     }
 
-    /// When the last run began that counts for a job, given the stamp.
+    /// Returns when the last run began that counts for `job`, or `None` if there is none.
+    /// `stamp_ms` is the time that the name's stamp has.
     pub(super) fn began_ms(&self, stamp_ms: i64, job: JobKey) -> Option<i64> {
-        let own_ms = self.runs.iter().find(|(key, _)| *key == job).map_or(0, |(_, began_ms)| *began_ms);
-        let began_ms = if stamp_ms == self.stamp_ms { own_ms.max(self.anyone_ms) } else { stamp_ms };
-        // A stamp of 1970 says that all runs are forgotten.
-        (began_ms > 0).then_some(began_ms)
+        let own_ms = match self.runs.iter().find(|(key, _)| *key == job) {
+            Some((_, began_ms)) => *began_ms,
+            None => 0,
+        };
+        let began_ms = if stamp_ms == self.stamp_ms {
+            own_ms.max(self.anyone_ms)
+        } else {
+            // An unknown job has written the stamp since, and its run counts for every job.
+            stamp_ms
+        };
+        // A stamp with the time 0 says that all runs are forgotten.
+        if began_ms > 0 { Some(began_ms) } else { None }
     }
 
-    /// Takes note of a stamp that is about to be overwritten. Returns whether that is news.
+    /// Catches up with a stamp that is about to be overwritten. If an unknown job wrote that stamp,
+    /// its run replaces all recorded runs, and counts for every job. Returns whether that happened.
     pub(super) fn note(&mut self, stamp_ms: i64) -> bool {
-        let is_news = stamp_ms != self.stamp_ms;
-        if is_news {
-            *self = Self { stamp_ms, anyone_ms: stamp_ms, runs: Vec::new() };
+        if stamp_ms == self.stamp_ms {
+            return false;
         }
-        is_news
+        *self = Self { stamp_ms, anyone_ms: stamp_ms, runs: Vec::new() };
+        true
     }
 
-    /// A job has just written this stamp.
+    /// Records that `job` has just written a stamp with this time, in place of its previous run.
     pub(super) fn add(&mut self, stamp_ms: i64, job: JobKey) {
         self.runs.retain(|(key, _)| *key != job);
         self.runs.push((job, stamp_ms));
         self.stamp_ms = stamp_ms;
     }
 
-    /// Makes room: the run that was written first counts for every job from now on. The other names
-    /// of a job still tell it apart. Returns whether there was one.
+    /// Drops the entry that was written first, so that the record fits into its file. That run then
+    /// counts for every job under this name; a job's other names can still tell the two apart.
+    /// Returns false if there was no entry to drop.
     pub(super) fn shorten(&mut self) -> bool {
         if self.runs.is_empty() {
             return false;
         }
-        self.anyone_ms = self.anyone_ms.max(self.runs.remove(0).1);
+        let (_job, began_ms) = self.runs.remove(0);
+        self.anyone_ms = self.anyone_ms.max(began_ms);
         true
     }
 }

@@ -1,7 +1,11 @@
-//! The records of a name: when its last run began (`stamp`), how it ended (`run_end`), and whose it
-//! was (`by_job`). They are in two small files in `.distrilock/`.
+//! The records of a name's runs. They are two small files in `.distrilock/`, and other releases
+//! read both.
+//!
+//! - The stamp says when the last run began. `stamp` reads and writes it; `stamp_text` is its
+//!   format.
+//! - The end file (`run_end`) says how the latest run went, and when each job last ran (`by_job`).
 
 pub(crate) mod by_job;
 pub(crate) mod run_end;
-mod stamp;
+pub(crate) mod stamp;
 mod stamp_text;

@@ -1,12 +1,13 @@
-//! How the latest run under a name went: on which host it was, how long it took, and its exit
-//! status. A run that is to be shown says so when it begins, and again when it has ended, so that
-//! one that was cut off is known, too. The file also says whose runs the stamp stands for
-//! (`by_job`). Without it, the stamp counts for every job.
+//! The end file of a name: on which host its latest run was, how long it took, and its exit status.
+//! A run that is to be shown reports when it begins and again when it ends, so a run that was cut
+//! off is known too. The file also says when each job last ran (`by_job`). Without the file, the
+//! stamp counts for every job.
 //!
-//! It is in `.distrilock/ends/NAME.end`, beside the stamp and under the same lock (`name_file`):
-//! releases that know nothing of it accept only the text of a stamp that they know. It has the
-//! moment at which the run began, and belongs to the stamp only if that has the same one. If an
-//! older release has stamped the name since, it is about an earlier run, and not shown.
+//! The file is `.distrilock/ends/NAME.end`, and the name's lock protects it like the stamp
+//! (`name_file`). It is separate because earlier releases accept only the stamp text that they
+//! know. It has the time at which the run began, and describes the stamp's run only if the stamp
+//! has the same time. If an older release has stamped the name since, the file is about an earlier
+//! run and is not shown.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +33,7 @@ const MAGIC: &str = "distrilock end ";
 /// What this version begins with.
 const HEAD: &str = "distrilock end 1 ";
 
-/// The files.
+/// Where the end files are, and when they expire.
 const ENDS: NameFileKind = NameFileKind {
     folder: daemon_dir::ENDS,
     suffix: ".end",
@@ -51,14 +52,14 @@ enum Content {
     Foreign,
 }
 
-/// A run as it is written, in JSON.
+/// The content of an end file, in JSON. Other releases read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Written {
-    /// When it began, on the clock that stamps files; 0: it was forgotten.
+    /// When the run began, on the file system's clock. It is 0 if the run was forgotten.
     began_ms: i64,
     #[serde(default)]
     period_ms: u64,
-    /// Whether the stamp is about it as well.
+    /// Whether the run counts as the name's last run, and so was written to the stamp as well.
     counts: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     host: Option<String>,
@@ -69,30 +70,33 @@ struct Written {
     ended_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     job: Option<JobKey>,
-    /// Its session and its process. With the host they tell it from other holders. Releases up to
-    /// 0.4 drop them when it ends.
+    /// The run's session and process id. Together with the host, they tell it from other holders.
+    /// Releases up to 0.4 drop them when the run ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     by: Option<(SessionId, Option<u32>)>,
     #[serde(default, skip_serializing_if = "ByJob::is_empty")]
     jobs: ByJob,
 }
 
-/// Who tells how a run goes.
+/// The holder that reports a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Runner<'a> {
     /// The session.
     pub session: SessionId,
     /// The host that its `hello` has named.
     pub host: Option<&'a str>,
-    /// The process, likewise.
+    /// The process id that its `hello` has named.
     pub pid: Option<u32>,
 }
 
-/// The files of a name as they were read, for questions about one job.
+/// The stamp and the end file of a name as they were read, for questions about one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunFiles {
+    /// When they were read, on the file system's clock.
     now_ms: i64,
+    /// The time in the stamp, on the same clock. It is 0 if there is none.
     stamp_ms: i64,
+    /// The content of the end file.
     latest: Written,
 }
 
@@ -108,37 +112,60 @@ pub(crate) struct JobRun<'a> {
 }
 
 impl RunFiles {
-    /// What they say of a job that has this name `alone`, or others too.
+    /// Returns what the files say about one job. `alone` says that this is the job's only name.
     #[must_use]
     pub(crate) fn of_job(&self, job: JobKey, alone: bool) -> JobRun<'_> {
-        let (run, age_ms) = (&self.latest, |moment_ms: i64| self.now_ms.abs_diff(moment_ms));
-        let may_be_ours = run.began_ms > 0 && run.job.is_none_or(|key| key == job);
-        // One name is enough to tell of an end, so that it must not be that of another job.
-        let end = run.end.filter(|_| may_be_ours && (alone || run.job.is_some()));
-        let ended_ms = |end: RunEnd| run.ended_ms.unwrap_or(run.began_ms.saturating_add_unsigned(end.took_ms));
-        JobRun {
-            age_ms: run.jobs.began_ms(self.stamp_ms, job).map(age_ms),
-            ended: end.map(|end| (age_ms(ended_ms(end)), end.status)),
-            latest: may_be_ours.then(|| (run, age_ms(run.began_ms))),
+        let run = &self.latest;
+        let age_ms = run.jobs.began_ms(self.stamp_ms, job).map(|began_ms| self.age_ms(began_ms));
+        let is_remembered = run.began_ms > 0;
+        let is_of_other_job = run.job.is_some_and(|key| key != job);
+        if !is_remembered || is_of_other_job {
+            return JobRun { age_ms, ended: None, latest: None };
         }
+        // An end under any one of its names is reported as the job's end. So a job with several
+        // names accepts only an end that carries its key: any other may be another job's.
+        let accepts_end = alone || run.job.is_some();
+        let ended = match run.end {
+            Some(end) if accepts_end => {
+                let ended_ms = run.ended_ms.unwrap_or(run.began_ms.saturating_add_unsigned(end.took_ms));
+                Some((self.age_ms(ended_ms), end.status))
+            }
+            _ => None,
+        };
+        JobRun { age_ms, ended, latest: Some((run, self.age_ms(run.began_ms))) }
+    }
+
+    /// Returns the distance between a time on the file system's clock and the reading of the files.
+    fn age_ms(&self, time_ms: i64) -> u64 {
+        self.now_ms.abs_diff(time_ms)
     }
 }
 
 impl JobRun<'_> {
-    /// Whether this session's hold is that of the latest run. It outlasts the run's recorded end if
-    /// the command has left processes in the background.
+    /// Returns whether `holder`, which has held the lock for `held_ms`, is the job's latest run. A
+    /// hold outlasts the run's recorded end if the command has left processes in the background.
     #[must_use]
-    pub(crate) fn is_run_by(&self, Runner { session, host, pid }: Runner<'_>, held_ms: u64) -> bool {
+    pub(crate) fn is_run_by(&self, holder: Runner<'_>, held_ms: u64) -> bool {
         /// Holds and runs are timed by different clocks.
         const CLOCK_ERROR_MS: u64 = 1000;
-        let Some((run, age_ms)) = self.latest.filter(|(run, _)| run.host.as_deref() == host) else { return false };
-        let is_same_hold = |(ended_ms, _)| ended_ms <= held_ms.saturating_add(CLOCK_ERROR_MS);
-        match run.by {
-            Some(by) => by == (session, pid) && (run.end.is_none() || self.ended.is_some_and(is_same_hold)),
-            // Older daemons keep only the host, so the age of the hold has to rule out a run that
-            // was cut off long ago.
-            None => run.end.is_none() && may_have_begun(held_ms, age_ms),
+        let Some((run, age_ms)) = self.latest else {
+            return false;
+        };
+        if run.host.as_deref() != holder.host {
+            return false;
         }
+        let is_running = run.end.is_none();
+        let Some((session, pid)) = run.by else {
+            // Older daemons record only the host, so the age of the hold has to rule out a run that
+            // was cut off long ago.
+            return is_running && may_have_begun(held_ms, age_ms);
+        };
+        let is_same_holder = session == holder.session && pid == holder.pid;
+        let has_ended_during_hold = match self.ended {
+            Some((ended_ago_ms, _status)) => ended_ago_ms <= held_ms.saturating_add(CLOCK_ERROR_MS),
+            None => false,
+        };
+        is_same_holder && (is_running || has_ended_during_hold)
     }
 }
 
@@ -154,42 +181,56 @@ pub(crate) struct RunEnd {
 /// What is known of the runs under a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KnownRun {
-    /// The last one that counts: how long ago it began, and how often there is to be one, in
-    /// milliseconds; 0: nobody has said so.
+    /// The last run that counts: how long ago it began, and the intended time between runs, both in
+    /// milliseconds. The latter is 0 if none was given.
     pub last: Option<(u64, u64)>,
-    /// The latest one, whether it counts or not, if it has said how it goes.
+    /// The latest run, whether it counts or not, if it has reported its state.
     pub latest: Option<LatestRun>,
-    /// What is behind both.
+    /// The content of the files from which both were derived.
     pub files: RunFiles,
 }
 
 impl KnownRun {
+    /// Takes in the bytes of the name's stamp, read at `now_ms` on the file system's clock.
     fn add_stamp(&mut self, bytes: &[u8], now_ms: i64) {
-        // One of 1970 was forgotten.
-        if let stamp_text::Content::Run { began_ms: began_ms @ 1.., period_ms } = stamp_text::content(bytes) {
+        let stamp_text::Content::Run { began_ms, period_ms } = stamp_text::content(bytes) else {
+            return;
+        };
+        // A forgotten run has the time 0.
+        if began_ms > 0 {
             self.last = Some((now_ms.abs_diff(began_ms), period_ms));
-            (self.files.now_ms, self.files.stamp_ms) = (now_ms, began_ms);
+            self.files.now_ms = now_ms;
+            self.files.stamp_ms = began_ms;
         }
     }
 
-    /// After the stamp.
+    /// Takes in the bytes of the name's end file. Call it after [`Self::add_stamp`]: the file's run
+    /// is shown only if the stamp does not record a later one.
     fn add_end(&mut self, bytes: &[u8], now_ms: i64) {
-        let Content::Run(run) = content(bytes) else { return };
-        let last_ms = self.files.stamp_ms;
-        let is_latest = if run.counts { run.began_ms == last_ms } else { run.began_ms > last_ms };
-        self.latest = (is_latest && run.began_ms > 0).then(|| run.clone().shown(now_ms));
-        (self.files.now_ms, self.files.latest) = (now_ms, run);
+        let Content::Run(run) = content(bytes) else {
+            return;
+        };
+        let stamp_ms = self.files.stamp_ms;
+        // A run that counts has written the stamp itself. Any other must be later than the stamp.
+        let is_latest = if run.counts { run.began_ms == stamp_ms } else { run.began_ms > stamp_ms };
+        let is_remembered = run.began_ms > 0;
+        self.latest = if is_latest && is_remembered { Some(run.clone().shown(now_ms)) } else { None };
+        self.files.now_ms = now_ms;
+        self.files.latest = run;
     }
 
+    /// Returns whether either file records a run that can be shown.
     fn has_run(&self) -> bool {
         self.last.is_some() || self.latest.is_some()
     }
 
-    /// Whether it has a time between runs. Other programs may remember runs, too.
+    /// Returns whether the runs are those of a scheduled job, which states a time between runs.
+    /// Other programs may record runs too, without one.
     #[must_use]
     pub(crate) fn is_of_job(&self) -> bool {
-        let of_latest = self.latest.as_ref().map(|latest| latest.period_ms);
-        self.last.map(|(_, period_ms)| period_ms).into_iter().chain(of_latest).any(|period_ms| period_ms > 0)
+        let last_has_period = self.last.is_some_and(|(_age_ms, period_ms)| period_ms > 0);
+        let latest_has_period = self.latest.as_ref().is_some_and(|latest| latest.period_ms > 0);
+        last_has_period || latest_has_period
     }
 }
 
@@ -198,7 +239,7 @@ impl KnownRun {
 pub(crate) struct LatestRun {
     /// How long ago it began, in milliseconds.
     pub age_ms: u64,
-    /// How often there is to be one, in milliseconds; 0: nobody has said so.
+    /// The intended time between runs, in milliseconds. It is 0 if none was given.
     pub period_ms: u64,
     /// The host that it was on.
     pub host: Option<String>,
@@ -206,6 +247,8 @@ pub(crate) struct LatestRun {
     pub end: Option<RunEnd>,
 }
 
+/// Classifies the bytes of an end file. It tells a torn file or one of another version, which may
+/// be overwritten, from somebody else's text, which must be left alone.
 fn content(bytes: &[u8]) -> Content {
     if bytes.len() > ENDS.bytes_max {
         return Content::Foreign;
@@ -213,15 +256,16 @@ fn content(bytes: &[u8]) -> Content {
     if let Some(written) = json_of(HEAD, bytes) {
         return Content::Run(written);
     }
+    let has_magic = bytes.starts_with(MAGIC.as_bytes());
+    let is_cut_in_magic = MAGIC.as_bytes().starts_with(bytes);
     // Blocks that were allocated to a file and never written read as zeros.
-    let is_ours = bytes.starts_with(MAGIC.as_bytes())
-        || MAGIC.as_bytes().starts_with(bytes)
-        || bytes.iter().all(|byte| *byte == 0);
-    if is_ours { Content::Nothing } else { Content::Foreign }
+    let is_blank = bytes.iter().all(|byte| *byte == 0);
+    if has_magic || is_cut_in_magic || is_blank { Content::Nothing } else { Content::Foreign }
 }
 
 impl Content {
-    /// Whether it is about a run that nobody can ask for any more, as with stamps.
+    /// Returns whether the file may be deleted: it records no run, or one that is older than both
+    /// its period and the longest time that anyone asks for. Stamps follow the same rule.
     fn is_expired(&self, now_ms: i64) -> bool {
         match self {
             Self::Nothing => true,
@@ -232,151 +276,236 @@ impl Content {
 }
 
 impl Written {
-    /// The run that has `begun`, with the end that this one tells. Whoever tells it knows less well
-    /// when the run began: the daemon may have hung meanwhile.
-    fn ends(&self, begun: &Self) -> Option<Self> {
-        let is_same = !self.counts && self.end.is_some() && begun.end.is_none() && begun.began_ms > 0;
-        is_same.then(|| Self { end: self.end, ended_ms: self.ended_ms, by: self.by, ..begun.clone() })
+    /// If this report is the end of the unfinished run `begun`, returns that run with the end
+    /// added. The recorded beginning is kept because it is more exact than the one in this report:
+    /// the daemon may have hung meanwhile.
+    fn as_end_of(&self, begun: &Self) -> Option<Self> {
+        let reports_only_an_end = !self.counts && self.end.is_some();
+        let is_unfinished = begun.end.is_none() && begun.began_ms > 0;
+        if !reports_only_an_end || !is_unfinished {
+            return None;
+        }
+        Some(Self { end: self.end, ended_ms: self.ended_ms, by: self.by, ..begun.clone() })
     }
 
-    /// How it is shown. Whoever can write the file may have written anything into it.
+    /// Converts the run for display. Anyone who can write the file may have put anything into it,
+    /// so a host name that no `hello` could have carried is left out.
     fn shown(self, now_ms: i64) -> LatestRun {
-        let is_name = |host: &String| host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control);
+        let is_valid_host = |host: &String| host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control);
         LatestRun {
             age_ms: now_ms.abs_diff(self.began_ms),
             period_ms: self.period_ms,
-            host: self.host.filter(is_name),
+            host: self.host.filter(is_valid_host),
             end: self.end,
         }
     }
 }
 
-impl Files {
-    /// Keeps how a run goes, after the stamp was written, if it has said so, and whose it is. If
-    /// the name is to forget its runs, it forgets this, too. The caller holds the name's lock.
-    ///
-    /// # Errors
-    /// If it cannot be written. The stamp is there nevertheless.
-    pub(crate) fn keep_end(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
-        let file = NameFile::of(self, &ENDS, name);
-        let kept = match run.state {
-            None if run.is_forgotten() => update(&file, false, |_| Written { counts: true, ..Written::default() }),
-            None if !run.counts || run.job.is_none() => Ok(()),
-            _ => self.written(name, run, runner).and_then(|new| {
-                update(&file, true, |old| {
-                    let mut jobs = old.jobs.clone();
-                    if let Some(job) = run.job.filter(|_| run.counts) {
-                        jobs.add(new.began_ms, job);
-                    }
-                    Written { jobs, ..if run.state.is_none() { old } else { new.ends(&old).unwrap_or(new) } }
-                })
-            }),
-        };
-        kept.map_err(|cause| Fault { cause, path: file.path().to_string_lossy().into() })
-    }
-
-    fn written(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
-        let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
-        let now_ms = || self.time_ms().map_err(failed);
-        let (end, ended_ms) = match run.state {
-            Some(RunState::Ended { took_ms, status }) => {
-                (Some(RunEnd { took_ms: took_ms.into(), status }), Some(now_ms()?))
-            }
-            Some(RunState::Begun) | None => (None, None),
-        };
-        let began_ms = match run.counts {
-            true => self.stamped_ms(name).map_err(failed)?.unwrap_or_default(),
-            false => ended_ms.map_or_else(now_ms, Ok)?.saturating_sub(run.age_ms.into()),
-        };
-        let (host, by) = (runner.host.map(str::to_owned), Some((runner.session, runner.pid)));
-        let &Run { period_ms, counts, job, .. } = run;
-        Ok(Written { began_ms, period_ms, counts, host, end, ended_ms, job, by, jobs: ByJob::default() })
-    }
-
-    /// Whose runs the stamp of a name stands for. What cannot be read says nothing.
-    pub(super) fn by_job(&self, name: &LockName) -> ByJob {
-        match NameFile::of(self, &ENDS, name).read().ok().flatten().map(|bytes| content(&bytes)) {
-            Some(Content::Run(run)) => run.jobs,
-            _ => ByJob::default(),
+/// Records in a name's end file what a run has reported: its state, and which job it belongs to. If
+/// the report asks the name to forget its runs, the end file is cleared. The caller holds the
+/// name's lock, and has already written the stamp.
+///
+/// # Errors
+/// If the file cannot be written. The stamp stays in force.
+pub(crate) fn keep_end(files: &Files, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
+    let file = NameFile::of(files, &ENDS, name);
+    let has_state = run.state.is_some();
+    let counts_for_a_job = run.counts && run.job.is_some();
+    let result = if !has_state && run.is_forgotten() {
+        update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() })
+    } else if has_state || counts_for_a_job {
+        match describe_run(files, name, run, runner) {
+            Ok(reported) => update(&file, IfMissing::Create, |recorded| merge(recorded, reported, run)),
+            Err(cause) => Err(cause),
         }
-    }
+    } else {
+        // The stamp already says all that is known.
+        Ok(())
+    };
+    result.map_err(|cause| Fault { cause, path: file.path().to_string_lossy().into() })
+}
 
-    /// Keeps a stamp that is about to be overwritten, if its job is unknown. Only the other jobs of
-    /// the name need that, so a failure does not hold up this one; `keep_end` reports it.
-    pub(super) fn keep_stamp(&self, name: &LockName, stamp_ms: i64) {
-        let mut jobs = self.by_job(name);
-        if jobs.note(stamp_ms) {
-            let _ = update(&NameFile::of(self, &ENDS, name), true, |old| Written { jobs, ..old });
-        }
+/// Returns the new content of an end file, given what it had `recorded` and what `run` has just
+/// `reported`. The last runs of other jobs are always kept.
+fn merge(recorded: Written, reported: Written, run: &Run) -> Written {
+    let mut jobs = recorded.jobs.clone();
+    if run.counts
+        && let Some(job) = run.job
+    {
+        jobs.add(reported.began_ms, job);
     }
+    let latest = if run.state.is_none() {
+        // A run that does not report its state is not shown.
+        recorded
+    } else {
+        reported.as_end_of(&recorded).unwrap_or(reported)
+    };
+    Written { jobs, ..latest }
+}
 
-    /// When the run began that the stamp of a name is about.
-    fn stamped_ms(&self, name: &LockName) -> io::Result<Option<i64>> {
-        let stamp = NameFile::of(self, &STAMPS, name).read()?;
-        Ok(stamp.and_then(|bytes| match stamp_text::content(&bytes) {
-            stamp_text::Content::Run { began_ms, .. } => Some(began_ms),
-            stamp_text::Content::Nothing | stamp_text::Content::Foreign => None,
-        }))
+/// Converts a holder's report of a run to the form of the end file, with its ages turned into times
+/// on the file system's clock. The result has no runs of jobs; [`merge`] adds those.
+fn describe_run(files: &Files, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
+    let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
+    let mut end = None;
+    let mut ended_ms = None;
+    if let Some(RunState::Ended { took_ms, status }) = run.state {
+        end = Some(RunEnd { took_ms: took_ms.into(), status });
+        ended_ms = Some(files.time_ms().map_err(failed)?);
     }
-
-    /// All runs that are remembered, and how the latest ones went, for display only: no lock keeps
-    /// others from writing meanwhile. `now_ms` is the time on the clock that stamps files, and
-    /// `between` is called after each file. Also returns how many files could not be read.
-    ///
-    /// # Errors
-    /// If a directory cannot be read, or the system has no resources just now.
-    pub(crate) fn runs(
-        &self,
-        now_ms: i64,
-        mut between: impl FnMut(),
-    ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
-        let mut runs = BTreeMap::<LockName, KnownRun>::new();
-        let mut unread = self.each_name_file(&STAMPS, |name, bytes| {
-            runs.entry(name).or_default().add_stamp(bytes, now_ms);
-            between();
-        })?;
-        unread += self.each_name_file(&ENDS, |name, bytes| {
-            runs.entry(name).or_default().add_end(bytes, now_ms);
-            between();
-        })?;
-        runs.retain(|_, known| known.has_run());
-        Ok((runs, unread))
-    }
-
-    /// What is known of the runs under one name, for display only.
-    ///
-    /// # Errors
-    /// If one of its files cannot be read.
-    pub(crate) fn run(&self, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
-        let read = |kind| match NameFile::of(self, kind, name).read() {
-            Err(error) if daemon_dir::is_no_file(&error) => Ok(Vec::new()),
-            read => read.map(Option::unwrap_or_default),
+    let began_ms = if run.counts {
+        // Readers match the two files by this time, so it must be exactly that of the stamp.
+        read_stamp_ms(files, name).map_err(failed)?.unwrap_or_default()
+    } else {
+        let now_ms = match ended_ms {
+            Some(just_read_ms) => just_read_ms,
+            None => files.time_ms().map_err(failed)?,
         };
-        let mut known = KnownRun::default();
-        known.add_stamp(&read(&STAMPS)?, now_ms);
-        known.add_end(&read(&ENDS)?, now_ms);
-        Ok(known.has_run().then_some(known))
+        now_ms.saturating_sub(run.age_ms.into())
+    };
+    Ok(Written {
+        began_ms,
+        period_ms: run.period_ms,
+        counts: run.counts,
+        host: runner.host.map(str::to_owned),
+        end,
+        ended_ms,
+        job: run.job,
+        by: Some((runner.session, runner.pid)),
+        jobs: ByJob::default(),
+    })
+}
+
+/// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
+/// the result is empty, and so the stamp counts for every job.
+pub(super) fn read_by_job(files: &Files, name: &LockName) -> ByJob {
+    let Ok(Some(bytes)) = NameFile::of(files, &ENDS, name).read() else {
+        return ByJob::default();
+    };
+    match content(&bytes) {
+        Content::Run(run) => run.jobs,
+        Content::Nothing | Content::Foreign => ByJob::default(),
     }
 }
 
-/// Changes a file, unless somebody else's text is there. Creates the file if `create` is set.
-fn update(file: &NameFile<'_>, create: bool, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
-    let opened = match create {
-        true => Some(file.open_or_create()?),
-        false => file.open().map_err(|error| Cause::io(Operation::WriteStamp, &error))?,
+/// Copies the time of a stamp that is about to be overwritten to the end file, if an unknown job
+/// wrote that stamp. Its run then goes on counting for every job of the name.
+pub(super) fn preserve_run_of_unknown_job(files: &Files, name: &LockName, stamp_ms: i64) {
+    let mut jobs = read_by_job(files, name);
+    let has_changed = jobs.note(stamp_ms);
+    if has_changed {
+        // Only the name's other jobs need this, so a failure must not hold up the current one.
+        // `keep_end` writes the same file next, and reports its failure.
+        let _ = update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |recorded| Written { jobs, ..recorded });
+    }
+}
+
+/// Reads the time in a name's stamp. Returns `None` if there is no whole stamp.
+fn read_stamp_ms(files: &Files, name: &LockName) -> io::Result<Option<i64>> {
+    let Some(bytes) = NameFile::of(files, &STAMPS, name).read()? else {
+        return Ok(None);
     };
-    let Some(opened) = opened else { return Ok(()) };
-    let before = ENDS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
-    let mut run = change(match content(&before) {
+    match stamp_text::content(&bytes) {
+        stamp_text::Content::Run { began_ms, .. } => Ok(Some(began_ms)),
+        stamp_text::Content::Nothing | stamp_text::Content::Foreign => Ok(None),
+    }
+}
+
+/// Reads the remembered runs of all names. This is for display only, since no lock keeps others
+/// from writing meanwhile. `now_ms` is the time on the file system's clock, and `on_progress` is
+/// called after each file. Also returns how many files could not be read.
+///
+/// # Errors
+/// If a directory cannot be read, or the system is short of resources.
+pub(crate) fn read_all_runs(
+    files: &Files,
+    now_ms: i64,
+    mut on_progress: impl FnMut(),
+) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
+    let mut runs = BTreeMap::<LockName, KnownRun>::new();
+    // The stamps come first, because `add_end` compares with them.
+    let unread_stamps = STAMPS.read_each(&files.dir, |name, bytes| {
+        runs.entry(name).or_default().add_stamp(bytes, now_ms);
+        on_progress();
+    })?;
+    let unread_ends = ENDS.read_each(&files.dir, |name, bytes| {
+        runs.entry(name).or_default().add_end(bytes, now_ms);
+        on_progress();
+    })?;
+    runs.retain(|_, known| known.has_run());
+    Ok((runs, unread_stamps + unread_ends))
+}
+
+/// Reads the remembered runs of one name, without its lock and so for display only. `now_ms` is the
+/// time on the file system's clock. Returns `None` if no run is remembered.
+///
+/// # Errors
+/// If one of its files cannot be read.
+pub(crate) fn read_run(files: &Files, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
+    let mut known = KnownRun::default();
+    known.add_stamp(&read_or_empty(files, &STAMPS, name)?, now_ms);
+    known.add_end(&read_or_empty(files, &ENDS, name)?, now_ms);
+    if known.has_run() { Ok(Some(known)) } else { Ok(None) }
+}
+
+/// Reads a name's file. A missing file reads as empty, and so does a link or anything else that no
+/// daemon has put there.
+fn read_or_empty(files: &Files, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
+    match NameFile::of(files, kind, name).read() {
+        Ok(bytes) => Ok(bytes.unwrap_or_default()),
+        Err(error) if daemon_dir::is_no_file(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// What [`update`] does if a name has no end file.
+#[derive(Clone, Copy, Debug)]
+enum IfMissing {
+    Create,
+    Skip,
+}
+
+/// Reads an end file, applies `change` to its content, and writes it back. It refuses to overwrite
+/// somebody else's text. The caller holds the name's lock.
+fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
+    let opened = match if_missing {
+        IfMissing::Create => file.open_or_create()?,
+        IfMissing::Skip => match file.open() {
+            Ok(Some(opened)) => opened,
+            Ok(None) => return Ok(()),
+            Err(error) => return Err(Cause::io(Operation::WriteStamp, &error)),
+        },
+    };
+    let bytes = ENDS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
+    let recorded = match content(&bytes) {
         Content::Foreign => return Err(Cause::ForeignStamp),
         Content::Run(run) => run,
         Content::Nothing => Written::default(),
-    });
-    loop {
-        let text = json_text(HEAD, &run);
-        if text.len() <= ENDS.bytes_max || !run.jobs.shorten() {
-            return file.write(&opened, &text);
-        }
+    };
+    let mut run = change(recorded);
+    // Earlier releases take a longer file for somebody else's, so drop jobs until the text fits.
+    let mut text = json_text(HEAD, &run);
+    while text.len() > ENDS.bytes_max && run.jobs.shorten() {
+        text = json_text(HEAD, &run);
+    }
+    file.write(&opened, &text)
+}
+
+impl Files {
+    pub(crate) fn keep_end(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
+        keep_end(self, name, run, runner)
+    }
+
+    pub(crate) fn runs(
+        &self,
+        now_ms: i64,
+        on_progress: impl FnMut(),
+    ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
+        read_all_runs(self, now_ms, on_progress)
+    }
+
+    pub(crate) fn run(&self, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
+        read_run(self, name, now_ms)
     }
 }
 
@@ -386,6 +515,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
     use crate::daemon::scheduled::records::stamp_text::text_without_period;
     use distrilock_engine::steps::call::CallResult;
 
@@ -402,7 +532,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
         let job = |number: u32| JobKey(u32::MAX - number);
-        let has_run = |job| files.stamp(&name("n"), Some(Run::asking_for(job))) != CallResult::Stamp(None);
+        let has_run =
+            |job| read_or_write_stamp(&files, &name("n"), Some(Run::asking_for(job))) != CallResult::Stamp(None);
         for number in 0..30 {
             tell(&files, "n", Run { job: Some(job(number)), ..ended(1000 + number, 900, 0) });
             assert!((0..=number).map(job).all(has_run), "{number}");
@@ -421,15 +552,15 @@ mod tests {
 
     /// A holder tells of a run, as a daemon has it carried out.
     fn tell(files: &Files, lock: &str, run: Run) {
-        assert!(matches!(files.stamp(&name(lock), Some(run)), CallResult::Stamp(_)), "{run:?}");
-        files.keep_end(&name(lock), &run, on(Some("web2"))).unwrap();
+        assert!(matches!(read_or_write_stamp(files, &name(lock), Some(run)), CallResult::Stamp(_)), "{run:?}");
+        keep_end(files, &name(lock), &run, on(Some("web2"))).unwrap();
     }
 
     fn known(directory: &Path, lock: &str) -> Option<KnownRun> {
         let files = Files::new(directory.to_owned());
         let now_ms = files.time_ms().unwrap();
-        let known = files.run(&name(lock), now_ms).unwrap();
-        let (mut all, unread) = files.runs(now_ms, || ()).unwrap();
+        let known = read_run(&files, &name(lock), now_ms).unwrap();
+        let (mut all, unread) = read_all_runs(&files, now_ms, || ()).unwrap();
         assert_eq!((&all.remove(&name(lock)), unread), (&known, 0), "alone and among all");
         known
     }
@@ -473,8 +604,8 @@ mod tests {
         tell(&files, "n", Run { state: Some(RunState::Begun), ..Run::new(60_000, DAY_MS) });
         let stamp = fs::read(directory.path().join(".distrilock/stamps/n.run")).unwrap();
         let late = Run { counts: false, ..ended(1000, 900, 3) };
-        files.stamp(&name("n"), Some(late));
-        files.keep_end(&name("n"), &late, on(None)).unwrap();
+        read_or_write_stamp(&files, &name("n"), Some(late));
+        keep_end(&files, &name("n"), &late, on(None)).unwrap();
         assert_eq!(fs::read(directory.path().join(".distrilock/stamps/n.run")).unwrap(), stamp);
         let KnownRun { last: Some((last_ms, _)), latest: Some(latest), .. } = known(directory.path(), "n").unwrap()
         else {
@@ -495,7 +626,7 @@ mod tests {
         let known_run = known(directory.path(), "n").unwrap();
         assert!(known_run.last.is_none() && known_run.is_of_job());
         assert_eq!(known_run.latest.unwrap().end, Some(RunEnd { took_ms: 4000, status: 1 }));
-        assert_eq!(files.stamp(&name("n"), None), CallResult::Stamp(None));
+        assert_eq!(read_or_write_stamp(&files, &name("n"), None), CallResult::Stamp(None));
         tell(&files, "n", ended(60_000, 60_000, 0));
         tell(&files, "n", failed);
         let KnownRun { last: Some((last_ms, _)), latest: Some(latest), .. } = known(directory.path(), "n").unwrap()
@@ -505,7 +636,7 @@ mod tests {
         assert!(last_ms > latest.age_ms && latest.end.is_some_and(|end| end.status == 1), "{last_ms} {latest:?}");
         tell(&files, "n", Run::new(u32::MAX, 0));
         assert_eq!(known(directory.path(), "n"), None);
-        files.keep_end(&name("other"), &Run::new(u32::MAX, 0), on(None)).unwrap();
+        keep_end(&files, &name("other"), &Run::new(u32::MAX, 0), on(None)).unwrap();
         assert!(!directory.path().join(".distrilock/ends/other.end").exists(), "there was nothing to forget");
     }
 
@@ -516,9 +647,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
         let now_ms = files.time_ms().unwrap();
-        assert!(files.runs(now_ms, || ()).unwrap().0.is_empty());
-        files.stamp(&name("n"), Some(Run::new(60_000, 90_000)));
-        files.stamp(&name("forgotten"), Some(Run::new(u32::MAX, 1)));
+        assert!(read_all_runs(&files, now_ms, || ()).unwrap().0.is_empty());
+        read_or_write_stamp(&files, &name("n"), Some(Run::new(60_000, 90_000)));
+        read_or_write_stamp(&files, &name("forgotten"), Some(Run::new(u32::MAX, 1)));
         let folder = directory.path().join(".distrilock/stamps");
         fs::write(folder.join("notes.run"), "my notes").unwrap();
         fs::write(folder.join("a b.run"), stamp_text::text(now_ms, 1)).unwrap();
@@ -526,7 +657,7 @@ mod tests {
         fs::write(directory.path().join("outside"), stamp_text::text(now_ms, 1)).unwrap();
         std::os::unix::fs::symlink(directory.path().join("outside"), folder.join("link.run")).unwrap();
         fs::write(folder.join("old.run"), text_without_period(now_ms)).unwrap();
-        let runs: Vec<_> = files.runs(now_ms + 1000, || ()).unwrap().0.into_iter().collect();
+        let runs: Vec<_> = read_all_runs(&files, now_ms + 1000, || ()).unwrap().0.into_iter().collect();
         let [(n, KnownRun { last: Some((age_ms, 90_000)), latest: None, .. }), (old, of_old)] = &runs[..] else {
             panic!("{runs:?}")
         };
@@ -556,7 +687,7 @@ mod tests {
         let outside = directory.path().join("outside");
         fs::write(&outside, "").unwrap();
         let refused = |what: &str| {
-            let fault = files.keep_end(&name("n"), &ended(0, 0, 9), on(None)).expect_err(what);
+            let fault = keep_end(&files, &name("n"), &ended(0, 0, 9), on(None)).expect_err(what);
             assert_eq!(known(directory.path(), "n").unwrap().latest, None, "{what}");
             assert!(fs::read(&outside).unwrap().is_empty() && fault.path.ends_with("ends/n.end"), "{what}");
             fault.cause

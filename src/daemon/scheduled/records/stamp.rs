@@ -1,15 +1,16 @@
-//! Stamps: when the last run began under a name, if the run asked to be remembered. A holder reads
-//! the stamp of its name and writes it, so that the lock keeps others from doing so meanwhile. It
-//! outlives the run, the session and the daemon (`name_file`).
+//! Stamps: when the last run began under a name, if the run asked to be remembered. Only a holder
+//! of the name reads and writes its stamp, so the lock keeps others out meanwhile. A stamp outlives
+//! the run, the session and the daemon (`name_file`).
 //!
-//! A stamp is `.distrilock/stamps/NAME.run`: one line with a time on the clock that stamps files,
-//! which is the file server's where hosts share the directory. So all hosts compare times of one
-//! clock; the daemon gives clients only the age. How often there is to be a run stands beside it,
-//! for people. docs/internals/decisions/0023 has the reasons. How a run went is in a file of its
-//! own (`run_end`), since releases that know nothing of it accept only the text of a stamp.
+//! A stamp is `.distrilock/stamps/NAME.run`: one line with a time on the file system's clock, which
+//! is the file server's where hosts share the directory. So all hosts compare times of one clock;
+//! the daemon gives clients only the age. The line also has the intended time between runs, for
+//! display. docs/internals/decisions/0023 has the reasons. How a run went is in a file of its own
+//! (`run_end`), because earlier releases accept nothing else in a stamp.
 
 use std::io;
 
+use super::run_end::{preserve_run_of_unknown_job, read_by_job};
 use super::stamp_text::{Content, STAMPS, content, text};
 use crate::daemon::storage::daemon_dir::name_file::NameFile;
 use crate::daemon::storage::lock_directory::Files;
@@ -19,53 +20,81 @@ use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::JobKey;
 
+/// Performs the engine's `Stamp` call. If `run` counts as a run of the name, it is written to the
+/// stamp; otherwise the stamp is only read. Returns the age of the last run that counts. The caller
+/// holds the name's lock.
+pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Run>) -> CallResult {
+    let stamp = NameFile::of(files, &STAMPS, name);
+    let result = match run {
+        Some(run) if run.counts => write_stamp(files, name, &stamp, run),
+        Some(run) => read_age_ms(files, name, &stamp, run.job),
+        None => read_age_ms(files, name, &stamp, None),
+    };
+    match result {
+        Ok(age_ms) => CallResult::Stamp(age_ms),
+        Err(cause) => CallResult::Failed(Fault { cause, path: stamp.path().to_string_lossy().into() }),
+    }
+}
+
+/// Returns how long ago the last run under a name began, or `None` if none is remembered. With a
+/// `job`, runs that are known to be those of other jobs do not count.
+fn read_age_ms(
+    files: &Files,
+    name: &LockName,
+    stamp: &NameFile<'_>,
+    job: Option<JobKey>,
+) -> Result<Option<u64>, Cause> {
+    let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
+    let Some(bytes) = stamp.read().map_err(failed)? else {
+        return Ok(None);
+    };
+    let stamp_ms = match content(&bytes) {
+        Content::Run { began_ms, .. } => began_ms,
+        Content::Nothing => return Ok(None),
+        Content::Foreign => return Err(Cause::ForeignStamp),
+    };
+    let began_ms = match job {
+        Some(job) => read_by_job(files, name).began_ms(stamp_ms, job),
+        None => Some(stamp_ms),
+    };
+    let Some(began_ms) = began_ms else {
+        return Ok(None);
+    };
+    let now_ms = files.time_ms().map_err(failed)?;
+    // A clock that was set back may be behind the stamp. The distance then counts as the age, so
+    // that no stamp lasts forever.
+    Ok(Some(now_ms.abs_diff(began_ms)))
+}
+
+/// Writes the beginning of `run` to a name's stamp, and returns the run's age. It refuses to
+/// overwrite a file that is not a stamp.
+fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -> Result<Option<u64>, Cause> {
+    let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
+    let file = stamp.open_or_create()?;
+    let previous_bytes = STAMPS.read(&file).map_err(failed)?;
+    let previous_ms = match content(&previous_bytes) {
+        Content::Foreign => return Err(Cause::ForeignStamp),
+        Content::Run { began_ms, .. } => began_ms,
+        Content::Nothing => 0,
+    };
+    if run.job.is_some() {
+        // This comes first, because the stamp may be the only record of the previous run.
+        preserve_run_of_unknown_job(files, name, previous_ms);
+    }
+    let began_ms = if run.is_forgotten() {
+        // No period reaches back to 1970.
+        0
+    } else {
+        let now_ms = files.time_ms().map_err(failed)?;
+        now_ms.saturating_sub(run.age_ms.into())
+    };
+    stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
+    Ok(Some(run.age_ms.into()))
+}
+
 impl Files {
-    /// Makes the stamp of a name remember a run, or only reads it. Returns its age now. The caller
-    /// holds the name's lock.
     pub(crate) fn stamp(&self, name: &LockName, run: Option<Run>) -> CallResult {
-        let stamp = NameFile::of(self, &STAMPS, name);
-        let done = match run.filter(|run| run.counts) {
-            None => self.read_stamp(name, &stamp, run.and_then(|run| run.job)),
-            Some(run) => self.write_stamp(name, &stamp, run),
-        };
-        match done {
-            Ok(age_ms) => CallResult::Stamp(age_ms),
-            Err(cause) => CallResult::Failed(Fault { cause, path: stamp.path().to_string_lossy().into() }),
-        }
-    }
-
-    fn read_stamp(&self, name: &LockName, stamp: &NameFile<'_>, job: Option<JobKey>) -> Result<Option<u64>, Cause> {
-        let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
-        match stamp.read().map_err(failed)?.map_or(Content::Nothing, |bytes| content(&bytes)) {
-            Content::Nothing => Ok(None),
-            // A clock that was set back may be behind the stamp. That counts as the same distance,
-            // so that no stamp lasts forever.
-            Content::Run { began_ms, .. } => {
-                let began_ms = job.map_or(Some(began_ms), |job| self.by_job(name).began_ms(began_ms, job));
-                began_ms.map(|began_ms| Ok(self.time_ms().map_err(failed)?.abs_diff(began_ms))).transpose()
-            }
-            Content::Foreign => Err(Cause::ForeignStamp),
-        }
-    }
-
-    fn write_stamp(&self, name: &LockName, stamp: &NameFile<'_>, run: Run) -> Result<Option<u64>, Cause> {
-        let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
-        let file = stamp.open_or_create()?;
-        let before_ms = match content(&STAMPS.read(&file).map_err(failed)?) {
-            Content::Foreign => return Err(Cause::ForeignStamp),
-            Content::Run { began_ms, .. } => began_ms,
-            Content::Nothing => 0,
-        };
-        if run.job.is_some() {
-            self.keep_stamp(name, before_ms);
-        }
-        let began_ms = match run.is_forgotten() {
-            // No period reaches back to 1970.
-            true => 0,
-            false => self.time_ms().map_err(failed)?.saturating_sub(run.age_ms.into()),
-        };
-        stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
-        Ok(Some(run.age_ms.into()))
+        read_or_write_stamp(self, name, run)
     }
 }
 
@@ -75,11 +104,12 @@ mod tests {
 
     use super::super::stamp_text::{TEXT_BYTES, text_without_period};
     use super::*;
+    use crate::daemon::storage::daemon_dir::name_file::delete_old;
     use crate::limits::{STAMP_KEPT_MS, STAMPS_MAX};
     use distrilock_engine::{FileOp, Mode, Outcome};
 
     fn stamp(files: &Files, age_ms: Option<u32>) -> CallResult {
-        files.stamp(&LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
+        read_or_write_stamp(files, &LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
     }
 
     /// A stamp has the age that it was given, and grows older from there. Another daemon of the
@@ -209,7 +239,7 @@ mod tests {
         assert_eq!(outcome, Outcome::Locked);
         let names: Vec<LockName> = all.iter().map(|(name, ..)| LockName::parse(name.as_bytes()).unwrap()).collect();
         let opened = files.dir.subfolder(STAMPS.folder).unwrap();
-        assert_eq!(files.delete_old(&STAMPS, &opened, &names), 3);
+        assert_eq!(delete_old(&files, &STAMPS, &opened, &names), 3);
         for (name, _, stays) in all {
             assert_eq!(folder.join(format!("{name}.run")).exists(), stays, "{name}");
             assert_eq!(files.path(name).exists(), name == "held", "{name}");
@@ -227,7 +257,7 @@ mod tests {
             File::create(directory.path().join(format!(".distrilock/stamps/x{n}.run"))).unwrap();
         }
         assert_eq!(stamp(&files, Some(0)), CallResult::Stamp(Some(0)));
-        let new = files.stamp(&LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
+        let new = read_or_write_stamp(&files, &LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
         let CallResult::Failed(fault) = new else { panic!("too many") };
         assert_eq!(fault.cause, Cause::StampsFull);
     }

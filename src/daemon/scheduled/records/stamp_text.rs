@@ -1,4 +1,4 @@
-//! The text of a stamp, and for how long it matters.
+//! The format of a stamp, which other releases read, and the rule for when a stamp expires.
 
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
@@ -7,7 +7,7 @@ use crate::limits::STAMP_KEPT_MS;
 /// How a stamp begins.
 const MAGIC: &str = "distrilock run ";
 
-/// MAGIC, twenty digits, a space, twenty digits, a line feed.
+/// The length of a stamp: MAGIC, twenty digits, a space, twenty digits and a line feed.
 pub(crate) const TEXT_BYTES: usize = MAGIC.len() + 20 + 1 + 20 + 1;
 
 /// The files of the stamps.
@@ -23,48 +23,63 @@ pub(crate) const STAMPS: NameFileKind = NameFileKind {
 pub(crate) enum Content {
     /// Nothing, or a run that was not written completely before a loss of power.
     Nothing,
-    /// When a run began, and how often there is to be one; 0: nobody has said so.
+    /// When a run began, on the file system's clock, and the intended time between runs. A period
+    /// of 0 means that none was given.
     Run { began_ms: i64, period_ms: u64 },
     /// Somebody else's text.
     Foreign,
 }
 
+/// Formats a stamp. The length is fixed, so a new stamp overwrites the previous one completely.
 pub(crate) fn text(began_ms: i64, period_ms: u64) -> String {
     format!("{MAGIC}{:020} {period_ms:020}\n", began_ms.max(0))
 }
 
-/// As the first version wrote it.
+/// Formats a stamp as the first version did, which had no period. Such stamps are still read.
 pub(super) fn text_without_period(began_ms: i64) -> String {
     format!("{MAGIC}{began_ms:020}\n")
 }
 
+/// Classifies the bytes of a stamp file. It tells a torn stamp, which may be overwritten, from
+/// somebody else's text, which must be left alone.
 pub(crate) fn content(bytes: &[u8]) -> Content {
-    let Some(said) = bytes.strip_prefix(MAGIC.as_bytes()) else {
+    let fits = bytes.len() <= TEXT_BYTES;
+    let Some(numbers) = bytes.strip_prefix(MAGIC.as_bytes()) else {
         // Blocks that were allocated to a file and never written read as zeros.
-        let blank = bytes.len() <= TEXT_BYTES && bytes.iter().all(|byte| *byte == 0);
-        return if blank || MAGIC.as_bytes().starts_with(bytes) { Content::Nothing } else { Content::Foreign };
+        let is_blank = fits && bytes.iter().all(|byte| *byte == 0);
+        let is_cut_in_magic = MAGIC.as_bytes().starts_with(bytes);
+        return if is_blank || is_cut_in_magic { Content::Nothing } else { Content::Foreign };
     };
-    let run: Option<(i64, u64)> = std::str::from_utf8(said).ok().and_then(|said| {
-        let (began_ms, period_ms) = said.trim_end().split_once(' ').unwrap_or((said.trim_end(), "0"));
-        Some((began_ms.parse().ok()?, period_ms.parse().ok()?))
-    });
-    if let Some((began_ms, period_ms)) = run
-        && [text(began_ms, period_ms), text_without_period(began_ms)].iter().any(|text| text.as_bytes() == bytes)
-    {
-        return Content::Run { began_ms, period_ms };
+    if let Some(run) = parse_whole(bytes, numbers) {
+        return run;
     }
-    let is_of_stamp = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b' ' | b'\n' | 0);
-    let torn = bytes.len() <= TEXT_BYTES && said.iter().all(is_of_stamp);
-    if torn { Content::Nothing } else { Content::Foreign }
+    let can_be_in_stamp = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b' ' | b'\n' | 0);
+    let is_torn = fits && numbers.iter().all(can_be_in_stamp);
+    if is_torn { Content::Nothing } else { Content::Foreign }
+}
+
+/// Returns the run in a stamp, or `None` unless `bytes` is exactly what some version writes.
+/// `numbers` is the part of `bytes` after [`MAGIC`].
+fn parse_whole(bytes: &[u8], numbers: &[u8]) -> Option<Content> {
+    let numbers = std::str::from_utf8(numbers).ok()?.trim_end();
+    // The first version wrote no period.
+    let (began, period) = numbers.split_once(' ').unwrap_or((numbers, "0"));
+    let began_ms: i64 = began.parse().ok()?;
+    let period_ms: u64 = period.parse().ok()?;
+    // A number that was cut short parses too, so compare with the complete texts.
+    let whole_texts = [text(began_ms, period_ms), text_without_period(began_ms)];
+    let is_whole = whole_texts.iter().any(|text| text.as_bytes() == bytes);
+    if is_whole { Some(Content::Run { began_ms, period_ms }) } else { None }
 }
 
 impl Content {
-    /// Whether no run can depend on it any more. The period is not enough to know: another job may
-    /// use the name with a longer one. But nobody asks for more than a year.
+    /// Returns whether the file may be deleted because no run can depend on it any more. Its own
+    /// period does not decide that, since another job may use the name with a longer one. So a
+    /// stamp is kept for at least a year, the most that anyone asks for.
     pub(super) fn is_expired(self, now_ms: i64) -> bool {
         match self {
             Self::Nothing => true,
-            // One of 1970 was forgotten.
+            // A forgotten stamp has the time 0, so it is always old enough.
             Self::Run { began_ms, period_ms } => now_ms.abs_diff(began_ms) > period_ms.max(STAMP_KEPT_MS),
             Self::Foreign => false,
         }

@@ -1,17 +1,17 @@
 //! Small files that the daemons keep for names, in directories of `.distrilock/`: one file for each
-//! name. They outlive the lock, the session and the daemon. Whoever reads or writes such a file
-//! holds the lock of its name, at any daemon of any release; only those who show them to people
-//! read them without it.
+//! name. They outlive the lock, the session and the daemon. Every daemon of every release holds the
+//! name's lock while it reads or writes a stamp or an end file, except when it reads for display.
+//! The file of a sequence number has a lock of its own (`sequence::records`).
 //!
-//! Names may have a date in them, so such files pile up. Each directory has a limit, and where
-//! there are many, a new file makes a few go that nobody can need any more.
+//! Names may have a date in them, so such files pile up. Each directory has a limit. Where there
+//! are many files, creating one first deletes a few that have expired.
 
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use super::tally::Tally;
-use super::{Folder, SharedFile, if_exists, is_no_file};
+use super::{DaemonDir, Folder, SharedFile, if_exists, is_no_file};
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{STAMP_KEPT_MS, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX};
@@ -19,7 +19,7 @@ use distrilock_engine::fault::{Cause, Operation};
 use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
 
-/// A kind of such files.
+/// One kind of per-name file, such as the stamps: where the files are, and when they expire.
 #[derive(Debug)]
 pub(crate) struct NameFileKind {
     /// Their directory in `.distrilock/`.
@@ -28,24 +28,55 @@ pub(crate) struct NameFileKind {
     pub(crate) suffix: &'static str,
     /// The most that one can contain.
     pub(crate) bytes_max: usize,
-    /// Whether nobody can need a file with this content any more, at this time on the clock that
-    /// stamps files.
+    /// Returns whether a file with this content may be deleted, at this time on the file system's
+    /// clock.
     pub(crate) is_expired: fn(&[u8], i64) -> bool,
 }
 
 impl NameFileKind {
-    /// The name whose file this is.
-    fn name_of(&self, file: &str) -> Option<LockName> {
-        LockName::parse(file.strip_suffix(self.suffix)?.as_bytes()).ok()
+    /// Returns the lock name that a file belongs to, or `None` if it is not a file of this kind.
+    fn name_of(&self, file_name: &str) -> Option<LockName> {
+        let name = file_name.strip_suffix(self.suffix)?;
+        LockName::parse(name.as_bytes()).ok()
     }
 
-    /// What is in an open file, and some more if that is too much.
+    /// Reads an open file of this kind. It reads one byte beyond the limit, so that the caller can
+    /// recognize a file that is too long.
     pub(crate) fn read(&self, file: &SharedFile) -> io::Result<Vec<u8>> {
         file.read_record(0, self.bytes_max + 1)
     }
+
+    /// Calls `visit` with the name and content of each file of this kind. This is for display only,
+    /// since no lock keeps others from writing meanwhile. Returns how many files were not read.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or the system is short of resources.
+    pub(crate) fn read_each(&self, dir: &DaemonDir, mut visit: impl FnMut(LockName, &[u8])) -> io::Result<usize> {
+        let Some(folder) = dir.subfolder_to_list(self.folder)? else {
+            return Ok(0);
+        };
+        let mut entries = folder.names()?;
+        let mut unreadable = 0;
+        // Daemons that add files at the same moment can exceed the limit a little.
+        for entry in entries.by_ref().take(2 * STAMPS_MAX) {
+            let entry = entry?;
+            let Some(name) = self.name_of(&entry) else {
+                continue;
+            };
+            match folder.open(&entry).and_then(|file| self.read(&file)) {
+                Ok(bytes) => visit(name, &bytes),
+                Err(error) if is_shortage(&error) => return Err(error),
+                // The entry is gone, or is not a daemon's file, so nothing was missed.
+                Err(error) if is_no_file(&error) => {}
+                Err(_) => unreadable += 1,
+            }
+        }
+        let beyond_limit = entries.take(STAMPS_MAX).count();
+        Ok(unreadable + beyond_limit)
+    }
 }
 
-/// The file of a name.
+/// The file of one kind for one name. It need not exist.
 pub(crate) struct NameFile<'a> {
     files: &'a Files,
     kind: &'static NameFileKind,
@@ -54,6 +85,7 @@ pub(crate) struct NameFile<'a> {
 }
 
 impl<'a> NameFile<'a> {
+    /// Names the file of this kind for `name`, without any file call.
     pub(crate) fn of(files: &'a Files, kind: &'static NameFileKind, name: &LockName) -> Self {
         Self { files, kind, file: format!("{name}{}", kind.suffix) }
     }
@@ -62,112 +94,148 @@ impl<'a> NameFile<'a> {
         self.files.dir.path.join(self.kind.folder).join(&self.file)
     }
 
-    /// What is in it; `None` if there is none.
+    /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        self.open()?.map(|file| self.kind.read(&file)).transpose()
+        let Some(file) = self.open()? else {
+            return Ok(None);
+        };
+        let bytes = self.kind.read(&file)?;
+        Ok(Some(bytes))
     }
 
-    /// Opens it, if it exists.
+    /// Opens the file. Returns `None` if it or its directory does not exist.
     pub(crate) fn open(&self) -> io::Result<Option<SharedFile>> {
-        if_exists(self.files.dir.subfolder(self.kind.folder).and_then(|folder| folder.open(&self.file)))
+        let Some(folder) = if_exists(self.files.dir.subfolder(self.kind.folder))? else {
+            return Ok(None);
+        };
+        if_exists(folder.open(&self.file))
     }
 
+    /// Opens the file for writing, and creates it if it does not exist.
     pub(crate) fn open_or_create(&self) -> Result<SharedFile, Cause> {
-        self.open().map_err(write_failed)?.map_or_else(|| self.create(), Ok)
+        match self.open().map_err(write_failed)? {
+            Some(file) => Ok(file),
+            None => self.create(),
+        }
     }
 
-    /// Replaces the beginning of the open file.
+    /// Overwrites the beginning of the open file with `text`, without truncating it.
     pub(crate) fn write(&self, file: &SharedFile, text: &[u8]) -> Result<(), Cause> {
         file.write_all_at(text, 0).map_err(write_failed)?;
-        // On a network file system the next holder may be on another host.
+        // On a network file system the next holder may be on another host, so the text has to
+        // reach the server before the lock is released.
         if self.files.network().is_some() {
             file.sync_all().map_err(write_failed)?;
         }
         Ok(())
     }
 
-    /// Makes a new one, and room for it if there are many.
+    /// Creates the file, and its directory if necessary. Fails with `StampsFull` if the directory
+    /// has reached its limit.
     fn create(&self) -> Result<SharedFile, Cause> {
-        let (dir, name) = (&self.files.dir, self.kind.folder);
-        let folder = dir.create_subfolder(name).and_then(|()| dir.subfolder(name)).map_err(write_failed)?;
+        let dir = &self.files.dir;
+        let folder_name = self.kind.folder;
+        dir.create_subfolder(folder_name).map_err(write_failed)?;
+        let folder = dir.subfolder(folder_name).map_err(write_failed)?;
         let mode = dir.file_mode().map_err(write_failed)?;
-        let tally = Tally::read(dir, name, &folder).map_or_else(|| self.count(&folder), Ok)?;
+        // A valid tally shows that there is room, and saves listing a large directory.
+        let tally = match Tally::read(dir, folder_name, &folder) {
+            Some(tally) => tally,
+            None => self.make_room_and_count(&folder)?,
+        };
         let file = folder.create(&self.file, mode).map_err(write_failed)?;
-        tally.add(dir, name, &folder, mode);
+        tally.add(dir, folder_name, &folder, mode);
         Ok(file)
     }
 
-    /// Counts the files of its kind, after some have made room, and refuses one too many.
-    fn count(&self, folder: &Folder) -> Result<Tally, Cause> {
+    /// Counts the files of this kind, and deletes a few expired ones if there are many. Fails with
+    /// `StampsFull` if there is still no room for another.
+    fn make_room_and_count(&self, folder: &Folder) -> Result<Tally, Cause> {
         let entries = folder.names().map_err(write_failed)?;
-        let names: Vec<LockName> = entries.filter_map(|entry| self.kind.name_of(&entry.ok()?)).collect();
-        let gone = if names.len() >= STAMPS_MANY { self.files.delete_old(self.kind, folder, &names) } else { 0 };
-        let left = names.len() - gone;
-        if left >= STAMPS_MAX { Err(Cause::StampsFull) } else { Ok(Tally::counted(left, gone)) }
+        // Entries that cannot be read, or are not files of this kind, do not count.
+        let names: Vec<LockName> = entries.flatten().filter_map(|entry| self.kind.name_of(&entry)).collect();
+        let deleted = if names.len() >= STAMPS_MANY { delete_old(self.files, self.kind, folder, &names) } else { 0 };
+        let left = names.len() - deleted;
+        if left >= STAMPS_MAX {
+            return Err(Cause::StampsFull);
+        }
+        Ok(Tally::counted(left, deleted))
     }
 }
 
+/// Describes an error that kept a per-name file from being written.
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` gives it")]
 fn write_failed(error: io::Error) -> Cause {
     Cause::io(Operation::WriteStamp, &error)
 }
 
-impl Files {
-    /// What is in each file of a kind, for display only: no lock keeps others from writing
-    /// meanwhile. Returns how many could not be read.
-    ///
-    /// # Errors
-    /// If the directory cannot be read, or the system has no resources just now.
-    pub(crate) fn each_name_file(
-        &self,
-        kind: &'static NameFileKind,
-        mut see: impl FnMut(LockName, &[u8]),
-    ) -> io::Result<usize> {
-        let Some(folder) = self.dir.subfolder_to_list(kind.folder)? else { return Ok(0) };
-        let (mut entries, mut unread) = (folder.names()?, 0);
-        // Daemons that add files at the same moment can exceed the limit a little.
-        for entry in entries.by_ref().take(2 * STAMPS_MAX) {
-            let entry = entry?;
-            let Some(name) = kind.name_of(&entry) else { continue };
-            match folder.open(&entry).and_then(|file| kind.read(&file)) {
-                Ok(bytes) => see(name, &bytes),
-                Err(error) if is_shortage(&error) => return Err(error),
-                Err(error) => unread += usize::from(!is_no_file(&error)),
-            }
-        }
-        Ok(unread + entries.take(STAMPS_MAX).count())
+/// Deletes a few expired files of these `names`, and returns how many. A run is waiting for this,
+/// so each call examines only some of the names. `names` must not be empty.
+pub(crate) fn delete_old(files: &Files, kind: &'static NameFileKind, folder: &Folder, names: &[LockName]) -> usize {
+    debug_assert!(!names.is_empty(), "only a directory with many files is pruned");
+    // Nothing is deleted on a network file system. If this host is cut off meanwhile, the deletion
+    // may take effect after another host has written a new run into the same file (decision 8).
+    if files.network().is_some() {
+        return 0;
     }
+    // Without the time, no file is known to have expired.
+    let Ok(now_ms) = files.time_ms() else {
+        return 0;
+    };
+    // The time picks the starting point, so that each call examines different names.
+    let start = usize::try_from(now_ms.unsigned_abs()).unwrap_or_default() % names.len();
+    let rotated = names[start..].iter().chain(&names[..start]);
+    let mut attempts = 0;
+    let mut deleted = 0;
+    for name in rotated.take(STAMPS_LOOKED_AT) {
+        if attempts == STAMPS_DELETED_AT_ONCE {
+            break;
+        }
+        if !was_written_long_ago(kind, folder, name, now_ms) {
+            continue;
+        }
+        attempts += 1;
+        if delete_if_expired(files, kind, folder, name, now_ms) {
+            deleted += 1;
+        }
+    }
+    deleted
+}
 
-    /// Deletes a few files that have expired, and returns how many. Looks only at some of these
-    /// names, each time at others, since a run waits for it. None goes on a network file system: if
-    /// this host is cut off meanwhile, the deletion may take effect when another host has written a
-    /// new run into the same file (decision 8).
-    pub(crate) fn delete_old(&self, kind: &'static NameFileKind, folder: &Folder, names: &[LockName]) -> usize {
-        if self.network().is_some() {
-            return 0;
-        }
-        let Ok(now_ms) = self.time_ms() else { return 0 };
-        let start = usize::try_from(now_ms.unsigned_abs()).unwrap_or_default() % names.len();
-        let some = names[start..].iter().chain(&names[..start]).take(STAMPS_LOOKED_AT);
-        let was_written_long_ago = |name: &&LockName| {
-            let found = folder.stat(&format!("{name}{}", kind.suffix));
-            let age_ms = |seconds: i64| now_ms.saturating_sub(seconds.saturating_mul(1000)).unsigned_abs();
-            found.is_ok_and(|found| age_ms(found.st_mtime) > STAMP_KEPT_MS)
-        };
-        let deletes = |name: &&LockName| self.delete_if_old(kind, folder, name, now_ms);
-        some.filter(was_written_long_ago).take(STAMPS_DELETED_AT_ONCE).filter(deletes).count()
-    }
+/// Returns whether a name's file was last modified more than [`STAMP_KEPT_MS`] away from `now_ms`.
+/// This takes one stat(2), and spares locking the names whose files are recent.
+fn was_written_long_ago(kind: &NameFileKind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
+    let Ok(stat) = folder.stat(&format!("{name}{}", kind.suffix)) else {
+        return false;
+    };
+    let modified_seconds: i64 = stat.st_mtime;
+    let age_ms = now_ms.saturating_sub(modified_seconds.saturating_mul(1000)).unsigned_abs();
+    age_ms > STAMP_KEPT_MS
+}
 
-    /// Deletes a file if it has expired. Whoever reads or writes it holds the lock of its name; so
-    /// that lock is taken meanwhile, and nobody is waited for.
-    fn delete_if_old(&self, kind: &'static NameFileKind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
-        let (lock, outcome) = self.perform(name, FileOp::Try(Mode::Exclusive), None);
-        let file = NameFile::of(self, kind, name);
-        let is_expired = || file.read().is_ok_and(|read| read.is_some_and(|text| (kind.is_expired)(&text, now_ms)));
-        let is_gone = outcome == Outcome::Locked && is_expired() && folder.remove(&file.file).is_ok();
-        if lock.is_some() {
-            drop(self.perform(name, FileOp::Retire, lock));
-        }
-        is_gone
+/// Deletes a name's file if its content has expired, and returns whether it did. A holder of the
+/// name may be using the file, so this tries the name's lock, and gives up if it is not free.
+fn delete_if_expired(
+    files: &Files,
+    kind: &'static NameFileKind,
+    folder: &Folder,
+    name: &LockName,
+    now_ms: i64,
+) -> bool {
+    let (lock_file, outcome) = files.perform(name, FileOp::Try(Mode::Exclusive), None);
+    let file = NameFile::of(files, kind, name);
+    let mut is_deleted = false;
+    // The content is read under the lock, so that no holder can renew it before the deletion. A
+    // file that cannot be read or removed just stays.
+    if outcome == Outcome::Locked
+        && let Ok(Some(text)) = file.read()
+        && (kind.is_expired)(&text, now_ms)
+    {
+        is_deleted = folder.remove(&file.file).is_ok();
     }
+    if lock_file.is_some() {
+        // Give the lock back, and leave no lock file behind. No request waits for the outcome.
+        drop(files.perform(name, FileOp::Retire, lock_file));
+    }
+    is_deleted
 }

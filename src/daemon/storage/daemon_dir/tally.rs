@@ -1,10 +1,11 @@
-//! [`Tally`]: how many files a large directory of `name_file` has, so that a new one need not count
-//! them.
+//! [`Tally`]: how many files a large directory of `name_file` has, so that creating a file need not
+//! count them.
 //!
-//! It is in `.distrilock/FOLDER.count`, which all daemons share, and is believed only while the
-//! directory has the change time that it names. So whatever an earlier release or a person adds or
-//! deletes leads to a count. Two changes within one tick of the clock can look like one; the files
-//! are therefore counted now and then anyway, and more often the closer they are to their limit.
+//! The tally is in `.distrilock/FOLDER.count`, which all daemons share. It is trusted only while
+//! the directory has the change time that it records. So anything that an earlier release or a
+//! person adds or deletes leads to a new count. Two changes within one tick of the clock can look
+//! like one; the files are therefore counted now and then anyway, and more often the closer they
+//! are to their limit.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -20,7 +21,7 @@ const HEAD: &str = "distrilock count 1 ";
 /// More than a tally takes.
 const BYTES_MAX: usize = 256;
 
-/// See the module.
+/// The number of files in a directory. Other releases read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Tally {
     files: usize,
@@ -28,38 +29,56 @@ pub(super) struct Tally {
     credit: usize,
 }
 
-/// A directory's inode and change time.
+/// A directory's inode, and the seconds and nanoseconds of its change time. It is a tuple because
+/// the file has it as a JSON array.
 type Version = (u64, i64, i64);
 
+/// Returns the directory's current version, or `None` if that cannot be read.
 fn version(folder: &Folder) -> Option<Version> {
     let found = folder.descriptor.metadata().ok()?;
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }
 
 impl Tally {
-    /// So many files are left after a count, in which `gone` expired ones were deleted. There may
-    /// be more of those, and they have to go faster than new ones come.
-    pub(super) fn counted(files: usize, gone: usize) -> Self {
-        let credit = (files / 16).min(STAMPS_MAX.saturating_sub(files) / 4);
-        Self { files, credit: if gone > 0 { credit.min(gone / 2) } else { credit } }
+    /// Returns the tally after a count that found `files` files left and `deleted` expired ones.
+    pub(super) fn counted(files: usize, deleted: usize) -> Self {
+        let room = STAMPS_MAX.saturating_sub(files);
+        let mut credit = (files / 16).min(room / 4);
+        if deleted > 0 {
+            // More files may have expired. Count again soon, so that they are deleted faster than
+            // new ones are added.
+            credit = credit.min(deleted / 2);
+        }
+        Self { files, credit }
     }
 
-    /// The tally of a directory, if it is up to date and allows another file.
-    pub(super) fn read(dir: &DaemonDir, name: &str, folder: &Folder) -> Option<Self> {
-        let bytes = dir.open(&format!("{name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
-        let (tally, of): (Self, Version) = json_of(HEAD, &bytes)?;
-        let has_room = tally.credit > 0 && tally.files.saturating_add(tally.credit) < STAMPS_MAX;
-        (has_room && Some(of) == version(folder)).then_some(tally)
+    /// Reads the tally of the directory `folder_name`, which is open as `folder`. Returns `None` if
+    /// the caller has to count: the tally is missing, unreadable, outdated, or allows no more
+    /// files.
+    pub(super) fn read(dir: &DaemonDir, folder_name: &str, folder: &Folder) -> Option<Self> {
+        let bytes = dir.open(&format!("{folder_name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
+        let (tally, recorded_version): (Self, Version) = json_of(HEAD, &bytes)?;
+        let has_credit = tally.credit > 0;
+        let stays_below_limit = tally.files.saturating_add(tally.credit) < STAMPS_MAX;
+        if !has_credit || !stays_below_limit {
+            return None;
+        }
+        let is_current = version(folder) == Some(recorded_version);
+        if is_current { Some(tally) } else { None }
     }
 
-    /// Records that a file has just been added. If that fails, the next one is counted in.
-    pub(super) fn add(self, dir: &DaemonDir, name: &str, folder: &Folder, mode: u32) {
-        if self.files >= STAMPS_TALLIED
-            && let Some(of) = version(folder)
-            && let Ok(file) = dir.folder().and_then(|top| top.create(&format!("{name}{TALLY_SUFFIX}"), mode))
+    /// Stores the tally after one file has been added to `folder`. `mode` is for the tally's file.
+    /// Failures are ignored: without a current tally, the next creation counts the files.
+    pub(super) fn add(self, dir: &DaemonDir, folder_name: &str, folder: &Folder, mode: u32) {
+        // A small directory is counted each time.
+        if self.files < STAMPS_TALLIED {
+            return;
+        }
+        if let Some(current_version) = version(folder)
+            && let Ok(file) = dir.folder().and_then(|top| top.create(&format!("{folder_name}{TALLY_SUFFIX}"), mode))
         {
             let tally = Self { files: self.files + 1, credit: self.credit.saturating_sub(1) };
-            let _ = file.write_all_at(&json_text(HEAD, &(tally, of)), 0);
+            let _ = file.write_all_at(&json_text(HEAD, &(tally, current_version)), 0);
         }
     }
 }
@@ -69,6 +88,7 @@ mod tests {
     use std::fs::{self, File};
 
     use super::*;
+    use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
     use crate::daemon::storage::Files;
     use distrilock_engine::Run;
     use distrilock_engine::fault::Cause;
@@ -82,7 +102,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let daemons = [(); 2].map(|()| Files::new(directory.path().to_owned()));
         let stamp = |n: usize| {
-            daemons[n % 2].stamp(&LockName::parse(format!("n{n}").as_bytes()).unwrap(), Some(Run::new(0, 0)))
+            read_or_write_stamp(
+                &daemons[n % 2],
+                &LockName::parse(format!("n{n}").as_bytes()).unwrap(),
+                Some(Run::new(0, 0)),
+            )
         };
         let path = |name: &str| directory.path().join(".distrilock").join(name);
         assert_eq!(stamp(0), CallResult::Stamp(Some(0)));
