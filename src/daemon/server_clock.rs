@@ -24,7 +24,7 @@ const CHECK_EVERY_MS: u64 = 60_000;
 
 /// The two clocks that a daemon can read. Tests simulate them.
 pub(super) trait Clock {
-    /// This host's time.
+    /// Returns the current moment on this host's monotonic clock.
     fn now_ms(&self) -> u64;
 
     /// The time on the clock that stamps files. It costs a round trip to the server.
@@ -48,73 +48,99 @@ pub(super) struct ServerClock(Mutex<Estimate>);
 #[derive(Clone, Copy, Debug, Default)]
 struct Estimate {
     ahead_ms: i64,
-    /// Until when it is good enough to order waiters.
+    /// The monotonic moment until which it is good enough to order waiters.
     exact_until_ms: u64,
-    /// Until when it is good enough to show ages.
+    /// The monotonic moment until which it is good enough to show ages.
     rough_until_ms: u64,
     /// See [`namespace_offset_ms`].
     namespace_ms: Option<i64>,
 }
 
 impl ServerClock {
-    /// How far the clock by which all daemons of the directory order requests is ahead of this
-    /// process's.
+    /// Returns what to add to this process's monotonic clock to get the clock by which all daemons
+    /// of the directory order requests. That is the host's boot clock if the directory `is_local`,
+    /// and the file server's clock otherwise.
     pub(super) fn common_ahead_ms(&self, clock: &dyn Clock, is_local: bool) -> io::Result<i64> {
         if !is_local {
             return self.exact_ahead_ms(clock);
         }
-        let known = locked(&self.0).namespace_ms;
-        let offset_ms = known.unwrap_or_else(namespace_offset_ms);
+        // The mutex is released in between, because finding the offset reads a file.
+        let cached_ms = locked(&self.0).namespace_ms;
+        let offset_ms = cached_ms.unwrap_or_else(namespace_offset_ms);
         locked(&self.0).namespace_ms = Some(offset_ms);
         Ok(offset_ms.saturating_neg())
     }
 
-    /// The estimate for the queue, which orders waiters by it: the fastest of a few readings.
+    /// Returns how far the server's clock is ahead, exactly enough to order waiters in the queue.
+    /// If the estimate has expired, it takes the fastest of a few new readings.
     pub(super) fn exact_ahead_ms(&self, clock: &dyn Clock) -> io::Result<i64> {
         let known = *locked(&self.0);
         if clock.now_ms() < known.exact_until_ms {
             return Ok(known.ahead_ms);
         }
-        let mut best = read(clock)?;
+        let mut fastest = read(clock)?;
         for _ in 1..READINGS_MAX {
-            if best.0 <= EXACT_MS {
+            if fastest.took_ms <= EXACT_MS {
                 break;
             }
-            best = best.min(read(clock)?);
+            fastest = fastest.min(read(clock)?);
         }
-        let ((took_ms, ahead_ms), now_ms) = (best, clock.now_ms());
-        let exact_until_ms = now_ms + if took_ms < SLOW_MS { KEPT_MS } else { SLOW_KEPT_MS };
-        *locked(&self.0) = Estimate { ahead_ms, exact_until_ms, rough_until_ms: now_ms + CHECK_EVERY_MS, ..known };
-        Ok(ahead_ms)
+        let now_ms = clock.now_ms();
+        let kept_ms = if fastest.took_ms < SLOW_MS { KEPT_MS } else { SLOW_KEPT_MS };
+        *locked(&self.0) = Estimate {
+            ahead_ms: fastest.ahead_ms,
+            exact_until_ms: now_ms + kept_ms,
+            rough_until_ms: now_ms + CHECK_EVERY_MS,
+            ..known
+        };
+        Ok(fastest.ahead_ms)
     }
 
-    /// The estimate for ages that people see, at the cost of one reading at most. That reading
-    /// replaces an exact estimate only if it contradicts it, since each change moves this daemon's
-    /// waiters in the queue.
+    /// Returns how far the server's clock is ahead, exactly enough to display ages, at the cost of
+    /// one reading at most. That reading replaces a valid exact estimate only if it contradicts it,
+    /// since each change moves this daemon's waiters in the queue.
     pub(super) fn rough_ahead_ms(&self, clock: &dyn Clock) -> io::Result<i64> {
         let known = *locked(&self.0);
         if clock.now_ms() < known.rough_until_ms {
             return Ok(known.ahead_ms);
         }
-        let ((took_ms, ahead_ms), now_ms) = (read(clock)?, clock.now_ms());
-        let mut known = locked(&self.0);
-        if now_ms >= known.exact_until_ms || known.ahead_ms.abs_diff(ahead_ms) > took_ms + SLOW_MS {
-            (known.ahead_ms, known.exact_until_ms) = (ahead_ms, 0);
+        let reading = read(clock)?;
+        let now_ms = clock.now_ms();
+        let mut estimate = locked(&self.0);
+        let has_exact_expired = now_ms >= estimate.exact_until_ms;
+        let is_contradicted = estimate.ahead_ms.abs_diff(reading.ahead_ms) > reading.took_ms + SLOW_MS;
+        if has_exact_expired || is_contradicted {
+            estimate.ahead_ms = reading.ahead_ms;
+            // A single reading may have been slow, so the queue has to measure again.
+            estimate.exact_until_ms = 0;
         }
-        known.rough_until_ms = now_ms + CHECK_EVERY_MS;
-        Ok(known.ahead_ms)
+        estimate.rough_until_ms = now_ms + CHECK_EVERY_MS;
+        Ok(estimate.ahead_ms)
     }
 
-    /// Has the next exact estimate measured again: another server may have taken over.
+    /// Makes the next request for an exact estimate measure again, because another server may have
+    /// taken over.
     pub(super) fn expire(&self) {
         locked(&self.0).exact_until_ms = 0;
     }
 }
 
-/// Reads the server's clock once. Returns how long that took, and how far the clock is ahead.
-fn read(clock: &dyn Clock) -> io::Result<(u64, i64)> {
-    let (before_ms, server_ms, after_ms) = (clock.now_ms(), clock.server_ms()?, clock.now_ms());
-    Ok((after_ms - before_ms, server_ms.saturating_sub(before_ms.midpoint(after_ms).cast_signed())))
+/// One reading of the server's clock. Readings are ordered by their duration, the fastest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reading {
+    /// How long the round trip took. The reading is wrong by up to half of that.
+    took_ms: u64,
+    /// How far the server's clock is ahead of this host's monotonic clock.
+    ahead_ms: i64,
+}
+
+/// Reads the server's clock once, and compares it with the middle of the round trip.
+fn read(clock: &dyn Clock) -> io::Result<Reading> {
+    let before_ms = clock.now_ms();
+    let server_ms = clock.server_ms()?;
+    let after_ms = clock.now_ms();
+    let middle_ms = before_ms.midpoint(after_ms).cast_signed();
+    Ok(Reading { took_ms: after_ms - before_ms, ahead_ms: server_ms.saturating_sub(middle_ms) })
 }
 
 #[cfg(test)]

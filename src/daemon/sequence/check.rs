@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Arrival, RecordError, Sequence};
+use super::records::{self, Arrival, RecordError, Sequence, SequenceFile};
 use crate::base::clock::now_ms;
 use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
@@ -16,8 +16,8 @@ use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, RecordedSequence};
 
-/// A request that is younger than this, in milliseconds, may have come after a run that had ended
-/// already. It must not be refused merely because two hosts disagree about the time.
+/// A request that is younger than this, in milliseconds, may have come after a run that had already
+/// ended. It must not be refused merely because two hosts disagree about the time.
 const YOUNG_MS: u64 = 1000;
 
 /// By how much two hosts can disagree about the time of an NFS server, in milliseconds: each is
@@ -30,7 +30,7 @@ const HOST_CLOCK_ERROR_MS: i64 = 1000;
 /// A request that must not be granted after a newer one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Candidate {
-    /// The locks for which that holds, in the order of their names; at least one.
+    /// The locks to which that rule applies, sorted by name. There is at least one.
     pub(crate) own: Vec<LockName>,
     pub(crate) age: Age,
     /// Who has sent it.
@@ -47,6 +47,7 @@ pub(crate) enum Age {
     Number(u64),
     /// When it came, among the requests of its identity that replace others.
     Arrival {
+        /// The monotonic moment at which it came.
         since_ms: u64,
         /// The key for each of its own locks.
         keys: Vec<u64>,
@@ -56,12 +57,13 @@ pub(crate) enum Age {
 }
 
 impl Candidate {
+    /// Returns the lock that a refusal names if it is not about any particular one.
     pub(super) fn first_lock(&self) -> LockName {
         self.own.first().expect("a request without locks of its own is not checked").clone()
     }
 }
 
-/// The refusal of a number that is lower than the recorded one.
+/// Builds the refusal of a request whose sequence number is lower than the recorded one.
 pub(super) fn outdated(lock: &LockName, sequence: u64, recorded: &Sequence) -> Verdict {
     let message = format!(
         "replaced by a newer request of {}: the lock has been granted with the sequence number {}, and this is {sequence}",
@@ -71,87 +73,131 @@ pub(super) fn outdated(lock: &LockName, sequence: u64, recorded: &Sequence) -> V
     Verdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message)
 }
 
-/// See the module.
+/// Returns whether the recorded arrival `other` is credibly later than `time_ms`. Both are on the
+/// daemons' common clock, which is `ahead_ms` ahead of the monotonic one. `ignored` has the keys
+/// and times that were in the future when the request came.
+fn is_newer_arrival(other: &Arrival, time_ms: i64, ahead_ms: i64, ignored: &[(u64, i64)]) -> bool {
+    if other.time_ms <= time_ms {
+        return false;
+    }
+    // A time in the future comes from another clock, such as that of the previous boot.
+    let is_in_future = other.time_ms > ahead_ms.saturating_add_unsigned(now_ms());
+    let was_in_future = ignored.contains(&(other.key, other.time_ms));
+    !is_in_future && !was_in_future
+}
+
+/// Reads and writes the records for one check, and turns what it finds into a [`Verdict`].
 pub(super) struct Checker<'a> {
     pub(super) locks: &'a Locks,
     pub(super) clock: &'a ServerClock,
 }
 
 impl Checker<'_> {
-    /// Whether a request that has just come may wait.
+    /// Decides whether a request that has just come may wait. This only refuses early: the check
+    /// that counts is [`Self::grant`], under the lock.
     pub(super) fn arrival(&self, candidate: &Candidate) -> Verdict {
-        let check = || {
-            let ignored = match &candidate.age {
-                Age::Number(sequence) => {
-                    for lock in &candidate.own {
-                        self.compare(lock, *sequence, self.files().sequence(lock))?;
+        let ignored = match &candidate.age {
+            Age::Number(sequence) => {
+                for lock in &candidate.own {
+                    let recorded = records::read_sequence(self.files(), lock);
+                    if let Err(refusal) = self.admit_number(lock, *sequence, recorded) {
+                        return refusal;
                     }
-                    Vec::new()
                 }
-                Age::Arrival { keys, .. } => self.of_the_future(keys),
-            };
-            for (lock, asked) in &candidate.modes {
-                if let Some(held) = self.locks.mode_in_use(lock).filter(|held| held.disagrees_with(*asked)) {
-                    return Err(Verdict::Disagrees(lock.clone(), Answer::Disagrees { held, asked: *asked }));
-                }
+                Vec::new()
             }
-            Ok(Verdict::MayWait(ignored))
+            Age::Arrival { keys, .. } => self.future_arrivals(keys),
         };
-        check().unwrap_or_else(|refusal| refusal)
+        for (lock, asked) in &candidate.modes {
+            if let Some(held) = self.locks.mode_in_use(lock)
+                && held.disagrees_with(*asked)
+            {
+                return Verdict::Disagrees(lock.clone(), Answer::Disagrees { held, asked: *asked });
+            }
+        }
+        Verdict::MayWait(ignored)
     }
 
-    /// Whether a request may keep the locks that the engine has granted. If so, it is recorded.
+    /// Decides whether a request may keep the locks that the engine has granted, and if so records
+    /// it as the newest. The session holds the locks meanwhile, so no stall can come between the
+    /// comparison and a newer grant (decision 37).
     pub(super) fn grant(&self, candidate: &Candidate) -> Verdict {
         let checked = match &candidate.age {
             Age::Number(sequence) => self.record_number(candidate, *sequence),
             Age::Arrival { since_ms, keys, ignored } => self.record_arrival(candidate, *since_ms, keys, ignored),
         };
-        checked.err().filter(|_| !is_omitted("newest")).unwrap_or(Verdict::MayHold)
+        match checked {
+            Err(refusal) if !is_omitted("newest") => refusal,
+            _ => Verdict::MayHold,
+        }
     }
 
-    /// The answer to the op `sequence`.
+    /// Answers the op `sequence` with the number that is recorded for a lock. With `reset`, it also
+    /// clears the record, and answers with the number that it had.
     pub(super) fn look(&self, lock: &LockName, reset: bool) -> Verdict {
-        let recorded = match self.files().sequence(lock) {
-            Ok(Some(_)) | Err(_) if reset => self.files().lock_sequence(lock).and_then(|file| {
-                file.write(None)?;
-                Ok(file.recorded().unwrap_or_default())
-            }),
-            recorded => recorded,
-        };
+        let mut recorded = records::read_sequence(self.files(), lock);
+        // A reset repairs a damaged record, but creates no file for a name that has no number.
+        let has_no_number = matches!(recorded, Ok(None));
+        if reset && !has_no_number {
+            recorded = self.reset_number(lock);
+        }
         match recorded {
             Ok(recorded) => {
-                Verdict::Recorded(RecordedSequence::new(lock, recorded.map(|it| (it.sequence, one_line(&it.by)))))
+                let shown = recorded.map(|recorded| (recorded.sequence, one_line(&recorded.by)));
+                Verdict::Recorded(RecordedSequence::new(lock, shown))
             }
-            Err(error) => self.failure(lock, &error),
+            Err(error) => self.storage_refusal(lock, &error),
         }
     }
 
-    /// Nothing is written unless every lock admits the number.
+    /// Clears the recorded number of a lock. Returns the number that it had, which is `None` if the
+    /// record was damaged.
+    fn reset_number(&self, lock: &LockName) -> Result<Option<Sequence>, RecordError> {
+        let file = SequenceFile::lock(self.files(), lock)?;
+        file.write(None)?;
+        Ok(file.recorded().unwrap_or_default())
+    }
+
+    /// Records `sequence` for all of a granted request's own locks. Returns a refusal if one of
+    /// them has a higher number, or if a record cannot be read or written.
     fn record_number(&self, candidate: &Candidate, sequence: u64) -> Result<(), Verdict> {
-        let mut files = Vec::new();
+        // Nothing is written unless every lock admits the number. The records stay locked until all
+        // are written, so that no other writer comes between the comparison and the write.
+        let mut locked_records = Vec::new();
         for lock in &candidate.own {
-            let file = self.files().lock_sequence(lock).map_err(|error| self.failure(lock, &error))?;
-            self.compare(lock, sequence, file.recorded())?;
-            files.push((lock, file));
+            let file = SequenceFile::lock(self.files(), lock).map_err(|error| self.storage_refusal(lock, &error))?;
+            self.admit_number(lock, sequence, file.recorded())?;
+            locked_records.push((lock, file));
         }
         let own = Sequence { sequence, by: candidate.by.clone() };
-        files.iter().try_for_each(|(lock, file)| file.write(Some(&own)).map_err(|error| self.failure(lock, &error)))
+        for (lock, file) in &locked_records {
+            file.write(Some(&own)).map_err(|error| self.storage_refusal(lock, &error))?;
+        }
+        Ok(())
     }
 
-    fn compare(
+    /// Compares a request's number with what was read from a lock's record. Returns a refusal if
+    /// the record is higher, or could not be read and so may be higher. An equal number is
+    /// admitted.
+    fn admit_number(
         &self,
         lock: &LockName,
         sequence: u64,
         recorded: Result<Option<Sequence>, RecordError>,
     ) -> Result<(), Verdict> {
-        match recorded.map_err(|error| self.failure(lock, &error))? {
-            Some(recorded) if recorded.sequence > sequence => Err(outdated(lock, sequence, &recorded)),
-            _ => Ok(()),
+        match recorded {
+            Err(error) => Err(self.storage_refusal(lock, &error)),
+            Ok(Some(recorded)) if recorded.sequence > sequence => Err(outdated(lock, sequence, &recorded)),
+            Ok(_) => Ok(()),
         }
     }
 
-    /// The table only adds to what daemons tell each other, so a failure is logged and refuses
-    /// nobody: a full disk must not stop the deployment that would clean it.
+    /// Records when a granted request without a number came, at the monotonic moment `since_ms`.
+    /// Returns a refusal instead if a request that came later has already been granted.
+    ///
+    /// The table of arrivals only adds to what daemons tell each other through the queue. So a
+    /// failure is logged and refuses nobody: a full disk must not stop the deployment that would
+    /// clean it.
     fn record_arrival(
         &self,
         candidate: &Candidate,
@@ -159,33 +205,39 @@ impl Checker<'_> {
         keys: &[u64],
         ignored: &[(u64, i64)],
     ) -> Result<(), Verdict> {
-        let Some(ahead_ms) = self.ahead_ms() else { return Ok(()) };
-        let time_ms = ahead_ms.saturating_add_unsigned(since_ms);
-        // What is of the future is of another clock: that of the last boot, for example.
-        let is_newer = |other: &Arrival| {
-            let is_later = time_ms < other.time_ms && other.time_ms <= ahead_ms.saturating_add_unsigned(now_ms());
-            is_later && !ignored.contains(&(other.key, other.time_ms))
+        let Some(ahead_ms) = self.ahead_ms() else {
+            return Ok(());
         };
+        let time_ms = ahead_ms.saturating_add_unsigned(since_ms);
+        let is_newer = |other: &Arrival| is_newer_arrival(other, time_ms, ahead_ms, ignored);
         let is_young = now_ms() < since_ms + YOUNG_MS;
-        let doubt_ms = if is_young { self.clock_error_ms() } else { 0 };
+        let tolerance_ms = if is_young { self.clock_error_ms() } else { 0 };
+
+        // Nothing is written unless every lock admits the request.
         for (lock, key) in candidate.own.iter().zip(keys) {
-            let recorded = self.files().arrival(*key).inspect_err(|error| self.log(lock, error));
-            if let Some(newer) = recorded.unwrap_or_default()
-                && is_newer(&newer)
-                && newer.time_ms > time_ms.saturating_add(doubt_ms)
-            {
-                let message = format!("replaced by a newer request of {}", one_line(&newer.by));
+            let recorded = match records::read_arrival(&self.files().dir, *key) {
+                Ok(Some(recorded)) => recorded,
+                Ok(None) => continue,
+                Err(error) => {
+                    self.log(lock, &error);
+                    continue;
+                }
+            };
+            if is_newer(&recorded) && recorded.time_ms > time_ms.saturating_add(tolerance_ms) {
+                let message = format!("replaced by a newer request of {}", one_line(&recorded.by));
                 return Err(Verdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message));
             }
         }
         for (lock, key) in candidate.own.iter().zip(keys) {
             let own = Arrival { key: *key, time_ms, by: candidate.by.clone() };
-            self.files().record_arrival(own, is_newer).unwrap_or_else(|error| self.log(lock, &error));
+            if let Err(error) = records::record_arrival(self.files(), own, is_newer) {
+                self.log(lock, &error);
+            }
         }
         Ok(())
     }
 
-    /// By how much two daemons can disagree about the common clock, in milliseconds.
+    /// Returns by how much two daemons can disagree about their common clock, in milliseconds.
     fn clock_error_ms(&self) -> i64 {
         match self.files().network().map(Network::backend) {
             None => 0,
@@ -194,29 +246,45 @@ impl Checker<'_> {
         }
     }
 
-    fn of_the_future(&self, keys: &[u64]) -> Vec<(u64, i64)> {
-        let recorded: Vec<Arrival> = keys.iter().filter_map(|key| self.files().arrival(*key).ok()?).collect();
-        let Some(ahead_ms) = self.ahead_ms() else { return Vec::new() };
-        let now_ms = ahead_ms.saturating_add_unsigned(now_ms());
-        recorded.iter().filter(|it| it.time_ms > now_ms).map(|it| (it.key, it.time_ms)).collect()
+    /// Returns the key and time of each recorded arrival under `keys` that lies in the future.
+    /// Those come from another clock. A waiting request remembers them, so that it still ignores
+    /// them once the clock has passed their time.
+    fn future_arrivals(&self, keys: &[u64]) -> Vec<(u64, i64)> {
+        let mut recorded = Vec::new();
+        for key in keys {
+            // A failure refuses nobody here. The grant reads the table again, and logs its failure.
+            if let Ok(Some(arrival)) = records::read_arrival(&self.files().dir, *key) {
+                recorded.push(arrival);
+            }
+        }
+        let Some(ahead_ms) = self.ahead_ms() else {
+            return Vec::new();
+        };
+        let common_now_ms = ahead_ms.saturating_add_unsigned(now_ms());
+        let future = recorded.iter().filter(|arrival| arrival.time_ms > common_now_ms);
+        future.map(|arrival| (arrival.key, arrival.time_ms)).collect()
     }
 
-    /// The queue reads the same clock, and logs it if that fails.
+    /// Returns how far the daemons' common clock is ahead of this process's monotonic clock, or
+    /// `None` if it cannot be read. The queue reads the same clock, and logs such a failure.
     fn ahead_ms(&self) -> Option<i64> {
-        self.clock.common_ahead_ms(self.files(), self.files().network().is_none()).ok()
+        let is_local = self.files().network().is_none();
+        self.clock.common_ahead_ms(self.files(), is_local).ok()
     }
 
     fn files(&self) -> &Files {
         &self.locks.storage.files
     }
 
+    /// Logs the error if a system call failed. The other errors describe the state of a record.
     fn log(&self, lock: &LockName, error: &RecordError) {
         if let RecordError::System(fault) = error {
             self.locks.log_fault(lock, fault);
         }
     }
 
-    fn failure(&self, lock: &LockName, error: &RecordError) -> Verdict {
+    /// Builds the refusal for a record that cannot be read or written, and logs a failed call.
+    fn storage_refusal(&self, lock: &LockName, error: &RecordError) -> Verdict {
         self.log(lock, error);
         Verdict::Refused(lock.clone(), ErrorWord::Storage, error.to_string())
     }

@@ -1,8 +1,18 @@
-//! [`Newest`]: keeps a request from being granted after a newer one (decision 37). Sessions have
-//! their requests checked against the records in the lock directory (`check`), when they arrive and
-//! under the lock, and get a [`Verdict`]. A verdict can only refuse what the engine has granted.
+//! [`Newest`]: keeps a request from being granted after a newer one (decision 37). A session has
+//! its request checked against the records in the lock directory twice, when it arrives and under
+//! the lock, and gets a [`Verdict`] each time.
 //!
-//! The file calls may block, so threads make them, which exist only while there are tasks.
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | runs checks on threads, which exist only while there is work, because file calls may block; polls the numbers that waiters depend on |
+//! | `check` | compares a request with the records, and decides the verdict |
+//! | `records` | **the format that other releases read**: `sequences/NAME.seq` and `arrivals` |
+//!
+//! **Callers.** `shared` owns [`Newest`]. `session::acquire` has requests checked and watched, and
+//! `session::v1` passes on the op `sequence`. A [`Candidate`] is also serialized in a hand-over.
+//!
+//! **What it may touch.** It reads and writes only its own records, and posts verdicts through
+//! `locks`. A verdict can refuse what the engine has granted, but can never grant.
 
 mod check;
 pub(super) mod records;
@@ -35,7 +45,7 @@ type Asker = (SessionId, RequestId);
 /// The pause between two polls is at least this many times as long as a poll.
 const REST_FACTOR: u32 = 10;
 
-/// See the module.
+/// Runs the checks of all sessions, and refuses waiters whose number has been overtaken.
 #[derive(Debug)]
 pub(crate) struct Newest {
     locks: Arc<Locks>,
@@ -47,14 +57,32 @@ pub(crate) struct Newest {
     waiting: Mutex<Waiting>,
 }
 
-/// The waiting requests that have a number.
+/// The waiting requests that have a sequence number.
 #[derive(Debug, Default)]
 struct Waiting {
-    numbers: BTreeSet<(LockName, u64, Asker)>,
+    numbers: BTreeSet<Watched>,
+    /// Whether the task [`Newest::poll`] is running.
     is_polled: bool,
 }
 
+/// One lock of a waiting request with a sequence number. The order of the fields sorts the entries
+/// by lock and then by number, which the range queries rely on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Watched {
+    lock: LockName,
+    sequence: u64,
+    asker: Asker,
+}
+
+impl Watched {
+    /// Returns the lowest possible entry with this lock and number, as a bound for a range.
+    fn lowest(lock: LockName, sequence: u64) -> Self {
+        Self { lock, sequence, asker: (SessionId(0), RequestId(0)) }
+    }
+}
+
 impl Newest {
+    /// Creates the service. It starts no thread until there is something to check.
     pub(crate) fn new(locks: Arc<Locks>, peers: Arc<PeerState>, settings: &Settings, timers: Handle) -> Self {
         Self {
             locks,
@@ -71,101 +99,135 @@ impl Newest {
         self.worker.is_busy()
     }
 
-    /// Checks a request that has just come. The verdict follows the answers that are under way:
-    /// while `is_undecided`, it is held back for a moment.
+    /// Checks a request that has just come, and posts the verdict to its session. Answers that are
+    /// already under way should reach the session first. So permission to wait is held back while
+    /// `is_undecided` returns true, but for at most [`ARRIVAL_WAIT_MS_MAX`].
     pub(crate) fn check_arrival(
         self: &Arc<Self>,
         asker: Asker,
         candidate: Candidate,
         is_undecided: impl Fn() -> bool + Send + 'static,
     ) {
-        let end_ms = now_ms() + ARRIVAL_WAIT_MS_MAX;
-        self.ask(asker, candidate.first_lock(), move |newest| {
+        let deadline_ms = now_ms() + ARRIVAL_WAIT_MS_MAX;
+        self.post_verdict(asker, candidate.first_lock(), move |newest| {
             let verdict = newest.checker().arrival(&candidate);
-            while matches!(verdict, Verdict::MayWait(_)) && is_undecided() && now_ms() < end_ms {
+            let may_wait = matches!(verdict, Verdict::MayWait(_));
+            while may_wait && is_undecided() && now_ms() < deadline_ms {
                 std::thread::sleep(Duration::from_millis(1));
             }
             verdict
         });
     }
 
-    /// Checks a request that the engine has granted all of its locks, and records it.
+    /// Checks and records a request to which the engine has granted all of its locks, and posts the
+    /// verdict to its session. If a number is recorded, this daemon's waiters with lower numbers
+    /// are refused at once.
     pub(crate) fn check_grant(self: &Arc<Self>, asker: Asker, candidate: Candidate) {
-        self.ask(asker, candidate.first_lock(), move |newest| {
+        self.post_verdict(asker, candidate.first_lock(), move |newest| {
             let verdict = newest.checker().grant(&candidate);
-            if let (Verdict::MayHold, Age::Number(sequence)) = (&verdict, &candidate.age) {
-                let recorded = Sequence { sequence: *sequence, by: candidate.by.clone() };
-                candidate.own.iter().for_each(|lock| newest.refuse_lower(lock, &recorded));
+            if matches!(verdict, Verdict::MayHold)
+                && let Age::Number(sequence) = candidate.age
+            {
+                let recorded = Sequence { sequence, by: candidate.by.clone() };
+                for lock in &candidate.own {
+                    newest.refuse_lower(lock, &recorded);
+                }
             }
             verdict
         });
     }
 
-    /// Reads the number of a lock, and resets it if asked to.
+    /// Serves the op `sequence`: posts a lock's recorded number to the session, and clears the
+    /// record if `reset` is set.
     pub(crate) fn look(self: &Arc<Self>, asker: Asker, lock: LockName, reset: bool) {
-        self.ask(asker, lock.clone(), move |newest| newest.checker().look(&lock, reset));
+        self.post_verdict(asker, lock.clone(), move |newest| newest.checker().look(&lock, reset));
     }
 
-    /// A request is refused when a higher number is recorded, until [`Self::unwatch`].
+    /// Watches a waiting request until [`Self::unwatch`], and refuses it if any daemon records a
+    /// higher number for one of its locks. It does nothing for a request without a number.
     pub(crate) fn watch(self: &Arc<Self>, asker: Asker, candidate: &Candidate) {
-        let Age::Number(sequence) = candidate.age else { return };
+        let Age::Number(sequence) = candidate.age else {
+            return;
+        };
         let mut waiting = locked(&self.waiting);
-        waiting.numbers.extend(candidate.own.iter().map(|lock| (lock.clone(), sequence, asker)));
-        if !std::mem::replace(&mut waiting.is_polled, true) {
+        for lock in &candidate.own {
+            waiting.numbers.insert(Watched { lock: lock.clone(), sequence, asker });
+        }
+        if !waiting.is_polled {
+            waiting.is_polled = true;
             self.timers.spawn(Arc::clone(self).poll());
         }
     }
 
-    /// The request does not wait any more.
+    /// Stops watching a request that no longer waits.
     pub(crate) fn unwatch(&self, asker: Asker, candidate: &Candidate) {
-        let Age::Number(sequence) = candidate.age else { return };
+        let Age::Number(sequence) = candidate.age else {
+            return;
+        };
         let mut waiting = locked(&self.waiting);
-        candidate.own.iter().for_each(|lock| _ = waiting.numbers.remove(&(lock.clone(), sequence, asker)));
+        for lock in &candidate.own {
+            waiting.numbers.remove(&Watched { lock: lock.clone(), sequence, asker });
+        }
     }
 
-    /// Reads the number of each name once in a while, however many wait for it.
+    /// Reads the recorded number of each watched lock periodically, to notice grants by other
+    /// daemons. Each lock is read once a round, however many wait for it. The task ends when
+    /// nothing is watched.
     async fn poll(self: Arc<Self>) {
-        let mut rest = Duration::ZERO;
+        let mut pause = Duration::ZERO;
         loop {
-            sleep(rest.max(Duration::from_millis(SEQUENCE_POLL_MS))).await;
-            let (begun, mut last) = (Instant::now(), None);
-            while let Some(lock) = self.next_watched(last.take()) {
+            sleep(pause.max(Duration::from_millis(SEQUENCE_POLL_MS))).await;
+            let started = Instant::now();
+            let mut previous = None;
+            while let Some(lock) = self.next_watched(previous.take()) {
                 let newest = Arc::clone(&self);
-                last = Some(lock.clone());
-                let read = self.worker.run(move || {
-                    // What cannot be read now is read under the lock.
-                    if let Ok(Some(recorded)) = newest.locks.storage.files.sequence(&lock) {
-                        newest.refuse_lower(&lock, &recorded);
-                    }
-                });
-                if let Ok(read) = read {
-                    let _ = read.await;
+                previous = Some(lock.clone());
+                let submitted = self.worker.run(move || newest.refuse_overtaken(&lock));
+                // A read that fails or never runs only delays a refusal: the number is checked
+                // again under the lock.
+                if let Ok(done) = submitted {
+                    let _ = done.await;
                 }
             }
-            rest = begun.elapsed().min(self.timeout) * REST_FACTOR;
+            pause = started.elapsed().min(self.timeout) * REST_FACTOR;
+            // This is decided under the mutex, so `watch` either is seen here or starts a new task.
             let mut waiting = locked(&self.waiting);
-            waiting.is_polled = !waiting.numbers.is_empty();
-            if !waiting.is_polled {
+            if waiting.numbers.is_empty() {
+                waiting.is_polled = false;
                 return;
             }
         }
     }
 
-    fn next_watched(&self, after: Option<LockName>) -> Option<LockName> {
-        let numbers = &locked(&self.waiting).numbers;
-        let next = match after {
-            // No request has this number.
-            Some(lock) => numbers.range((lock, u64::MAX, (SessionId(0), RequestId(0)))..).next(),
-            None => numbers.first(),
-        };
-        next.map(|(lock, ..)| lock.clone())
+    /// Reads a lock's recorded number, and refuses its waiters with lower ones. This may block.
+    fn refuse_overtaken(&self, lock: &LockName) {
+        // A record that cannot be read now is read again under the lock.
+        if let Ok(Some(recorded)) = records::read_sequence(&self.locks.storage.files, lock) {
+            self.refuse_lower(lock, &recorded);
+        }
     }
 
+    /// Returns the watched lock that follows `after` in the order of names, or the first one if
+    /// `after` is `None`. This lets a poll walk the set without holding the mutex across its reads.
+    fn next_watched(&self, after: Option<LockName>) -> Option<LockName> {
+        let waiting = locked(&self.waiting);
+        let next = match after {
+            // No request has the number `u64::MAX`, so this skips all entries of the lock.
+            Some(lock) => waiting.numbers.range(Watched::lowest(lock, u64::MAX)..).next(),
+            None => waiting.numbers.first(),
+        };
+        next.map(|watched| watched.lock.clone())
+    }
+
+    /// Posts a refusal to each watched request for `lock` whose number is lower than `recorded`.
     fn refuse_lower(&self, lock: &LockName, recorded: &Sequence) {
-        let from = |sequence| (lock.clone(), sequence, (SessionId(0), RequestId(0)));
-        let lower: Vec<_> = locked(&self.waiting).numbers.range(from(0)..from(recorded.sequence)).cloned().collect();
-        for (_, sequence, (session, request)) in lower {
-            self.locks.tell_verdict(session, request, outdated(lock, sequence, recorded));
+        let from = Watched::lowest(lock.clone(), 0);
+        let to = Watched::lowest(lock.clone(), recorded.sequence);
+        // The entries are copied, so that the mutex is free while the verdicts are posted.
+        let lower: Vec<Watched> = locked(&self.waiting).numbers.range(from..to).cloned().collect();
+        for watched in lower {
+            let (session, request) = watched.asker;
+            self.locks.tell_verdict(session, request, outdated(lock, watched.sequence, recorded));
         }
     }
 
@@ -173,21 +235,32 @@ impl Newest {
         Checker { locks: &self.locks, clock: &self.peers.server_clock }
     }
 
-    /// Has a thread find a verdict. The session gets one in time whatever becomes of that, and
-    /// ignores a second one.
-    fn ask(
+    /// Runs `decide` on a worker thread, and posts its verdict to the session. If the job cannot be
+    /// started or does not finish in time, the session gets a refusal that names `lock`. So it may
+    /// get two verdicts, and ignores the second.
+    fn post_verdict(
         self: &Arc<Self>,
-        (session, request): Asker,
+        asker: Asker,
         lock: LockName,
-        find: impl FnOnce(&Self) -> Verdict + Send + 'static,
+        decide: impl FnOnce(&Self) -> Verdict + Send + 'static,
     ) {
+        let (session, request) = asker;
         let newest = Arc::clone(self);
-        // The thread posts the verdict itself: a hand-over expects it once `is_busy` is false.
-        let posted = self.worker.run(move || newest.locks.tell_verdict(session, request, find(&newest))).ok();
-        let (locks, limit) = (Arc::clone(&self.locks), self.timeout);
+        // The thread posts the verdict itself: a hand-over expects it once `is_busy` is false. A
+        // job that the worker does not accept is refused below, without waiting.
+        let job = self.worker.run(move || newest.locks.tell_verdict(session, request, decide(&newest))).ok();
+        let locks = Arc::clone(&self.locks);
+        let limit = self.timeout;
         self.timers.spawn(async move {
+            let has_posted = async {
+                match job {
+                    Some(done) => done.await.is_ok(),
+                    None => false,
+                }
+            };
             // The timeout cancels the job, since a refused request must not be recorded.
-            if timeout(limit, async { posted?.await.ok() }).await != Ok(Some(())) {
+            let has_posted_in_time = timeout(limit, has_posted).await == Ok(true);
+            if !has_posted_in_time {
                 let message = format!(
                     "the lock directory did not say in time whether a newer request has had the lock {lock}: check its \
                      disk or its file server, and try again"

@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::patience::stretched_ms;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
-use crate::daemon::storage::daemon_dir::{self, ARRIVALS, SharedFile, if_exists, poll, reread, sync_directory};
+use crate::daemon::storage::daemon_dir::{
+    self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread, sync_directory,
+};
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use distrilock_engine::Mode;
@@ -33,7 +35,8 @@ const ARRIVALS_HEAD: &str = "distrilock arrivals 1 ";
 const SEQUENCE_BYTES: usize = 512;
 const PAGE_BYTES: usize = 4096;
 
-/// Where the bytes begin that writers lock: beyond the content, and below 2^31 for CephFS.
+/// The first of the bytes that writers lock, one for each record. It lies beyond the content, and
+/// below 2^31 for CephFS.
 const WRITERS: i64 = 1 << 24;
 
 /// How often a record is read before it counts as damaged, since it may be being written.
@@ -42,12 +45,13 @@ const READINGS_MAX: u32 = 3;
 /// The pause between two tries of a writer's lock.
 const PAUSE_MS: RangeInclusive<u64> = 2..=2;
 
-/// Only a file that has not been written for a year is asked whether it has expired.
+/// The files of the sequence numbers. Only a file that has not been written for a year is tested
+/// for expiry, and then it expires unless it is damaged.
 const SEQUENCES: NameFileKind = NameFileKind {
     folder: daemon_dir::SEQUENCES,
     suffix: ".seq",
     bytes_max: SEQUENCE_BYTES,
-    is_expired: |bytes, _| parse(bytes).is_some(),
+    is_expired: |bytes, _| parse(bytes) != Parsed::Damaged,
 };
 
 /// The highest number with which a name has been granted.
@@ -61,7 +65,7 @@ pub(crate) struct Sequence {
 /// The newest granted request of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Arrival {
-    /// Stands for its lock and its identity.
+    /// Identifies the pair of the request's lock and identity.
     pub(crate) key: u64,
     /// When it came, on the clock that the daemons have in common.
     pub(crate) time_ms: i64,
@@ -84,27 +88,55 @@ pub(crate) enum RecordError {
     Full(Box<str>),
 }
 
+/// Converts a path for an error message.
 fn text_of(path: &Path) -> Box<str> {
     path.to_string_lossy().into()
 }
 
+/// Returns a function for `map_err` that reports a failed `operation` on `path`.
 fn failed(operation: Operation, path: &Path) -> impl Fn(io::Error) -> RecordError {
     move |error| RecordError::System(Fault::io(operation, text_of(path), &error))
 }
 
-/// `None` if it is damaged. A new file, and one that was reset, has no number.
-fn parse(bytes: &[u8]) -> Option<Option<Sequence>> {
-    if bytes.len() <= SEQUENCE_BYTES && bytes.iter().all(|byte| *byte == 0) {
-        return Some(None);
-    }
-    json_of(SEQUENCE_HEAD, bytes).map(Some)
+/// The content of a sequence number's file.
+#[derive(Debug, PartialEq, Eq)]
+enum Parsed {
+    /// The file is new, or was reset.
+    NoNumber,
+    Number(Sequence),
+    /// The file is torn or damaged, so the number is unknown.
+    Damaged,
 }
 
-/// Locks one of a file's records until the file is closed. Returns false if that takes too long.
+/// Parses the bytes of a sequence number's file.
+fn parse(bytes: &[u8]) -> Parsed {
+    let is_blank = bytes.len() <= SEQUENCE_BYTES && bytes.iter().all(|byte| *byte == 0);
+    if is_blank {
+        return Parsed::NoNumber;
+    }
+    match json_of(SEQUENCE_HEAD, bytes) {
+        Some(sequence) => Parsed::Number(sequence),
+        None => Parsed::Damaged,
+    }
+}
+
+impl Parsed {
+    /// Returns the recorded number, if any. Damage is an error that names the file: it must never
+    /// pass for "no number", which would admit every request.
+    fn into_number(self, named: &NameFile<'_>) -> Result<Option<Sequence>, RecordError> {
+        match self {
+            Self::NoNumber => Ok(None),
+            Self::Number(sequence) => Ok(Some(sequence)),
+            Self::Damaged => Err(RecordError::Damaged(text_of(&named.path()))),
+        }
+    }
+}
+
+/// Locks the record with this index against other writers, until the file is closed. Returns false
+/// if another writer keeps it for too long.
 fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
-    poll(stretched_ms(RECORD_WAIT_MS_MAX), &PAUSE_MS, || {
-        file.lock_range(Mode::Exclusive, (WRITERS + record.cast_signed(), 1))
-    })
+    let byte = (WRITERS + record.cast_signed(), 1);
+    poll(stretched_ms(RECORD_WAIT_MS_MAX), &PAUSE_MS, || file.lock_range(Mode::Exclusive, byte))
 }
 
 /// The record of a name's sequence number, locked for writing.
@@ -112,104 +144,159 @@ pub(crate) struct SequenceFile<'a> {
     files: &'a Files,
     named: NameFile<'a>,
     file: SharedFile,
+    /// The file's content when it was locked.
     bytes: Vec<u8>,
 }
 
-impl SequenceFile<'_> {
-    /// What it says.
-    pub(crate) fn recorded(&self) -> Result<Option<Sequence>, RecordError> {
-        parse(&self.bytes).ok_or_else(|| RecordError::Damaged(text_of(&self.named.path())))
-    }
-
-    /// Makes it say this, or nothing, and waits for the disk. It is never deleted: on a network
-    /// file system that could take effect after another host has written to it (decision 8).
-    pub(crate) fn write(&self, sequence: Option<&Sequence>) -> Result<(), RecordError> {
-        let mut text = sequence.map(|sequence| json_text(SEQUENCE_HEAD, sequence)).unwrap_or_default();
-        text.resize(SEQUENCE_BYTES, 0);
-        let write = || {
-            self.file.write_all_at(&text, 0)?;
-            if self.bytes.len() > SEQUENCE_BYTES {
-                self.file.set_len(SEQUENCE_BYTES as u64)?;
+impl<'a> SequenceFile<'a> {
+    /// Opens or creates the record of a name, locks it against other writers, and reads it. The
+    /// lock lasts until the result is dropped.
+    pub(crate) fn lock(files: &'a Files, name: &LockName) -> Result<Self, RecordError> {
+        let named = NameFile::of(files, &SEQUENCES, name);
+        let path = named.path();
+        let file = match named.open_or_create() {
+            Ok(file) => file,
+            Err(Cause::System { errno, .. }) => {
+                return Err(RecordError::System(Fault::system(Operation::Create, text_of(&path), errno)));
             }
-            self.file.sync_data()?;
-            // The names of a new file and of its directories have to last as well.
-            let needs_sync = self.bytes.is_empty() && !self.files.dir.is_remote;
-            self.named.path().ancestors().skip(1).take(3).filter(|_| needs_sync).try_for_each(sync_directory)
+            Err(_) => return Err(RecordError::Full(text_of(&path))),
         };
-        write().map_err(failed(Operation::Write, &self.named.path()))
-    }
-}
-
-impl Files {
-    /// The highest sequence number of a name.
-    pub(crate) fn sequence(&self, name: &LockName) -> Result<Option<Sequence>, RecordError> {
-        let named = NameFile::of(self, &SEQUENCES, name);
-        let read = reread(READINGS_MAX, |_| Ok(parse(&named.read()?.unwrap_or_default())));
-        let path = named.path();
-        read.map_err(failed(Operation::Read, &path))?.ok_or_else(|| RecordError::Damaged(text_of(&path)))
-    }
-
-    /// Opens that record to change it, and creates it if there is none.
-    pub(crate) fn lock_sequence(&self, name: &LockName) -> Result<SequenceFile<'_>, RecordError> {
-        let named = NameFile::of(self, &SEQUENCES, name);
-        let path = named.path();
-        let file = named.open_or_create().map_err(|cause| match cause {
-            Cause::System { errno, .. } => RecordError::System(Fault::system(Operation::Create, text_of(&path), errno)),
-            _ => RecordError::Full(text_of(&path)),
-        })?;
-        if !lock_to_write(&file, 0).map_err(failed(Operation::Lock, &path))? {
+        let is_locked = lock_to_write(&file, 0).map_err(failed(Operation::Lock, &path))?;
+        if !is_locked {
             return Err(RecordError::Busy(text_of(&path)));
         }
+        // The record is read only under the lock, so that it cannot change before it is written.
         let bytes = SEQUENCES.read(&file).map_err(failed(Operation::Read, &path))?;
-        Ok(SequenceFile { files: self, named, file, bytes })
+        Ok(Self { files, named, file, bytes })
     }
 
-    /// The newest granted request of a key, if it is remembered.
-    pub(crate) fn arrival(&self, key: u64) -> Result<Option<Arrival>, RecordError> {
-        let page = if_exists(self.dir.open(ARRIVALS).and_then(|file| read_page(&file, key)));
-        let page = page.map_err(failed(Operation::Read, &self.dir.path.join(ARRIVALS)))?;
-        Ok(page.into_iter().flatten().find(|arrival| arrival.key == key))
+    /// Returns the number that the record had when it was locked.
+    pub(crate) fn recorded(&self) -> Result<Option<Sequence>, RecordError> {
+        parse(&self.bytes).into_number(&self.named)
     }
 
-    /// Records a granted request, unless what is recorded for its key `is_newer`.
-    pub(crate) fn record_arrival(&self, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> Result<(), RecordError> {
-        let record = || {
-            let (file, _) = self.dir.open_or_create(ARRIVALS)?;
-            // A writer that stalls may be about another name, so this one goes on without the lock.
-            let key = own.key;
-            lock_to_write(&file, key % ARRIVAL_PAGES)?;
-            let mut page = read_page(&file, key)?;
-            if page.iter().any(|other| other.key == key && is_newer(other)) {
-                return Ok(());
-            }
-            page.retain(|other| other.key != key);
-            page.insert(0, own);
-            page.truncate(ARRIVALS_PER_PAGE);
-            while json_text(ARRIVALS_HEAD, &page).len() > PAGE_BYTES {
-                page.pop();
-            }
-            file.write_all_at(&json_text(ARRIVALS_HEAD, &page), offset_of(key))?;
-            // Nothing that waits on this host outlives its power.
-            if self.network().is_some() { file.sync_data() } else { Ok(()) }
+    /// Stores a number durably, or clears the record if `sequence` is `None`. The file is never
+    /// deleted: on a network file system that could take effect after another host has written to
+    /// it (decision 8).
+    pub(crate) fn write(&self, sequence: Option<&Sequence>) -> Result<(), RecordError> {
+        let mut text = match sequence {
+            Some(sequence) => json_text(SEQUENCE_HEAD, sequence),
+            None => Vec::new(),
         };
-        record().map_err(failed(Operation::Write, &self.dir.path.join(ARRIVALS)))
+        text.resize(SEQUENCE_BYTES, 0);
+        self.write_durably(&text).map_err(failed(Operation::Write, &self.named.path()))
+    }
+
+    /// Replaces the file's content with one whole record, and waits for the disk.
+    fn write_durably(&self, text: &[u8]) -> io::Result<()> {
+        debug_assert_eq!(text.len(), SEQUENCE_BYTES, "a record is written whole");
+        self.file.write_all_at(text, 0)?;
+        // A damaged file may be longer than a record.
+        if self.bytes.len() > SEQUENCE_BYTES {
+            self.file.set_len(SEQUENCE_BYTES as u64)?;
+        }
+        self.file.sync_data()?;
+        let is_new = self.bytes.is_empty();
+        if is_new && !self.files.dir.is_remote {
+            // The new directory entries must survive a power loss too. They are in `sequences/`,
+            // in `.distrilock/` and in the lock directory.
+            for directory in self.named.path().ancestors().skip(1).take(3) {
+                sync_directory(directory)?;
+            }
+        }
+        Ok(())
     }
 }
 
+/// Reads the highest sequence number of a name. It takes no lock, so a record that looks damaged
+/// may just be being written, and is read a few times before that is reported.
+pub(crate) fn read_sequence(files: &Files, name: &LockName) -> Result<Option<Sequence>, RecordError> {
+    let named = NameFile::of(files, &SEQUENCES, name);
+    let read = reread(READINGS_MAX, |_| {
+        let bytes = named.read()?.unwrap_or_default();
+        match parse(&bytes) {
+            Parsed::Damaged => Ok(None),
+            whole => Ok(Some(whole)),
+        }
+    });
+    let whole = read.map_err(failed(Operation::Read, &named.path()))?;
+    whole.unwrap_or(Parsed::Damaged).into_number(&named)
+}
+
+/// Reads the newest granted request of a key from the table of arrivals, without a lock. Returns
+/// `None` if the table does not remember one.
+pub(crate) fn read_arrival(dir: &DaemonDir, key: u64) -> Result<Option<Arrival>, RecordError> {
+    let read = dir.open(ARRIVALS).and_then(|file| read_page(&file, key));
+    let Some(page) = if_exists(read).map_err(failed(Operation::Read, &dir.path.join(ARRIVALS)))? else {
+        return Ok(None);
+    };
+    Ok(page.into_iter().find(|arrival| arrival.key == key))
+}
+
+/// Records a granted request in the table of arrivals, unless `is_newer` is true of the entry that
+/// its key already has.
+pub(crate) fn record_arrival(
+    files: &Files,
+    own: Arrival,
+    is_newer: impl Fn(&Arrival) -> bool,
+) -> Result<(), RecordError> {
+    update_page(files, own, is_newer).map_err(failed(Operation::Write, &files.dir.path.join(ARRIVALS)))
+}
+
+/// Puts `own` first on the page of its key, unless the key's entry `is_newer`. If the page is full,
+/// the entries that were recorded longest ago are dropped.
+fn update_page(files: &Files, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
+    let (file, _) = files.dir.open_or_create(ARRIVALS)?;
+    let key = own.key;
+    // Many names share a page. A writer that stalls may be busy with another name, so after a
+    // timeout this one goes on without the lock.
+    let _is_locked = lock_to_write(&file, key % ARRIVAL_PAGES)?;
+    let mut page = read_page(&file, key)?;
+    if page.iter().any(|other| other.key == key && is_newer(other)) {
+        return Ok(());
+    }
+    page.retain(|other| other.key != key);
+    page.insert(0, own);
+    page.truncate(ARRIVALS_PER_PAGE);
+    while json_text(ARRIVALS_HEAD, &page).len() > PAGE_BYTES {
+        page.pop();
+    }
+    file.write_all_at(&json_text(ARRIVALS_HEAD, &page), offset_of(key))?;
+    // A local table needs no sync: only waiting requests need it, and a power loss ends those.
+    if files.network().is_some() {
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Returns where the page of a key begins in the table of arrivals.
 fn offset_of(key: u64) -> u64 {
     key % ARRIVAL_PAGES * PAGE_BYTES as u64
 }
 
-/// The entries on the page of a key, the last one first. A damaged page has none.
+/// Reads the entries on the page of a key, the most recently recorded first. A torn page is read
+/// again a few times; one that stays damaged counts as empty.
 fn read_page(file: &SharedFile, key: u64) -> io::Result<Vec<Arrival>> {
-    let read = |_| {
-        let bytes = file.read_record(offset_of(key), PAGE_BYTES)?;
-        Ok(match content_of(ARRIVALS_HEAD, &bytes) {
-            Some(content) => Some(serde_json::from_slice(content).unwrap_or_default()),
-            None => matches!(bytes[..], [] | [0, ..]).then(Vec::new),
-        })
-    };
-    reread(READINGS_MAX, read).map(Option::unwrap_or_default)
+    let page = reread(READINGS_MAX, |_| read_page_once(file, key))?;
+    Ok(page.unwrap_or_default())
+}
+
+/// Reads the page of a key once. Returns `None` if it is torn, and so worth reading again.
+fn read_page_once(file: &SharedFile, key: u64) -> io::Result<Option<Vec<Arrival>>> {
+    let bytes = file.read_record(offset_of(key), PAGE_BYTES)?;
+    if let Some(json) = content_of(ARRIVALS_HEAD, &bytes) {
+        // The page is whole, so reading it again would not help if it does not parse.
+        return Ok(Some(serde_json::from_slice(json).unwrap_or_default()));
+    }
+    // A page that was never written lies beyond the end of the file, or in a hole.
+    let is_unwritten = matches!(bytes.first(), None | Some(0));
+    if is_unwritten { Ok(Some(Vec::new())) } else { Ok(None) }
+}
+
+impl Files {
+    pub(crate) fn lock_sequence(&self, name: &LockName) -> Result<SequenceFile<'_>, RecordError> {
+        SequenceFile::lock(self, name)
+    }
 }
 
 #[cfg(test)]
@@ -223,7 +310,7 @@ mod tests {
     fn a_writer_locks_the_agreed_byte() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
-        let _writer = files.lock_sequence(&LockName::parse(b"n").unwrap()).unwrap();
+        let _writer = SequenceFile::lock(&files, &LockName::parse(b"n").unwrap()).unwrap();
         let other = SharedFile(fs::File::open(directory.path().join(".distrilock/sequences/n.seq")).unwrap());
         assert!(other.is_locked((1 << 24, 1)).unwrap());
     }
@@ -235,20 +322,20 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (files, name) = (Files::new(directory.path().to_owned()), LockName::parse(b"n").unwrap());
         let sequence = Sequence { sequence: 42, by: "ci".into() };
-        assert_eq!(files.sequence(&name).unwrap(), None);
-        files.lock_sequence(&name).unwrap().write(Some(&sequence)).unwrap();
-        assert_eq!(files.sequence(&name).unwrap(), Some(sequence));
+        assert_eq!(read_sequence(&files, &name).unwrap(), None);
+        SequenceFile::lock(&files, &name).unwrap().write(Some(&sequence)).unwrap();
+        assert_eq!(read_sequence(&files, &name).unwrap(), Some(sequence));
         let path = directory.path().join(".distrilock/sequences/n.seq");
         let text = fs::read_to_string(&path).unwrap().trim_end_matches('\0').to_owned();
         assert!(
             text.starts_with("distrilock sequence 1 0000000025 ") && text.ends_with(r#"{"sequence":42,"by":"ci"}"#)
         );
-        assert!((1..text.len()).all(|length| parse(&text.as_bytes()[..length]).is_none()));
+        assert!((1..text.len()).all(|length| parse(&text.as_bytes()[..length]) == Parsed::Damaged));
         for damaged in [text.replace(":42", ":12"), "x".repeat(5000)] {
             fs::write(&path, damaged).unwrap();
-            assert!(matches!(files.sequence(&name), Err(RecordError::Damaged(_))));
-            files.lock_sequence(&name).unwrap().write(None).unwrap();
-            assert_eq!(files.sequence(&name).unwrap(), None);
+            assert!(matches!(read_sequence(&files, &name), Err(RecordError::Damaged(_))));
+            SequenceFile::lock(&files, &name).unwrap().write(None).unwrap();
+            assert_eq!(read_sequence(&files, &name).unwrap(), None);
         }
     }
 
@@ -259,11 +346,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
         let record = |key, time_ms| {
-            files
-                .record_arrival(Arrival { key, time_ms, by: "x".repeat(96) }, |other| other.time_ms > time_ms)
+            record_arrival(&files, Arrival { key, time_ms, by: "x".repeat(96) }, |other| other.time_ms > time_ms)
                 .unwrap();
         };
-        let time = |key| files.arrival(key).unwrap().map(|arrival| arrival.time_ms);
+        let time = |key| read_arrival(&files.dir, key).unwrap().map(|arrival| arrival.time_ms);
         assert_eq!(time(7), None);
         let keys: Vec<u64> = (0..=ARRIVALS_PER_PAGE as u64).map(|n| u64::MAX - n * ARRIVAL_PAGES).collect();
         keys.iter().chain(&[7]).for_each(|key| record(*key, 50));
