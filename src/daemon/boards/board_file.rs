@@ -19,7 +19,9 @@ use std::sync::Arc;
 use crate::base::kept::Kept;
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, head_bytes, text};
-use crate::daemon::storage::daemon_dir::{BOARD_PREFIX, OwnedFile, SharedFile, is_no_file, reread, timestamp_ms};
+use crate::daemon::storage::daemon_dir::{
+    BOARD_PREFIX, DaemonDir, OwnedFile, SharedFile, is_no_file, reread, timestamp_ms,
+};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};
@@ -37,15 +39,16 @@ const HEAD: &str = "distrilock board 1 ";
 /// How the name of a dead daemon's board ends once its holds are in the history.
 const REPORTED_SUFFIX: &str = "-reported";
 
-/// What comes before that, and before the time of the death: renaming sets the change time anew.
+/// Precedes the time of death in the name of a reported board. The name has to carry that time,
+/// because renaming overwrites the file's change time.
 const DIED_INFIX: &str = "-died";
 
-/// How often a board is read that seems to be written just then.
+/// How often a board is read while it seems to be in the middle of a write.
 const READ_ATTEMPTS: u32 = 4;
 
 /// What a daemon shows on its board.
 pub(crate) trait BoardContent: Sized {
-    /// Reads what others have written, who may have written anything.
+    /// Parses another daemon's board. The bytes are not trusted: anyone may have written anything.
     fn read(json: &[u8]) -> Option<Self>;
 
     /// Whether it shows nothing once it is no longer locked.
@@ -65,7 +68,7 @@ pub(crate) struct FoundBoard<C> {
     pub(crate) runs: bool,
     /// How long ago it was written, in milliseconds.
     pub(crate) age_ms: u64,
-    /// For how long after that its daemon lived, in milliseconds, if its death was noted.
+    /// For how long after that its daemon lived, in milliseconds; 0 unless its death was recorded.
     pub(crate) lived_ms: u64,
 }
 
@@ -95,10 +98,24 @@ impl<C> Default for ReadBoards<C> {
     }
 }
 
+/// A board as it was last read.
 #[derive(Debug)]
 struct ReadBoard<C> {
-    written: (i64, i64),
+    written: Modified,
     board: Arc<C>,
+}
+
+/// A file's modification time in full precision. A board whose time is unchanged is not read again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Modified {
+    seconds: i64,
+    nanoseconds: i64,
+}
+
+impl Modified {
+    fn of(metadata: &fs::Metadata) -> Self {
+        Self { seconds: metadata.mtime(), nanoseconds: metadata.mtime_nsec() }
+    }
 }
 
 /// What was found in a file.
@@ -106,35 +123,51 @@ struct BoardFile<C> {
     file: SharedFile,
     name: String,
     bytes: usize,
-    written: (i64, i64),
+    written: Modified,
     runs: bool,
     /// When its daemon died, on the clock that stamps files, if its keeper has noted that.
     died_ms: Option<i64>,
     /// `None` if the file is no board, or was read while it was written.
     board: Option<Arc<C>>,
-    /// Whether it is one of ours, whatever is left of it.
+    /// Whether a daemon has made the file: it is empty, or begins like a board of any version.
     is_ours: bool,
-    /// There was no room for what it shows.
+    /// Whether its content was skipped because the budget of bytes was used up.
     is_left_out: bool,
 }
 
 impl<C> BoardFile<C> {
+    /// Returns when the board was last written, on the file system's clock.
     fn written_ms(&self) -> i64 {
-        timestamp_ms(self.written.0, self.written.1)
+        timestamp_ms(self.written.seconds, self.written.nanoseconds)
     }
 
-    /// The last time at which its daemon is known to have lived.
+    /// Returns the last time at which its daemon is known to have lived, on the same clock.
     fn alive_ms(&self) -> i64 {
         self.written_ms().max(self.died_ms.unwrap_or(i64::MIN))
     }
 
-    /// Whether a running daemon has written what could not be read.
+    /// Returns whether a running daemon has written something here that could not be read.
     fn is_missed(&self) -> bool {
-        self.runs && self.is_ours && self.bytes > 0 && self.board.is_none()
+        self.runs && self.has_unread_content()
+    }
+
+    /// Returns whether this is a daemon's file with content from which no board was obtained.
+    fn has_unread_content(&self) -> bool {
+        self.is_ours && self.bytes > 0 && self.board.is_none()
     }
 }
 
 impl OwnBoard {
+    /// Creates a board of this daemon and locks it. The keeper records the daemon's death in it.
+    ///
+    /// # Errors
+    /// If it cannot be created or locked.
+    pub(crate) fn create(files: &Files) -> io::Result<Self> {
+        let owned = OwnedFile::create(&files.dir, None, BOARD_PREFIX, files.epoch())?;
+        owned.keep_as(Some(Kept::Board));
+        Ok(Self(owned))
+    }
+
     /// Replaces what it shows: at most [`BOARD_BYTES_MAX`].
     ///
     /// # Errors
@@ -143,7 +176,8 @@ impl OwnBoard {
         self.0.file.write_all_at(&text(HEAD, content), 0)
     }
 
-    /// Whether others still find it, and see that this daemon lives.
+    /// Returns whether other daemons still find the board and see it locked. A broken lease takes
+    /// the lock away, and somebody may have deleted the file.
     #[must_use]
     pub(crate) fn is_valid(&self, files: &Files) -> bool {
         files.epoch() == self.0.epoch && self.0.file.is_linked()
@@ -168,181 +202,287 @@ impl AsFd for OwnBoard {
     }
 }
 
-impl Files {
-    /// Creates a board of this daemon, and locks it.
-    ///
-    /// # Errors
-    /// If it cannot be created or locked.
-    pub(crate) fn create_board(&self) -> io::Result<OwnBoard> {
-        let owned = OwnedFile::create(&self.dir, None, BOARD_PREFIX, self.epoch())?;
-        owned.keep_as(Some(Kept::Board));
-        Ok(OwnBoard(owned))
+/// Reads the boards of other daemons: first those of running daemons, then those of dead ones,
+/// which are kept for a while. It also deletes dead daemons' boards that are no longer needed.
+/// `now_ms` is the time on the file system's clock. `cache` has the boards that were read before,
+/// and receives the number of boards that were missed.
+///
+/// # Errors
+/// If the system is short of resources.
+pub(crate) fn read_boards<C: BoardContent>(
+    dir: &DaemonDir,
+    own: Option<&OwnBoard>,
+    now_ms: i64,
+    cache: &mut ReadBoards<C>,
+) -> io::Result<Vec<FoundBoard<C>>> {
+    let mut unreadable = 0;
+    let names = match board_names(dir, own) {
+        Ok(names) => names,
+        Err(error) => {
+            count_failure(error, &mut unreadable)?;
+            Vec::new()
+        }
+    };
+    let beyond_limit = names.len().saturating_sub(BOARDS_MAX);
+    let mut opened: Vec<BoardFile<C>> = Vec::new();
+    for name in names.into_iter().take(BOARDS_MAX) {
+        match open_board(dir, name) {
+            Ok(file) => opened.push(file),
+            Err(error) => count_failure(error, &mut unreadable)?,
+        }
     }
 
-    /// The boards of other daemons: first of those that run, then of those that do not, which are
-    /// kept for a while. `now_ms` is the time on the clock that stamps files; `read` has the boards
-    /// that were read before.
-    ///
-    /// # Errors
-    /// If the system has no resources just now.
-    pub(crate) fn boards<C: BoardContent>(
-        &self,
-        own: Option<&OwnBoard>,
-        now_ms: i64,
-        read: &mut ReadBoards<C>,
-    ) -> io::Result<Vec<FoundBoard<C>>> {
-        let mut opened: Vec<BoardFile<C>> = Vec::new();
-        let mut unread = 0;
-        let mut failed = |error: io::Error| {
-            unread += usize::from(!is_no_file(&error) && error.kind() != io::ErrorKind::FileTooLarge);
-            if is_shortage(&error) { Err(error) } else { Ok(()) }
-        };
-        let names = self.board_names(own).or_else(|error| failed(error).map(|()| Vec::new()))?;
-        let beyond = names.len().saturating_sub(BOARDS_MAX);
-        for name in names.into_iter().take(BOARDS_MAX) {
-            self.open_board(name).map(|one| opened.push(one)).or_else(&mut failed)?;
+    // The budget of bytes goes to running daemons first, then to those that died most recently.
+    opened.sort_by_key(|file| (!file.runs, Reverse(file.alive_ms())));
+    let mut found = Vec::new();
+    let mut bytes_left = BOARDS_BYTES_MAX;
+    for mut file in opened {
+        match file.read_with_retries(&mut bytes_left, cache) {
+            Ok(()) => found.push(file),
+            Err(error) => count_failure(error, &mut unreadable)?,
         }
-        opened.sort_by_key(|found| (!found.runs, Reverse(found.alive_ms())));
-        let (mut found, mut bytes_left) = (Vec::new(), BOARDS_BYTES_MAX);
-        for mut one in opened {
-            one.read_with_retries(&mut bytes_left, read).map(|()| found.push(one)).or_else(&mut failed)?;
-        }
-        read.unread = unread + beyond + found.iter().filter(|found| found.is_missed()).count();
-        read.known.retain(|name, _| found.iter().any(|found| found.name == *name && !found.is_left_out));
-        let mut kept = 0;
-        let mut boards = Vec::new();
-        for found in found {
-            let age_ms = u64::try_from(now_ms.saturating_sub(found.written_ms())).unwrap_or(0);
-            let lived_ms = found.alive_ms().abs_diff(found.written_ms()).min(age_ms);
-            let BoardFile { file, name, runs, board, is_ours, is_left_out, .. } = found;
-            let counts = board.is_some() || is_ours && is_left_out;
-            let is_old = age_ms - lived_ms > BOARDS_KEPT_MS || counts && kept >= BOARDS_KEPT_MAX;
-            let says_nothing = board.as_ref().is_some_and(|board| board.is_empty());
-            if !runs && is_ours && (is_old || says_nothing) {
-                // Nobody else is removing it right now, and its daemon is gone.
-                if file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
-                    self.dir.remove(&name);
-                }
-                continue;
+    }
+
+    let missed = found.iter().filter(|file| file.is_missed()).count();
+    cache.unread = unreadable + beyond_limit + missed;
+    cache.known.retain(|name, _| found.iter().any(|file| file.name == *name && !file.is_left_out));
+    Ok(prune_and_collect(dir, found, now_ms))
+}
+
+/// Handles an error in reading boards. A shortage of resources is returned, and ends the reading.
+/// Any other error adds to `unreadable`, unless it shows that the file is not a board at all.
+fn count_failure(error: io::Error, unreadable: &mut usize) -> io::Result<()> {
+    if is_shortage(&error) {
+        return Err(error);
+    }
+    let is_no_board = is_no_file(&error) || error.kind() == io::ErrorKind::FileTooLarge;
+    if !is_no_board {
+        *unreadable += 1;
+    }
+    Ok(())
+}
+
+/// Deletes the boards of dead daemons that are too old, too many or empty, and returns the content
+/// of the rest. `found` has the most recent deaths first, so those are the ones that are kept.
+fn prune_and_collect<C: BoardContent>(dir: &DaemonDir, found: Vec<BoardFile<C>>, now_ms: i64) -> Vec<FoundBoard<C>> {
+    let mut dead_kept = 0;
+    let mut boards = Vec::new();
+    for found in found {
+        let age_ms = elapsed_ms(found.written_ms(), now_ms);
+        let lived_ms = found.alive_ms().abs_diff(found.written_ms()).min(age_ms);
+        let counts_toward_limit = found.board.is_some() || (found.is_ours && found.is_left_out);
+        let is_too_old = age_ms - lived_ms > BOARDS_KEPT_MS;
+        let is_one_too_many = counts_toward_limit && dead_kept >= BOARDS_KEPT_MAX;
+        let is_empty = found.board.as_ref().is_some_and(|board| board.is_empty());
+        let is_of_dead_daemon = !found.runs && found.is_ours;
+        if is_of_dead_daemon && (is_too_old || is_one_too_many || is_empty) {
+            // The lock shows that its daemon is gone, and that nobody else is removing it right
+            // now. Without the lock, the board is left for a later reading.
+            if found.file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
+                dir.remove(&found.name);
             }
-            kept += usize::from(!runs && counts);
-            boards.extend(board.map(|board| FoundBoard { board, runs, age_ms, lived_ms }));
+            continue;
         }
-        Ok(boards)
-    }
-
-    /// The boards of dead daemons that `is_wanted` chooses, each only once among all daemons of the
-    /// directory: whoever renames it gets it. It still says what was last known. A board that
-    /// cannot be read or renamed now is left for the next time.
-    pub(crate) fn claim_orphaned_boards<C: BoardContent>(
-        &self,
-        is_wanted: impl Fn(&C) -> bool,
-    ) -> Vec<OrphanedBoard<C>> {
-        let folder = &self.dir.path;
-        let mut bytes_left = BOARDS_BYTES_MAX;
-        let claim = |name: String| {
-            let mut found: BoardFile<C> = self.open_board(name).ok().filter(|found| !found.runs)?;
-            found.read(&mut bytes_left, &mut ReadBoards::default()).ok()?;
-            let board = found.board.take().filter(|board| !board.is_empty() && is_wanted(board))?;
-            let now_ms = self.time_ms().ok()?;
-            let ago_ms = |at_ms: i64| u64::try_from(now_ms.saturating_sub(at_ms)).unwrap_or(0);
-            let died_ago_ms = found.died_ms.map(ago_ms);
-            let died = found.died_ms.map(|died_ms| format!("{DIED_INFIX}{died_ms}")).unwrap_or_default();
-            fs::rename(folder.join(&found.name), folder.join(format!("{}{died}{REPORTED_SUFFIX}", found.name))).ok()?;
-            Some(OrphanedBoard { board, age_ms: ago_ms(found.written_ms()), died_ago_ms })
-        };
-        let names = self.board_names(None).unwrap_or_default();
-        names.into_iter().take(BOARDS_MAX).filter(|name| !name.ends_with(REPORTED_SUFFIX)).filter_map(claim).collect()
-    }
-
-    /// Removes the board that the previous process has handed over.
-    pub(crate) fn remove_board(&self, name: &str) {
-        if name.starts_with(BOARD_PREFIX) && !name.contains('/') {
-            self.dir.remove(name);
+        if !found.runs && counts_toward_limit {
+            dead_kept += 1;
+        }
+        if let Some(board) = found.board {
+            boards.push(FoundBoard { board, runs: found.runs, age_ms, lived_ms });
         }
     }
+    boards
+}
 
-    fn board_names(&self, own: Option<&OwnBoard>) -> io::Result<Vec<String>> {
-        let names = self.dir.names(&[BOARD_PREFIX])?.into_iter();
-        Ok(names.filter(|name| own.is_none_or(|own| own.name() != name)).collect())
+/// Returns the time from `then_ms` to `now_ms`, or 0 if `then_ms` is in the future.
+fn elapsed_ms(then_ms: i64, now_ms: i64) -> u64 {
+    u64::try_from(now_ms.saturating_sub(then_ms)).unwrap_or(0)
+}
+
+/// Claims the boards of dead daemons that `is_wanted` chooses, so that the caller can add their
+/// holds to the history. Only one daemon of the directory gets each board. A claimed board stays,
+/// and still shows what was last known.
+pub(crate) fn claim_orphaned_boards<C: BoardContent>(
+    files: &Files,
+    is_wanted: impl Fn(&C) -> bool,
+) -> Vec<OrphanedBoard<C>> {
+    let mut bytes_left = BOARDS_BYTES_MAX;
+    let mut claimed = Vec::new();
+    // If the directory cannot be listed, the boards are left for the next time.
+    let names = board_names(&files.dir, None).unwrap_or_default();
+    for name in names.into_iter().take(BOARDS_MAX) {
+        if name.ends_with(REPORTED_SUFFIX) {
+            continue;
+        }
+        if let Some(orphan) = claim_board(files, name, &mut bytes_left, &is_wanted) {
+            claimed.push(orphan);
+        }
     }
+    claimed
+}
 
-    fn open_board<C>(&self, name: String) -> io::Result<BoardFile<C>> {
-        let file = self.dir.open(&name)?;
-        let metadata = file.metadata()?;
-        let bytes = usize::try_from(metadata.size()).ok().filter(|bytes| *bytes <= FILE_BYTES_MAX);
-        let bytes = bytes.ok_or(io::ErrorKind::FileTooLarge)?;
-        let written = (metadata.mtime(), metadata.mtime_nsec());
-        // Asked before it is read: a daemon that ends in between has written what is read.
-        let runs = file.is_locked(ALL)?;
-        // Looked at after that: the keeper notes the death before it unlocks the board.
-        let died_ms = if runs { None } else { death_ms(&file, &name) };
-        Ok(BoardFile {
-            file,
-            name,
-            bytes,
-            written,
-            runs,
-            died_ms,
-            board: None,
-            is_ours: bytes == 0,
-            is_left_out: false,
-        })
+/// Claims one board by renaming it, if its daemon is dead and it shows something that `is_wanted`.
+/// Returns `None` otherwise, and also after any failure, which leaves the board for the next time.
+fn claim_board<C: BoardContent>(
+    files: &Files,
+    name: String,
+    bytes_left: &mut usize,
+    is_wanted: impl Fn(&C) -> bool,
+) -> Option<OrphanedBoard<C>> {
+    let mut found: BoardFile<C> = open_board(&files.dir, name).ok()?;
+    if found.runs {
+        return None;
+    }
+    found.read(bytes_left, &mut ReadBoards::default()).ok()?;
+    let board = found.board.take()?;
+    if board.is_empty() || !is_wanted(&board) {
+        return None;
+    }
+    let now_ms = files.time_ms().ok()?;
+    let reported_name = match found.died_ms {
+        Some(died_ms) => format!("{}{DIED_INFIX}{died_ms}{REPORTED_SUFFIX}", found.name),
+        None => format!("{}{REPORTED_SUFFIX}", found.name),
+    };
+    // Of several daemons that try at once, only one succeeds in renaming the file.
+    let folder = &files.dir.path;
+    fs::rename(folder.join(&found.name), folder.join(reported_name)).ok()?;
+    Some(OrphanedBoard {
+        board,
+        age_ms: elapsed_ms(found.written_ms(), now_ms),
+        died_ago_ms: found.died_ms.map(|died_ms| elapsed_ms(died_ms, now_ms)),
+    })
+}
+
+/// Removes a board that a hand-over has left behind. The name may come from handed-over state, so
+/// anything that is not the name of a board in `.distrilock/` is ignored.
+pub(crate) fn remove_board(dir: &DaemonDir, name: &str) {
+    if name.starts_with(BOARD_PREFIX) && !name.contains('/') {
+        dir.remove(name);
     }
 }
 
-/// When a board's daemon died, on the clock that stamps files, if its keeper has noted that.
-fn death_ms(board: &SharedFile, name: &str) -> Option<i64> {
-    if let Some(name) = name.strip_suffix(REPORTED_SUFFIX) {
-        return name.rsplit_once(DIED_INFIX)?.1.parse().ok();
+/// Lists the file names of all boards, except that of `own`.
+fn board_names(dir: &DaemonDir, own: Option<&OwnBoard>) -> io::Result<Vec<String>> {
+    let mut names = dir.names(&[BOARD_PREFIX])?;
+    if let Some(own) = own {
+        names.retain(|name| name != own.name());
     }
-    board.noted_death_ms()
+    Ok(names)
+}
+
+/// Opens a board and finds out whether its daemon runs, without reading the content yet. A file
+/// that is larger than any board fails with `FileTooLarge`.
+fn open_board<C>(dir: &DaemonDir, name: String) -> io::Result<BoardFile<C>> {
+    let file = dir.open(&name)?;
+    let metadata = file.metadata()?;
+    let bytes = match usize::try_from(metadata.size()) {
+        Ok(bytes) if bytes <= FILE_BYTES_MAX => bytes,
+        _ => return Err(io::ErrorKind::FileTooLarge.into()),
+    };
+    let written = Modified::of(&metadata);
+    // The lock is tested before the content is read. If the daemon is found dead, the content is
+    // then the last that it wrote.
+    let runs = file.is_locked(ALL)?;
+    // The time of death is read after that, because the keeper records it before it unlocks.
+    let died_ms = if runs { None } else { death_ms(&file, &name) };
+    Ok(BoardFile { file, name, bytes, written, runs, died_ms, board: None, is_ours: bytes == 0, is_left_out: false })
+}
+
+/// Returns when a board's daemon died, on the file system's clock, if its keeper has recorded that.
+/// A reported board has the time in its name, and any other in its metadata.
+fn death_ms(board: &SharedFile, name: &str) -> Option<i64> {
+    let Some(name) = name.strip_suffix(REPORTED_SUFFIX) else {
+        return board.noted_death_ms();
+    };
+    let (_, died_ms) = name.rsplit_once(DIED_INFIX)?;
+    died_ms.parse().ok()
 }
 
 impl<C: BoardContent> BoardFile<C> {
-    /// Reads it again if it is torn. What is known from before is the last resort, since it can be
-    /// of any age.
-    fn read_with_retries(&mut self, bytes_left: &mut usize, read: &mut ReadBoards<C>) -> io::Result<()> {
-        let room = *bytes_left;
-        let attempt = |earlier: u32| -> io::Result<_> {
-            if earlier > 0 {
-                let metadata = self.file.metadata()?;
-                let size = usize::try_from(metadata.size()).unwrap_or(usize::MAX);
-                self.written = (metadata.mtime(), metadata.mtime_nsec());
-                (self.bytes, *bytes_left) = (size.min(FILE_BYTES_MAX), room);
+    /// Reads the board, and tries again if a running daemon's board is torn. If it stays torn, the
+    /// cached content is used. That is the last resort, since it can be of any age.
+    fn read_with_retries(&mut self, bytes_left: &mut usize, cache: &mut ReadBoards<C>) -> io::Result<()> {
+        let bytes_left_before = *bytes_left;
+        reread(READ_ATTEMPTS, |earlier_attempts| -> io::Result<Option<()>> {
+            if earlier_attempts > 0 {
+                self.refresh_metadata()?;
+                // Only the last attempt is charged to the budget.
+                *bytes_left = bytes_left_before;
             }
-            self.read(bytes_left, read)?;
-            Ok((!self.is_missed() || self.is_left_out).then_some(()))
-        };
-        reread(READ_ATTEMPTS, attempt)?;
-        if self.board.is_none() && self.is_ours && self.bytes > 0 && !self.is_left_out {
-            self.board = read.known.get(&self.name).map(|known| Arc::clone(&known.board));
+            self.read(bytes_left, cache)?;
+            let is_torn = self.is_missed() && !self.is_left_out;
+            if is_torn { Ok(None) } else { Ok(Some(())) }
+        })?;
+        if self.has_unread_content() && !self.is_left_out {
+            self.board = cache.known.get(&self.name).map(|known| Arc::clone(&known.board));
         }
         Ok(())
     }
 
-    /// Reads what it shows, unless that is known, or there is no room for it: what is known takes
-    /// room as well.
-    fn read(&mut self, bytes_left: &mut usize, read: &mut ReadBoards<C>) -> io::Result<()> {
+    /// Reads the file's size and modification time again, since its daemon may have rewritten it.
+    fn refresh_metadata(&mut self) -> io::Result<()> {
+        let metadata = self.file.metadata()?;
+        let size = usize::try_from(metadata.size()).unwrap_or(usize::MAX);
+        self.written = Modified::of(&metadata);
+        self.bytes = size.min(FILE_BYTES_MAX);
+        Ok(())
+    }
+
+    /// Fills in `board`, from the cache if the file is unchanged and from the file otherwise.
+    /// Either way its size is charged to `bytes_left`. A board that exceeds that budget is left
+    /// out.
+    fn read(&mut self, bytes_left: &mut usize, cache: &mut ReadBoards<C>) -> io::Result<()> {
         self.is_left_out = self.bytes > *bytes_left;
-        let known = read.known.get(&self.name);
-        if let Some(known) = known.filter(|known| known.written == self.written && !self.is_left_out) {
+        if !self.is_left_out
+            && let Some(known) = cache.known.get(&self.name)
+            && known.written == self.written
+        {
             *bytes_left -= self.bytes;
-            (self.board, self.is_ours) = (Some(Arc::clone(&known.board)), true);
+            self.board = Some(Arc::clone(&known.board));
+            self.is_ours = true;
             return Ok(());
         }
-        let mut content = vec![0; if self.is_left_out { MAGIC.len() } else { self.bytes }];
+        // Even a board that is left out has to be recognized, so that it can be deleted when old.
+        let bytes_to_read = if self.is_left_out { MAGIC.len() } else { self.bytes };
+        let mut content = vec![0; bytes_to_read];
         self.file.fill(&mut content, 0)?;
-        self.is_ours |= content.starts_with(MAGIC.as_bytes());
+        if content.starts_with(MAGIC.as_bytes()) {
+            self.is_ours = true;
+        }
         if self.is_left_out || self.bytes == 0 {
             return Ok(());
         }
         *bytes_left -= self.bytes;
         self.board = content_of(HEAD, &content).and_then(C::read).map(Arc::new);
         if let Some(board) = self.board.clone() {
-            read.known.insert(self.name.clone(), ReadBoard { written: self.written, board });
+            cache.known.insert(self.name.clone(), ReadBoard { written: self.written, board });
         }
         Ok(())
+    }
+}
+
+impl Files {
+    pub(crate) fn create_board(&self) -> io::Result<OwnBoard> {
+        OwnBoard::create(self)
+    }
+
+    pub(crate) fn boards<C: BoardContent>(
+        &self,
+        own: Option<&OwnBoard>,
+        now_ms: i64,
+        cache: &mut ReadBoards<C>,
+    ) -> io::Result<Vec<FoundBoard<C>>> {
+        read_boards(&self.dir, own, now_ms, cache)
+    }
+
+    pub(crate) fn claim_orphaned_boards<C: BoardContent>(
+        &self,
+        is_wanted: impl Fn(&C) -> bool,
+    ) -> Vec<OrphanedBoard<C>> {
+        claim_orphaned_boards(self, is_wanted)
+    }
+
+    pub(crate) fn remove_board(&self, name: &str) {
+        remove_board(&self.dir, name);
     }
 }
 
@@ -372,7 +512,7 @@ mod tests {
     }
 
     fn look(files: &Files, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
-        files.boards(None, now_ms(files.directory()), read).unwrap()
+        read_boards(&files.dir, None, now_ms(files.directory()), read).unwrap()
     }
 
     /// A board is read by others while its daemon lives and afterwards, and it is known which of
@@ -381,13 +521,13 @@ mod tests {
     fn a_board_is_read() {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
-        let (own, mut read) = (files.create_board().unwrap(), ReadBoards::default());
+        let (own, mut read) = (OwnBoard::create(&files).unwrap(), ReadBoards::default());
         assert!(look(&files, &mut read).is_empty(), "an empty board says nothing");
         own.write(b"one").unwrap();
         let found = look(&files, &mut read);
         let [FoundBoard { board, runs: true, age_ms, .. }] = &found[..] else { panic!("{found:?}") };
         assert!(*age_ms < 60_000 && **board == "one", "{found:?}");
-        assert!(files.boards(Some(&own), 0, &mut read).unwrap().is_empty());
+        assert!(read_boards(&files.dir, Some(&own), 0, &mut read).unwrap().is_empty());
         own.write(b"2").unwrap();
         // The clock of the file system may not have moved on.
         let found = look(&files, &mut ReadBoards::default());
@@ -408,15 +548,18 @@ mod tests {
     fn an_earlier_reading_counts_only_if_the_board_stays_torn() {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
-        let (own, mut read) = (files.create_board().unwrap(), ReadBoards::default());
+        let (own, mut read) = (OwnBoard::create(&files).unwrap(), ReadBoards::default());
         let date = |seconds| own.0.file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
         own.write(b"first").and_then(|()| date(1)).unwrap();
         look(&files, &mut read);
         own.write(b"second").and_then(|()| date(2)).unwrap();
-        let mut opened = files.open_board(own.name().to_owned()).unwrap();
+        let mut opened = open_board(&files.dir, own.name().to_owned()).unwrap();
         own.write(b"the third").and_then(|()| date(3)).unwrap();
         opened.read_with_retries(&mut 1000, &mut read).unwrap();
-        assert_eq!((opened.board.unwrap().as_str(), opened.written), ("the third", (3, 0)));
+        assert_eq!(
+            (opened.board.unwrap().as_str(), opened.written),
+            ("the third", Modified { seconds: 3, nanoseconds: 0 })
+        );
         own.0.file.set_len(HEAD.len() as u64).unwrap();
         assert_eq!(*look(&files, &mut read)[0].board, "the third");
     }
@@ -428,17 +571,17 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
         let count = || fs::read_dir(&files.dir.path).unwrap().count();
-        let own = files.create_board().unwrap();
+        let own = OwnBoard::create(&files).unwrap();
         own.write(b"a").unwrap();
         for _ in 0..BOARDS_KEPT_MAX + 3 {
-            files.create_board().unwrap().write(b"a").unwrap();
+            OwnBoard::create(&files).unwrap().write(b"a").unwrap();
         }
-        files.create_board().unwrap().write(b"{}").unwrap();
+        OwnBoard::create(&files).unwrap().write(b"{}").unwrap();
         let mut read = ReadBoards::default();
         assert_eq!(look(&files, &mut read).len(), 1 + BOARDS_KEPT_MAX);
         assert_eq!(count(), 1 + BOARDS_KEPT_MAX);
         let later = now_ms(directory.path()) + i64::try_from(BOARDS_KEPT_MS).unwrap() + 60_000;
-        assert_eq!(files.boards(None, later, &mut read).unwrap().len(), 1);
+        assert_eq!(read_boards(&files.dir, None, later, &mut read).unwrap().len(), 1);
         assert_eq!(count(), 1);
         fs::remove_file(own.path()).unwrap();
         assert!(!own.is_valid(&files));
@@ -459,12 +602,13 @@ mod tests {
             .unwrap();
         note_death(board.into());
         let later = now_ms(directory.path()) + 60_000;
-        let lived_ms = || files.boards::<String>(None, later, &mut ReadBoards::default()).unwrap()[0].lived_ms;
+        let lived_ms =
+            || read_boards::<String>(&files.dir, None, later, &mut ReadBoards::default()).unwrap()[0].lived_ms;
         let before = lived_ms();
         assert!(before.abs_diff(3 * BOARDS_KEPT_MS) < 60_000, "{before}");
-        assert_eq!(files.claim_orphaned_boards(|_: &String| true).len(), 1);
+        assert_eq!(claim_orphaned_boards(&files, |_: &String| true).len(), 1);
         assert_eq!(lived_ms(), before);
-        assert!(files.claim_orphaned_boards(|_: &String| true).is_empty());
+        assert!(claim_orphaned_boards(&files, |_: &String| true).is_empty());
     }
 
     /// There is room for so many bytes of boards, those that were read before included. Boards of
@@ -476,19 +620,19 @@ mod tests {
         let content = vec![b'x'; BOARD_BYTES_MAX];
         let fit = BOARDS_BYTES_MAX / text(HEAD, &content).len();
         for _ in 0..fit + 2 {
-            files.create_board().unwrap().write(&content).unwrap();
+            OwnBoard::create(&files).unwrap().write(&content).unwrap();
         }
         let mut read = ReadBoards::default();
         for _ in 0..3 {
             assert_eq!(look(&files, &mut read).len(), fit);
             assert_eq!(read.known.len(), fit);
         }
-        let own = files.create_board().unwrap();
+        let own = OwnBoard::create(&files).unwrap();
         own.write(&content).unwrap();
         let found = look(&files, &mut read);
         assert_eq!((found.len(), found[0].runs, read.known.len()), (fit, true, fit));
         let later = now_ms(directory.path()) + i64::try_from(BOARDS_KEPT_MS).unwrap() + 60_000;
-        assert_eq!(files.boards(None, later, &mut read).unwrap().len(), 1);
+        assert_eq!(read_boards(&files.dir, None, later, &mut read).unwrap().len(), 1);
         assert_eq!(fs::read_dir(&files.dir.path).unwrap().count(), 1);
     }
 
@@ -498,7 +642,7 @@ mod tests {
     fn what_is_no_board() {
         let directory = tempfile::tempdir().unwrap();
         let files = files(directory.path());
-        let own = files.create_board().unwrap();
+        let own = OwnBoard::create(&files).unwrap();
         own.write(br#"{"locks":[]}"#).unwrap();
         let text = fs::read(own.path()).unwrap();
         let folder = files.dir.path.clone();

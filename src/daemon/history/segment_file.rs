@@ -9,7 +9,9 @@ use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
 use crate::base::kept::Kept;
-use crate::daemon::storage::daemon_dir::{Folder, HISTORY, OwnedFile, SharedFile, modified_ms, timestamp_ms};
+use crate::daemon::storage::daemon_dir::{
+    DaemonDir, Folder, HISTORY, OwnedFile, SharedFile, modified_ms, timestamp_ms,
+};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::FOLDER_ENTRIES_MAX;
@@ -22,22 +24,42 @@ pub(crate) struct OwnSegment {
 }
 
 impl OwnSegment {
+    /// Creates a segment of this process and locks it. `started_ms` is when the process started, on
+    /// the file system's clock. The keeper records the daemon's death in it, as in a board.
+    pub(crate) fn create(files: &Files, started_ms: u64) -> io::Result<Self> {
+        let owned = OwnedFile::create(&files.dir, Some(HISTORY), &format!("{started_ms}-"), files.epoch())?;
+        owned.keep_as(Some(Kept::Board));
+        Ok(Self { owned, bytes: 0 })
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.owned.name
     }
 
+    /// Writes `bytes` after what has been appended so far. A failed write does not advance the end.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.owned.file.write_all_at(bytes, self.bytes)?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
 
-    /// Whether it is still locked and, if `is_thorough`, nobody has deleted it or cut it.
+    /// Returns whether this process can go on appending. A broken lease has taken the segment's
+    /// lock away. With `is_thorough`, a file call also checks that nobody has deleted or resized
+    /// it.
     pub(crate) fn is_valid(&self, files: &Files, is_thorough: bool) -> bool {
-        let is_intact = || self.owned.file.metadata().is_ok_and(|found| found.nlink() > 0 && found.len() == self.bytes);
-        self.owned.epoch == files.epoch() && (!is_thorough || is_intact())
+        if self.owned.epoch != files.epoch() {
+            return false;
+        }
+        if !is_thorough {
+            return true;
+        }
+        let Ok(metadata) = self.owned.file.metadata() else {
+            return false;
+        };
+        metadata.nlink() > 0 && metadata.len() == self.bytes
     }
 
+    /// Deletes the segment's file.
     pub(crate) fn remove(self) {
         self.owned.remove();
     }
@@ -69,66 +91,82 @@ pub(crate) struct OpenSegment {
 #[derive(Debug)]
 pub(crate) struct HistoryFolder(Folder);
 
-impl Files {
-    /// `None` if no daemon has written any history.
-    pub(crate) fn history_folder(&self) -> io::Result<Option<HistoryFolder>> {
-        Ok(self.dir.subfolder_to_list(HISTORY)?.map(HistoryFolder))
-    }
-
-    /// Creates a segment of this process, which started at this time, and locks it. The keeper
-    /// notes the daemon's death in it, as in a board.
-    pub(crate) fn create_segment(&self, started_ms: u64) -> io::Result<OwnSegment> {
-        let owned = OwnedFile::create(&self.dir, Some(HISTORY), &format!("{started_ms}-"), self.epoch())?;
-        owned.keep_as(Some(Kept::Board));
-        Ok(OwnSegment { owned, bytes: 0 })
-    }
-}
-
 impl HistoryFolder {
-    /// The segments, the oldest first. Files of other names are somebody else's.
+    /// Opens the directory of the segments. Returns `None` if no daemon has written any history.
+    pub(crate) fn find(dir: &DaemonDir) -> io::Result<Option<Self>> {
+        Ok(dir.subfolder_to_list(HISTORY)?.map(Self))
+    }
+
+    /// Lists the segments, the least recently written first. Files with other names are skipped.
     pub(crate) fn list(&self) -> io::Result<Vec<ListedSegment>> {
         let mut listed = Vec::new();
         for name in self.0.names()?.take(FOLDER_ENTRIES_MAX) {
             let name = name?;
-            let Some(started_ms) = name.split_once('-').and_then(|(number, _)| number.parse().ok()) else { continue };
-            let found = match self.0.stat(&name) {
-                Err(Errno::NOENT | Errno::STALE) => continue,
-                found => found?,
+            let Some(started_ms) = started_ms_in(&name) else {
+                continue;
             };
-            let written_ms = timestamp_ms(found.st_mtime, found.st_mtime_nsec).try_into().unwrap_or(0);
-            let bytes = u64::try_from(found.st_size).unwrap_or(0);
+            let stat = match self.0.stat(&name) {
+                Ok(stat) => stat,
+                // The segment was deleted after it was listed.
+                Err(Errno::NOENT | Errno::STALE) => continue,
+                Err(errno) => return Err(errno.into()),
+            };
+            let written_ms = timestamp_ms(stat.st_mtime, stat.st_mtime_nsec).try_into().unwrap_or(0);
+            let bytes = u64::try_from(stat.st_size).unwrap_or(0);
             listed.push(ListedSegment { name, started_ms, bytes, written_ms });
         }
         listed.sort_by_key(|segment| segment.written_ms);
         Ok(listed)
     }
 
-    /// How much room its file system has left, if that says so.
+    /// Returns how many bytes are available on the file system, or `None` if it reports no size.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        let found = fstatvfs(&self.0.descriptor).ok().filter(|found| found.f_blocks > 0)?;
-        Some(found.f_bavail.saturating_mul(found.f_frsize))
+        let usage = fstatvfs(&self.0.descriptor).ok()?;
+        if usage.f_blocks == 0 {
+            return None;
+        }
+        Some(usage.f_bavail.saturating_mul(usage.f_frsize))
     }
 
+    /// Opens a segment for reading, and finds out its size and whether it is still being written.
     pub(crate) fn open(&self, name: &str) -> io::Result<OpenSegment> {
         let file = self.0.open(name)?;
-        // Asked first: a process that ends in between has written what is read.
+        // The lock is tested first. If the writer is found gone, the size is then final.
         let is_locked = file.is_locked(ALL)?;
         let metadata = file.metadata()?;
         let written_ms = modified_ms(&metadata).try_into().unwrap_or(0);
         Ok(OpenSegment { file, is_locked, bytes: metadata.len(), written_ms })
     }
 
-    /// Returns whether it is gone. Nobody uses its name again, so it does not matter when that
-    /// takes effect.
+    /// Deletes a segment, and returns whether it is gone. Its name is never used again, so it does
+    /// not matter if a network file system applies the deletion late.
     pub(crate) fn remove(&self, name: &str) -> bool {
         matches!(self.0.remove(name), Ok(()) | Err(Errno::NOENT | Errno::STALE))
     }
 }
 
+/// Returns the start time of the process that a segment is named after, or `None` if `file_name` is
+/// not that of a segment.
+fn started_ms_in(file_name: &str) -> Option<u64> {
+    let (started_ms, _) = file_name.split_once('-')?;
+    started_ms.parse().ok()
+}
+
 impl OpenSegment {
+    /// Reads the segment up to the size that it had when it was opened.
     pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
         let mut content = vec![0; usize::try_from(self.bytes).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut content, 0)?;
         Ok(content)
+    }
+}
+
+impl Files {
+    pub(crate) fn history_folder(&self) -> io::Result<Option<HistoryFolder>> {
+        HistoryFolder::find(&self.dir)
+    }
+
+    pub(crate) fn create_segment(&self, started_ms: u64) -> io::Result<OwnSegment> {
+        OwnSegment::create(self, started_ms)
     }
 }

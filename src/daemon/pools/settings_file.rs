@@ -41,12 +41,14 @@ pub(crate) struct SettingsFiles<'a> {
     dir: &'a DaemonDir,
 }
 
-/// Differs after each change, unless two come within one tick of the file system's clock.
+/// The state of a file, for noticing changes without reading it. It differs after each change,
+/// unless two come within one tick of the file system's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileVersion {
     inode: u64,
     bytes: u64,
-    changed: (i64, u32),
+    changed_seconds: i64,
+    changed_nanoseconds: u32,
 }
 
 /// What a whole copy says.
@@ -63,10 +65,11 @@ pub(crate) struct Content {
 pub(crate) struct Copies {
     /// The newest whole one; `None` if both are damaged.
     pub content: Option<Content>,
-    /// Which one is damaged, missing or behind the other.
+    /// The index of a copy that is damaged, missing or behind the other.
     pub bad: Option<usize>,
 }
 
+/// What is in the place of one copy.
 #[derive(Debug)]
 enum Found {
     Nothing,
@@ -89,13 +92,13 @@ impl<'a> SettingsFiles<'a> {
         Self { dir }
     }
 
-    /// Where a copy is.
+    /// Returns the path of the copy with the index 0 or 1.
     #[must_use]
     pub(crate) fn path(&self, copy: usize) -> PathBuf {
         self.dir.path.join(SETTINGS[copy])
     }
 
-    /// Why names are refused if both copies are damaged, and what to do.
+    /// Returns the message that explains why names are refused if both copies are damaged.
     #[must_use]
     pub(crate) fn damage(&self) -> String {
         format!(
@@ -106,22 +109,37 @@ impl<'a> SettingsFiles<'a> {
         )
     }
 
-    /// The version, if there are settings. It costs a file server one call.
+    /// Returns the version of the settings, or `None` if neither copy exists. While the first copy
+    /// exists, this costs a file server one call.
     ///
     /// # Errors
     /// Those of statx(2).
     pub(crate) fn version(&self) -> io::Result<Option<FileVersion>> {
-        let look = || version_of(&self.path(0))?.map_or_else(|| version_of(&self.path(1)), |found| Ok(Some(found)));
-        match look()? {
-            None if self.dir.is_remote => self.forget_absences().and_then(|()| look()),
-            found => Ok(found),
+        let version = self.version_of_either_copy()?;
+        if version.is_none() && self.dir.is_remote {
+            // The client may only have cached that the files are missing.
+            self.forget_absences()?;
+            return self.version_of_either_copy();
+        }
+        Ok(version)
+    }
+
+    /// Returns the version of the first copy, or that of the second if the first is missing.
+    fn version_of_either_copy(&self) -> io::Result<Option<FileVersion>> {
+        match version_of(&self.path(0))? {
+            Some(version) => Ok(Some(version)),
+            None => version_of(&self.path(1)),
         }
     }
 
-    /// The version of the second copy on a local file system, so that damage to it is noticed.
+    /// Returns the version of the second copy, so that damage to it is noticed. Returns `None` on a
+    /// network file system, and if the copy is missing or cannot be examined.
     #[must_use]
     pub(crate) fn local_copy_version(&self) -> Option<FileVersion> {
-        if self.dir.is_remote { None } else { version_of(&self.path(1)).ok()? }
+        if self.dir.is_remote {
+            return None;
+        }
+        version_of(&self.path(1)).unwrap_or(None)
     }
 
     /// Whether the folder of the files exists.
@@ -133,12 +151,13 @@ impl<'a> SettingsFiles<'a> {
     /// Whether settings were written, and both copies are gone.
     #[must_use]
     pub(crate) fn have_vanished(&self) -> bool {
-        // In this order, since the first change writes the note last.
+        // The note is checked first, because the first change writes it last. In the other order, a
+        // first change between the two checks would look like a loss.
         self.is_noted() && matches!(self.version(), Ok(None))
     }
 
-    /// What a daemon says that has never read the settings, and finds them gone while others that
-    /// have read them still run.
+    /// Returns the message of a daemon that has never read the settings, and finds them gone while
+    /// other daemons that have read them still run.
     #[must_use]
     pub(crate) fn loss(&self) -> String {
         format!(
@@ -148,7 +167,8 @@ impl<'a> SettingsFiles<'a> {
         )
     }
 
-    /// The value in the note, if it has one that is whole and can be read.
+    /// Reads the value that [`SettingsWriter::write_note`] has stored. Returns `None` if the note
+    /// is missing, has no value, is torn or cannot be read.
     #[must_use]
     pub(crate) fn note<T: DeserializeOwned>(&self) -> Option<T> {
         let note = self.dir.folder().ok()?.open_unchecked(SETTINGS_NOTE, OFlags::RDONLY, 0).ok()?;
@@ -156,21 +176,34 @@ impl<'a> SettingsFiles<'a> {
         framed_text::json_of(NOTE_HEAD, &bytes)
     }
 
+    /// Returns whether the note says that settings were written: it exists and is not empty. A note
+    /// that cannot be examined counts as none.
     fn is_noted(&self) -> bool {
-        let note = version_of(&self.dir.path.join(SETTINGS_NOTE));
-        note.is_ok_and(|note| note.is_some_and(|note| note.bytes > 0))
+        match version_of(&self.dir.path.join(SETTINGS_NOTE)) {
+            Ok(Some(note)) => note.bytes > 0,
+            Ok(None) | Err(_) => false,
+        }
     }
 
-    /// Accepts that both copies were deleted. Returns whether there was a note of them. The note is
-    /// emptied, because only its owner could delete it from a sticky directory.
+    /// Accepts that both copies were deleted, by clearing the note. Returns whether there was a
+    /// note and it is now cleared. The note is emptied rather than deleted, because only its owner
+    /// could delete it from a sticky directory.
     pub(crate) fn clear_note(&self) -> bool {
-        self.is_noted() && self.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(0)).is_ok()
+        if !self.is_noted() {
+            return false;
+        }
+        match self.open_or_create(SETTINGS_NOTE) {
+            Ok(note) => note.set_len(0).is_ok(),
+            Err(_) => false,
+        }
     }
 
-    /// An NFS client remembers that a name does not exist until it sees the directory change
-    /// (nfs(5), "Directory entry caching").
+    /// Fetches the directory's attributes from the server, so that files which other hosts have
+    /// created become visible. An NFS client remembers that a name does not exist until it sees the
+    /// directory change (nfs(5), "Directory entry caching").
     fn forget_absences(&self) -> io::Result<()> {
-        version_of(&self.dir.path).map(drop)
+        version_of(&self.dir.path)?;
+        Ok(())
     }
 
     /// Reads both copies.
@@ -182,51 +215,75 @@ impl<'a> SettingsFiles<'a> {
         if copies.content.is_some() {
             return Ok(copies);
         }
-        // A writer may have been faster than the reading.
+        // A writer may have torn each copy just as it was read. So wait for writers, and read
+        // again. If the first copy cannot be opened for that, the damage stands.
         let Ok(first) = self.open_to_read(0) else { return Ok(copies) };
         lock(&first, Mode::Shared)?;
         self.read_both(Some(&first))
     }
 
-    fn read_both(&self, first: Option<&SharedFile>) -> io::Result<Copies> {
+    /// Reads both copies once, and picks the newest whole one. `locked_first` is the first copy, if
+    /// the caller has opened and locked it.
+    fn read_both(&self, locked_first: Option<&SharedFile>) -> io::Result<Copies> {
         self.forget_absences()?;
-        let found = |copy| match self.open_to_read(copy) {
+        let first = match locked_first {
+            Some(file) => found_in(file)?,
+            None => self.read_copy(0)?,
+        };
+        let second = self.read_copy(1)?;
+        let copies = match (first, second) {
+            (Found::Whole(first), Found::Whole(second)) if first == second => {
+                Copies { content: Some(first), bad: None }
+            }
+            (Found::Whole(first), Found::Whole(second)) if first.revision < second.revision => {
+                Copies { content: Some(second), bad: Some(0) }
+            }
+            (Found::Whole(first), _) => Copies { content: Some(first), bad: Some(1) },
+            (_, Found::Whole(second)) => Copies { content: Some(second), bad: Some(0) },
+            // The note shows that there were settings, so these are their remains.
+            (Found::Empty, Found::Nothing) if self.is_noted() => Copies { content: None, bad: Some(0) },
+            // There are no settings. A refused first change leaves an empty first copy.
+            (Found::Nothing | Found::Empty, Found::Nothing) => Copies { content: Some(Content::default()), bad: None },
+            _ => Copies { content: None, bad: Some(0) },
+        };
+        Ok(copies)
+    }
+
+    /// Opens and reads the copy with this index. A symbolic link or a socket in its place counts as
+    /// damage.
+    fn read_copy(&self, copy: usize) -> io::Result<Found> {
+        match self.open_to_read(copy) {
             Ok(file) => found_in(&file),
             Err(error) if is_one_of(&error, &[Errno::NOENT]) => Ok(Found::Nothing),
             Err(error) if is_one_of(&error, &[Errno::LOOP, Errno::NXIO]) => Ok(Found::Damaged),
             Err(error) => Err(error),
-        };
-        Ok(match (first.map_or_else(|| found(0), found_in)?, found(1)?) {
-            (Found::Whole(one), Found::Whole(other)) if one == other => Copies { content: Some(one), bad: None },
-            (Found::Whole(one), Found::Whole(other)) if one.revision < other.revision => {
-                Copies { content: Some(other), bad: Some(0) }
-            }
-            (Found::Whole(one), _) => Copies { content: Some(one), bad: Some(1) },
-            (_, Found::Whole(other)) => Copies { content: Some(other), bad: Some(0) },
-            (Found::Empty, Found::Nothing) if self.is_noted() => Copies { content: None, bad: Some(0) },
-            (Found::Nothing | Found::Empty, Found::Nothing) => Copies { content: Some(Content::default()), bad: None },
-            _ => Copies { content: None, bad: Some(0) },
-        })
+        }
     }
 
-    /// A copy with hard links, as backups make them, can still be read.
+    /// Opens a copy for reading. It skips the usual checks of the file, so that a copy with hard
+    /// links, as backups make them, can still be read.
     fn open_to_read(&self, copy: usize) -> io::Result<SharedFile> {
         self.dir.folder()?.open_unchecked(SETTINGS[copy], OFlags::RDONLY, 0)
     }
 
-    /// Waits for other writers, and reads both copies.
+    /// Locks the settings against other writers, and reads both copies under that lock.
     ///
     /// # Errors
     /// If they cannot be opened or read, or another writer takes too long.
     pub(crate) fn lock(self) -> io::Result<SettingsWriter<'a>> {
+        // If both copies are gone, the note has to be cleared before the first is created. An empty
+        // first copy beside a note would count as damage.
         if self.version()?.is_none() {
             self.clear_note();
         }
         let first = self.open_or_create(SETTINGS[0])?;
         lock(&first, Mode::Exclusive)?;
-        Ok(SettingsWriter { copies: self.read_both(Some(&first))?, files: self, first })
+        let copies = self.read_both(Some(&first))?;
+        Ok(SettingsWriter { files: self, first, copies })
     }
 
+    /// Opens a copy or the note for writing. A new file gets the mode that the directory calls for,
+    /// and its directory entry is synced.
     fn open_or_create(&self, name: &str) -> io::Result<SharedFile> {
         let (file, new_mode) = self.dir.open_or_create(name)?;
         if let Some(mode) = new_mode {
@@ -239,31 +296,38 @@ impl<'a> SettingsFiles<'a> {
 }
 
 impl SettingsWriter<'_> {
-    /// Replaces the settings durably. Returns why the second copy could not be written, if so: the
-    /// change is in force all the same.
+    /// Replaces the settings durably, one copy after the other. The change is in force once one
+    /// copy is written, so a failure of the other is returned as `Ok(Some(error))`.
     ///
     /// # Errors
-    /// If the first one could not be written.
+    /// If the copy that is written first could not be written.
     pub(crate) fn write(&self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
         let framed = framed_text::text(HEAD, &[checked_line(revision).as_bytes(), text].concat());
-        let write = |copy| match copy {
-            0 => self.first.replace(&framed),
-            _ => self.write_second(&framed),
-        };
-        // The only good copy comes last.
-        let first = self.copies.bad.unwrap_or(0);
-        write(first).inspect_err(|_| {
-            if self.copies.content.as_ref().is_some_and(|content| content.revision == 0) {
-                // Half of the very first change would count as damage.
+        // If only one copy is good, it is overwritten last, so that one is whole at all times.
+        let earlier_copy = self.copies.bad.unwrap_or(0);
+        let later_copy = 1 - earlier_copy;
+        if let Err(error) = self.write_copy(earlier_copy, &framed) {
+            let is_first_change = self.copies.content.as_ref().is_some_and(|content| content.revision == 0);
+            if is_first_change {
+                // Half of the very first change would count as damage. If it cannot be removed
+                // either, the error of the write is still the one to report.
                 let _ = self.first.set_len(0);
             }
-        })?;
-        let failed = write(1 - first).err();
-        if !self.files.is_noted() {
-            // The settings are in force without it.
-            let _ = self.files.open_or_create(SETTINGS_NOTE).and_then(|note| note.set_len(1));
+            return Err(error);
         }
-        Ok(failed)
+        let later_error = self.write_copy(later_copy, &framed).err();
+        // Failures to write the note are ignored: the settings are in force without it.
+        if !self.files.is_noted()
+            && let Ok(note) = self.files.open_or_create(SETTINGS_NOTE)
+        {
+            let _ = note.set_len(1);
+        }
+        Ok(later_error)
+    }
+
+    /// Replaces the content of the copy with this index.
+    fn write_copy(&self, copy: usize, framed: &[u8]) -> io::Result<()> {
+        if copy == 0 { self.first.replace(framed) } else { self.write_second(framed) }
     }
 
     /// Keeps a value in the note, which earlier releases leave alone.
@@ -274,45 +338,64 @@ impl SettingsWriter<'_> {
         self.files.open_or_create(SETTINGS_NOTE)?.replace(&framed_text::json_text(NOTE_HEAD, value))
     }
 
-    /// It is locked as well, so that a file server refuses the write if the locks are lost, and the
-    /// first copy is read to show that they were not lost before.
+    /// Replaces the content of the second copy, in a way that fails if this writer has lost its
+    /// lock on the first.
     fn write_second(&self, framed: &[u8]) -> io::Result<()> {
         let second = self.files.open_or_create(SETTINGS[1])?;
+        // With a lock on this file too, a file server refuses the write if the locks are lost.
         lock(&second, Mode::Exclusive)?;
-        let _ = self.first.read_at(&mut [0], 0)?;
+        // Reading the first copy shows that they were not lost before that. Only the error matters.
+        let _bytes_read = self.first.read_at(&mut [0], 0)?;
         second.replace(framed)
     }
 }
 
+/// Locks a whole copy until it is closed. Fails with `TimedOut` if another daemon keeps it locked
+/// for [`SETTINGS_LOCK_WAIT_MS`].
 fn lock(file: &SharedFile, mode: Mode) -> io::Result<()> {
-    let busy = || io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish");
-    poll(SETTINGS_LOCK_WAIT_MS, &PAUSE_MS, || file.lock_range(mode, ALL))?.then_some(()).ok_or_else(busy)
+    let is_locked = poll(SETTINGS_LOCK_WAIT_MS, &PAUSE_MS, || file.lock_range(mode, ALL))?;
+    if !is_locked {
+        return Err(io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish"));
+    }
+    Ok(())
 }
 
+/// Returns the version of a file, or `None` if it does not exist. It bypasses the attribute cache
+/// of a network file system, so it sees changes by other hosts.
 fn version_of(path: &Path) -> io::Result<Option<FileVersion>> {
     match statx(CWD, path, AtFlags::STATX_FORCE_SYNC | AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS) {
-        Ok(found) => {
-            let changed = (found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec);
-            Ok(Some(FileVersion { inode: found.stx_ino, bytes: found.stx_size, changed }))
-        }
+        Ok(found) => Ok(Some(FileVersion {
+            inode: found.stx_ino,
+            bytes: found.stx_size,
+            changed_seconds: found.stx_ctime.tv_sec,
+            changed_nanoseconds: found.stx_ctime.tv_nsec,
+        })),
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
         Err(errno) => Err(errno.into()),
     }
 }
 
-/// `file` is read from its offset, which has to be 0.
+/// Reads an open copy, and classifies its content. The file's offset has to be 0.
 fn found_in(file: &SharedFile) -> io::Result<Found> {
     let metadata = file.metadata()?;
     if !metadata.is_file() {
         return Ok(Found::Damaged);
     }
     let bytes_max = (SETTINGS_BYTES_MAX + framed_text::head_bytes(HEAD) + checked_line(0).len()) as u64;
-    let bytes = file.read_all(usize::try_from(metadata.len().min(bytes_max)).unwrap_or(0) + 1, bytes_max)?;
-    let whole = framed_text::content_of(HEAD, &bytes).and_then(|content| {
-        let (line, text) = content.split_at_checked(checked_line(0).len())?;
-        Some(Found::Whole(Content { revision: number_of(line)?, text: text.to_vec() }))
-    });
-    Ok(whole.unwrap_or(if bytes.is_empty() { Found::Empty } else { Found::Damaged }))
+    let capacity = usize::try_from(metadata.len().min(bytes_max)).unwrap_or(0) + 1;
+    let bytes = file.read_all(capacity, bytes_max)?;
+    match parse_copy(&bytes) {
+        Some(content) => Ok(Found::Whole(content)),
+        None if bytes.is_empty() => Ok(Found::Empty),
+        None => Ok(Found::Damaged),
+    }
+}
+
+/// Splits the bytes of a copy into its revision and its text. Returns `None` unless it is whole.
+fn parse_copy(bytes: &[u8]) -> Option<Content> {
+    let content = framed_text::content_of(HEAD, bytes)?;
+    let (revision_line, text) = content.split_at_checked(checked_line(0).len())?;
+    Some(Content { revision: number_of(revision_line)?, text: text.to_vec() })
 }
 
 #[cfg(test)]

@@ -10,15 +10,16 @@ use crate::daemon::storage::ranges::Range;
 use crate::limits::QUEUE_PAGE_BYTES;
 use distrilock_engine::Mode;
 
-/// Where the bytes of the owners begin: beyond the content, and below 2^31 for CephFS (`ranges`).
+/// The first of the bytes that the owners of pages lock, one for each page. It lies beyond the
+/// content, and below 2^31 for CephFS (`ranges`).
 const OWNERS: i64 = 1 << 24;
 
 /// A file for what does not fit on a page, with the number of that page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Log {
-    /// See `peers::queue::overflow`.
+    /// See `queue::overflow`.
     Heads(usize),
-    /// See `peers::queue::news_log`.
+    /// See `queue::news_log`.
     News(usize),
 }
 
@@ -33,7 +34,8 @@ pub(crate) trait PageFile {
     /// Replaces a page.
     fn write(&self, page: usize, text: &[u8]) -> io::Result<()>;
 
-    /// Locks or unlocks the byte of a page's owner. Returns false if another daemon has it.
+    /// Takes ownership of a page by locking its byte, or gives it up if `owns` is false. Returns
+    /// false if another daemon owns it.
     fn own(&self, page: usize, owns: bool) -> io::Result<bool>;
 
     /// Whether another daemon owns a page, and so is not known to have ended.
@@ -51,7 +53,7 @@ pub(crate) trait PageFile {
 pub(crate) struct QueueFile<'a> {
     files: &'a Files,
     file: SharedFile,
-    /// When it was opened: a lease that is broken later has taken the page away.
+    /// The epoch in which it was opened. A lease that breaks later takes this daemon's page away.
     epoch: u64,
 }
 
@@ -76,15 +78,19 @@ impl PageFile for QueueFile<'_> {
         self.file.is_locked(byte_of(page))
     }
 
+    /// Opens the log's file, and fills the buffer from `offset` on. A log that is too short fails.
     fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
-        self.files.dir.open(&file_name(self.files, Some(log)))?.read_exact_at(buffer, offset.into())
+        let file = self.files.dir.open(&log_file_name(self.files, log))?;
+        file.read_exact_at(buffer, offset.into())
     }
 
+    /// Writes `bytes` to the log's file at `offset`. An offset of 0 starts the log afresh.
     fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let (file, _) = self.files.dir.open_or_create(&file_name(self.files, Some(log)))?;
+        let (file, _) = self.files.dir.open_or_create(&log_file_name(self.files, log))?;
         if offset == 0 {
             file.set_len(bytes.len() as u64)?;
         } else if file.metadata()?.len() < offset.into() {
+            // Writing here would leave a hole where readers expect the earlier entries.
             return Err(io::Error::other("somebody has deleted or shortened one of them"));
         }
         file.write_all_at(bytes, offset.into())
@@ -92,15 +98,19 @@ impl PageFile for QueueFile<'_> {
 }
 
 impl<'a> QueueFile<'a> {
-    /// Opens the file, and creates it if there is none.
+    /// Opens the file of the queues, and creates it if there is none.
     ///
     /// # Errors
     /// Those of open(2).
     pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
-        Ok(Self { files, epoch: files.epoch(), file: files.dir.open_or_create(&file_name(files, None))?.0 })
+        // The epoch is read first, so a lease that breaks during the open invalidates the file.
+        let epoch = files.epoch();
+        let (file, _) = files.dir.open_or_create(queue_file_name(files))?;
+        Ok(Self { files, file, epoch })
     }
 
-    /// Whether it is still of use, as far as that is known without asking a file server.
+    /// Returns whether the open file can still be used, as far as that is known without asking a
+    /// file server. A broken lease invalidates it, and so does the deletion of a local file.
     #[must_use]
     pub(crate) fn is_valid(&self) -> bool {
         match self.files.network() {
@@ -110,16 +120,21 @@ impl<'a> QueueFile<'a> {
     }
 }
 
-/// The name of the file of the queues, or of a log of one of its pages.
-fn file_name(files: &Files, log: Option<Log>) -> String {
-    let queue = if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE };
+/// Returns the name of the file of the queues, which differs between local and network mounts.
+fn queue_file_name(files: &Files) -> &'static str {
+    if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
+}
+
+/// Returns the name of the file that has a log of one page.
+fn log_file_name(files: &Files, log: Log) -> String {
+    let queue = queue_file_name(files);
     match log {
-        None => queue.to_owned(),
-        Some(Log::Heads(page)) => format!("{queue}.{page}"),
-        Some(Log::News(page)) => format!("{queue}.{page}.replace"),
+        Log::Heads(page) => format!("{queue}.{page}"),
+        Log::News(page) => format!("{queue}.{page}.replace"),
     }
 }
 
+/// Returns the byte that a daemon keeps locked while it owns this page.
 fn byte_of(page: usize) -> Range {
     (OWNERS + i64::try_from(page).expect("there are few pages"), 1)
 }

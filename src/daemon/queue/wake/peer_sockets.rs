@@ -26,6 +26,7 @@ const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 #[derive(Debug)]
 pub(crate) struct PeerSockets {
     folder: Folder,
+    /// The file name of this daemon's socket.
     own: String,
 }
 
@@ -41,51 +42,69 @@ impl PeerSockets {
         let folder = dir.readable_folder().map_err(failed(Operation::Open))?;
         let name = format!("{}-{:08x}", std::process::id(), nonce & u64::from(u32::MAX));
         let sockets = Self { folder, own: format!("{name}{SOCKET_SUFFIX}") };
-        let listen = || sockets.listen(&format!("{name}{NEW_SOCKET_SUFFIX}"));
-        let listener = (1..ATTEMPTS_MAX).find_map(|_| listen().ok()).map_or_else(listen, Ok);
-        Ok((sockets, listener.map_err(failed(Operation::ListenIn))?))
+        let temporary_name = format!("{name}{NEW_SOCKET_SUFFIX}");
+        let listener = sockets.listen_with_retries(&temporary_name).map_err(failed(Operation::ListenIn))?;
+        Ok((sockets, listener))
     }
 
-    /// A socket gets its final name once somebody listens on it. So a socket with such a name that
-    /// refuses connections has lost its daemon.
-    fn listen(&self, new: &str) -> io::Result<UnixListener> {
-        let listener = UnixListener::bind(self.path(new))?;
-        fs::rename(self.path(new), self.path(&self.own)).inspect_err(|_| self.remove(new))?;
+    /// Tries up to [`ATTEMPTS_MAX`] times to create this daemon's socket. Only the error of the
+    /// last attempt is reported.
+    fn listen_with_retries(&self, temporary_name: &str) -> io::Result<UnixListener> {
+        for _ in 1..ATTEMPTS_MAX {
+            if let Ok(listener) = self.listen(temporary_name) {
+                return Ok(listener);
+            }
+        }
+        self.listen(temporary_name)
+    }
+
+    /// Listens on a socket under a temporary name, and only then gives it its final name. So a
+    /// socket with a final name that refuses connections has certainly lost its daemon.
+    fn listen(&self, temporary_name: &str) -> io::Result<UnixListener> {
+        let listener = UnixListener::bind(self.path(temporary_name))?;
+        if let Err(error) = fs::rename(self.path(temporary_name), self.path(&self.own)) {
+            self.remove(temporary_name);
+            return Err(error);
+        }
         Ok(listener)
     }
 
-    /// The names of the other daemons' sockets.
+    /// Lists the file names of the other daemons' sockets, up to [`SOCKETS_MAX`].
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub(crate) fn others(&self) -> Result<Vec<String>, Fault> {
         let folder = self.path("");
-        names_in(&folder, |name| name.ends_with(SOCKET_SUFFIX) && name != self.own)
-            .and_then(|names| names.take(SOCKETS_MAX).collect())
-            .map_err(|error| Fault::io(Operation::Read, folder.to_string_lossy(), &error))
+        let failed = |error: io::Error| Fault::io(Operation::Read, folder.to_string_lossy(), &error);
+        let names = names_in(&folder, |name| name.ends_with(SOCKET_SUFFIX) && name != self.own).map_err(failed)?;
+        let listed: io::Result<Vec<String>> = names.take(SOCKETS_MAX).collect();
+        listed.map_err(failed)
     }
 
-    /// Opens another daemon's socket, for connect(2) by its [`proc_path`].
+    /// Opens another daemon's socket file, so that the caller can connect(2) to its [`proc_path`].
     ///
     /// # Errors
-    /// If it is not a socket of this directory, by that name alone, of this daemon's user or group,
-    /// or of root or the directory's group.
+    /// If it is not a socket, or has another hard link. Also unless it belongs to root, to this
+    /// daemon's user or group, or to the directory's group.
     pub(crate) fn open(&self, socket: &str) -> io::Result<File> {
         let (opened, stat) = self.folder.open_socket(socket)?;
-        let known = stat.st_uid == 0
-            || stat.st_uid == geteuid().as_raw()
-            || stat.st_gid == getegid().as_raw()
-            || stat.st_gid == self.folder.descriptor.metadata()?.gid();
-        if known { Ok(opened) } else { Err(Errno::EPERM.into()) }
+        let has_trusted_user = stat.st_uid == 0 || stat.st_uid == geteuid().as_raw();
+        if has_trusted_user {
+            return Ok(opened);
+        }
+        let has_trusted_group =
+            stat.st_gid == getegid().as_raw() || stat.st_gid == self.folder.descriptor.metadata()?.gid();
+        if has_trusted_group { Ok(opened) } else { Err(Errno::EPERM.into()) }
     }
 
-    /// A path to a socket that fits into a socket's address (unix(7): 108 bytes), however deep the
-    /// directory is.
+    /// Returns a path to a socket by way of proc(5). It fits into a socket's address (unix(7): 108
+    /// bytes), however deep the directory is.
     fn path(&self, socket: &str) -> PathBuf {
         proc_path(&self.folder.descriptor).join(socket)
     }
 
-    /// Removes a socket on which nobody listens any more. Another daemon may have removed it first.
+    /// Removes a socket on which nobody listens any more. A failure is ignored, since another
+    /// daemon may have removed it first.
     pub(crate) fn remove(&self, socket: &str) {
         let _ = self.folder.remove(socket);
     }
@@ -96,9 +115,12 @@ impl PeerSockets {
     }
 }
 
-/// The lower half of the nonce of a socket's daemon.
+/// Returns the lower half of a daemon's nonce, which the name of its socket has in hexadecimal.
+/// Returns `None` for any other name.
 pub(crate) fn number_of(socket: &str) -> Option<u64> {
-    u64::from_str_radix(socket.strip_suffix(SOCKET_SUFFIX)?.rsplit_once('-')?.1, 16).ok()
+    let name = socket.strip_suffix(SOCKET_SUFFIX)?;
+    let (_pid, number) = name.rsplit_once('-')?;
+    u64::from_str_radix(number, 16).ok()
 }
 
 #[cfg(test)]
