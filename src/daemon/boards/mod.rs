@@ -1,15 +1,31 @@
-//! [`Boards`]: what this daemon shows the other daemons of the directory of its locks, and what
-//! they show of theirs. A thread of its own does both (docs/internals/decisions/0024).
+//! [`Boards`]: shows this daemon's locks to the other daemons of the directory, and reads what they
+//! show of theirs (docs/internals/decisions/0024).
 //!
-//! No request waits for the disk here. The thread looks at the locks once a second, each shard
-//! in pieces and only if something has happened in it, and writes its board if that has changed. It
-//! reads the boards of others only while somebody asks for them. What it has read is kept, and
-//! sessions look into that. A request that wants to know more exactly waits, without its thread,
-//! for the next reading.
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | [`Boards`], which keeps the last reading for sessions |
+//! | `board_file` | **format that other releases read**: the file, its lock, and its removal |
+//! | `content` | **format that other releases read**: the JSON on a board |
+//! | `threads` | writes and reads the boards; takes snapshots for watchers |
+//! | `merge` | merges the boards into one view of the other daemons |
+//! | `daemons` | lists the other daemons for people |
+//! | `cursors` | keeps the lists that sessions are paging through |
+//! | `orphans` | adds the holds of dead daemons to the history |
 //!
-//! A second thread shows all locks to those who watch (docs/internals/decisions/0026). It makes no
-//! file calls: when a file server hangs, they still see which locks are lost. `runs` reads how
-//! jobs last ran.
+//! **Callers.** `shared` owns [`Boards`], and `process` starts its threads. `session::boards` and
+//! `server::http` ask for readings. `history::earlier` and the hand-over use `board_file` directly.
+//!
+//! **What it may touch.** It reads `locks`, and writes only boards and events of the history. It
+//! submits no input to the engine.
+//!
+//! No request waits for the disk here. One thread scans the locks once a second, each shard in
+//! pieces and only if something has happened in it, and writes the board if that has changed. It
+//! reads the boards of others only while somebody asks for them. Sessions use its last reading. A
+//! request that needs a fresher one waits for the next, without blocking its thread.
+//!
+//! A second thread shows all locks to watchers (docs/internals/decisions/0026). It makes no file
+//! calls, so when a file server hangs, they still see which locks are lost. `scheduled::runs` reads
+//! how jobs last ran.
 
 pub(crate) mod board_file;
 mod content;

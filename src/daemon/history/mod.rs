@@ -7,8 +7,27 @@
 //! session, HTTP <- thread `history-reader`: reading <- reader <- all segments
 //! ```
 //!
-//! Neither a session nor the main thread makes a file call for it. The second thread, and the
-//! memory of what it has read, exist only while somebody asks.
+//! | file | job |
+//! |---|---|
+//! | `recorder/` | turns what the engine reports into events, for the journal, memory and the backlog |
+//! | `writer`, `event` | turn ended and lasting holds and waits into records |
+//! | `appender`, `prune` | append to this process's segment, and delete the oldest segments |
+//! | `record` | **format that other releases read**: a line of a segment |
+//! | `segment_file` | **format that other releases read**: the names and locks of the files |
+//! | `reader`, `segment` | read the segments of all daemons, and cache them |
+//! | `reading`, `changes` | make pages of events, and of pauses and changes of settings |
+//! | `summary`, `usage` | add up how a name or a pool was used |
+//! | `earlier` | finds daemons of releases that write no history |
+//!
+//! **Callers.** `locks` feeds the `recorder`, which `telemetry` owns. `shared` owns
+//! [`DirectoryHistory`], and `process` closes it. `session::history` and `server::http::history`
+//! ask the questions.
+//!
+//! **What it may touch.** It reads `locks`, the settings and boards, and writes segments. The
+//! `recorder` stands below `locks`, and must use neither that nor `storage`.
+//!
+//! Neither a session nor the main thread makes a file call for the history. The reader's thread,
+//! and the memory of what it has read, exist only while somebody asks.
 
 mod appender;
 mod changes;

@@ -1,14 +1,28 @@
-//! The settings of names, which all daemons of a lock directory share (decision 40). The thread
-//! `settings` polls for changes (`reader`). Each `configure` has a thread of its own, which applies
-//! it (`edit`) and waits for the other daemons (`write`). The outcomes of jobs are counted in
-//! batches (`failures`).
+//! The settings of names, which all daemons of a lock directory share (decision 40): pools, hosts
+//! and pauses. The thread `settings` polls for changes. Each `configure` has a thread of its own,
+//! which applies it and waits for the other daemons.
 //!
-//! A member that changes its pool takes its pauses along (`moved_pauses`), and is paused there
-//! (`moves`) until a daemon finds it free in the former one (`departures`). Pauses whose time is
-//! over are kept for a while (`ended`).
+//! | file | job |
+//! |---|---|
+//! | `settings_file` | **format that other releases read**: the two copies, their lock, and the note |
+//! | `stored` | **format that other releases read and write**: the text of the settings |
+//! | `unknown`, `policies` | keep what a later release has stored, and put back what 0.4 drops |
+//! | `reader` | keeps this daemon's settings up to date |
+//! | `settings_table`, `current_settings` | the settings as `locks` reads them |
+//! | `write` | writes one change, and waits until the other daemons confirm it |
+//! | `edit`, `draft`, `names` | apply a change to the settings |
+//! | `author`, `refused` | who may change what, and why a change is refused |
+//! | `moves`, `departures` | pause a member that has changed its pool until it is found free in the former one |
+//! | `moved_pauses` | moves a member's pauses with it |
+//! | `ended` | keeps pauses whose time is over for a while |
+//! | `failures` | counts the outcomes of jobs in batches, and pauses failing members |
+//! | `listing` | the settings as the op `settings` shows them |
 //!
-//! Daemons of several releases write the same files. This one keeps what it does not understand
-//! (`unknown`), and puts back what 0.4 drops (`policies`).
+//! **Callers.** `shared` owns the [`SettingsStore`], and `session::configure` submits changes.
+//! `locks`, `views` and `history` read the table. The doctor reads `settings_file`.
+//!
+//! **What it may touch.** It writes the files of the settings, and submits no input to the engine.
+//! Settings take effect only through the table that it gives to `locks`.
 
 mod author;
 pub(crate) mod current_settings;

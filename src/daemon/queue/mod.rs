@@ -1,14 +1,29 @@
-//! One queue for all daemons of a directory (decision 33). Each daemon whose sessions wait
-//! has a `page` in one file (`page_table`), on which it publishes when its first waiter for each
-//! name came (`own_heads`); what does not fit goes to an `overflow` file. It reads the pages of the
-//! `other_daemons`. Only the daemon that is next tries the lock, and rewrites its page as a
-//! heartbeat. The others poll, less often the further back they are (`backoff`). A daemon that
-//! releases a name wakes those that the pages show to be next, if it can reach them. Requests that
-//! `supersede` older ones are on the pages too, and in a `news_log` if there are many.
+//! One queue for all daemons of a directory (decision 33). Each daemon whose sessions wait has a
+//! page in one file, on which it publishes when its first waiter for each name came. Only the
+//! daemon that is next tries the lock, and rewrites its page as a heartbeat. The others poll, less
+//! often the further back they are. A daemon that releases a name wakes those that the pages show
+//! to be next, if it can reach them. One thread reads and writes the file, in rounds.
 //!
-//! One thread does all of that, in rounds (`exchange`, on its `host`), and meets the engine in
-//! `state` (`shared`). If it fails or hangs, waiters compete for the lock on the file, which alone
-//! decides who holds a name.
+//! | file | job |
+//! |---|---|
+//! | `page` | **format that other releases read**: what a daemon says on its page |
+//! | `overflow`, `news_log` | **formats**: the first waiters and the replacements that do not fit on a page |
+//! | `page_table`, `queue_file` | **formats**: the division into pages; the files and the locks of page owners |
+//! | `exchange`, `host` | one round, and what it needs from the daemon |
+//! | `backoff` | how often the file is read and written |
+//! | `state`, `shared` | where the engine's threads and the rounds meet |
+//! | `own_heads`, `other_daemons` | the first waiters of this daemon, and what the others say |
+//! | `supersede` | requests that replace older ones, to and from other daemons |
+//! | `peer_state` | what `locks` sees of all this |
+//! | `wake/` | wake-ups; their messages and socket names are **formats** too |
+//! | `simulation/` | a seeded test with many daemons |
+//!
+//! **Callers.** `locks` calls in only through its trait `Peers`. `shared` owns the `PeerState`,
+//! which other features use too, and `process` starts the wake-ups.
+//!
+//! **What it may touch.** It writes its own files and sockets, and submits only advisory inputs to
+//! the engine (`ADVISORY_INPUTS` in tests/tidy/direction.rs). If it fails or hangs, waiters compete
+//! for the lock on the file, which alone decides who holds a name.
 
 mod backoff;
 mod exchange;

@@ -1,7 +1,20 @@
 //! Scheduled jobs: what the lock directory remembers of their runs, for `--once-per` and `ls`.
 //!
-//! - `records` has the files. `storage` reads and writes a stamp while the name is locked.
-//! - `runs` reads them for clients that do not hold the lock, and `runs_read` is what it has read.
+//! | file | job |
+//! |---|---|
+//! | `records/stamp` | reads and writes when the last run under a name began |
+//! | `records/stamp_text` | **format that other releases read**: `stamps/NAME.run` |
+//! | `records/run_end` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
+//! | `records/by_job` | **format**, within the end file: when each job last ran |
+//! | `runs` | reads the records on threads, for clients that do not hold the lock |
+//! | `runs_read` | what `runs` has read |
+//!
+//! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
+//! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and
+//! `server::http` show its results.
+//!
+//! **What it may touch.** It writes only its records, and only for a holder of the name. `records`
+//! stands as low as `storage`, so it must not use `locks`.
 
 pub(crate) mod records;
 pub(crate) mod runs;
