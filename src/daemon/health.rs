@@ -7,6 +7,7 @@
 use crate::base::human_values::time_in_words;
 use crate::daemon::monitors::storage_health::Health;
 use crate::daemon::shared::Shared;
+use crate::daemon::storage::roster;
 use crate::daemon::telemetry::problem::Problem;
 use crate::limits::PROBLEM_DETAILS_CHARS_MAX;
 use distrilock_protocol::v1::{HealthReport, Impact, ProblemReport};
@@ -32,7 +33,7 @@ impl Diagnosis {
             Problem::CrashDelay => files.all_withheld_ms().map(|ms| format!("{} left", time_in_words(ms))),
             Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
             Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
-            Problem::Roster => files.roster_fault(),
+            Problem::Roster => roster::fault(files),
             Problem::EarlierDaemons => checkup.survey.earlier_daemons.clone().filter(|_| !settings.is_empty()),
             Problem::SettingsLost => when(shared.settings_store.has_lost_pools()),
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),

@@ -14,7 +14,9 @@ use super::{Boards, LastBoard, orphans};
 use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
+use crate::daemon::membership::live_daemons;
 use crate::daemon::queue::peer_state::PeerState;
+use crate::daemon::storage::keeper_file::kept_locks;
 use crate::daemon::views::conditions::Conditions;
 use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::shard_cache::{CachedLock, ShownShards};
@@ -288,7 +290,7 @@ impl BoardThread {
             new.queues.values_mut().flat_map(|queue| &mut queue.parts).for_each(|part| part.ranks.clear());
         }
         new.unread = self.read.unread;
-        new.add_kept(files.kept_locks());
+        new.add_kept(kept_locks(files));
         let old = self.boards.shown.finish(Instant::now(), Some(Arc::new(new)));
         // It may take long to drop, which neither those who look now nor those who still look into
         // the old one should wait for.
@@ -297,7 +299,7 @@ impl BoardThread {
         }
         if self.boards.daemons.is_wanted() {
             let own = (self.boards.node.as_str(), std::process::id());
-            let list = DaemonList::of(&found, self.read.unread, files.live_daemons(), own);
+            let list = DaemonList::of(&found, self.read.unread, live_daemons(files), own);
             self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
         }
     }

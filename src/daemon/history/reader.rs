@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use super::earlier::{self, Release};
+use super::earlier::{self, BoardAuthor};
 use super::reading::Reading;
 use super::record::{Closing, Gap, GapCause};
 use super::segment::{Entry, Segment};
@@ -50,7 +50,7 @@ impl Found {
 #[derive(Default)]
 pub(super) struct Reader {
     found: HashMap<String, Found>,
-    boards: ReadBoards<Release>,
+    boards: ReadBoards<BoardAuthor>,
 }
 
 /// What is to be read.

@@ -11,6 +11,7 @@ use super::storage_threads::Task;
 use super::{Locks, Source};
 use crate::base::clock::now_ms;
 use crate::daemon::storage::OpenFile;
+use crate::daemon::storage::roster;
 use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
 

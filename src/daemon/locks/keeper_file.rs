@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::Locks;
+use crate::daemon::storage::keeper_file::KeeperFile;
 use crate::daemon::telemetry::problem::Problem;
 
 impl Locks {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::daemon::membership;
 use crate::daemon::storage::Files;
 use crate::limits::DEPARTURES_CHECKED_MAX;
 use distrilock_protocol::name::LockName;
@@ -79,12 +80,12 @@ impl DepartureCheck {
             return wanted;
         }
         // Those without a keeper file come first, since they may create one at any time.
-        if !files.await_unlisted_daemons(wanted, 0, 0) {
+        if !membership::await_unlisted_daemons(files, wanted, 0, 0) {
             return 0;
         }
-        let Ok(daemons) = files.live_daemons() else { return 0 };
+        let Ok(daemons) = membership::live_daemons(files) else { return 0 };
         // Releases that know no settings grant no members.
-        let revisions = daemons.iter().filter(|daemon| daemon.version.is_some()).map(|daemon| daemon.settings_revision);
+        let revisions = daemons.iter().filter(|it| it.release.honours_settings()).map(|it| it.settings_revision);
         let honoured = revisions.fold(wanted, u64::min);
         self.honoured.store(honoured, Ordering::SeqCst);
         honoured

@@ -19,6 +19,7 @@ use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::locks::Locks;
+use crate::daemon::membership;
 use crate::daemon::membership::unlisted_daemons::RevisionLock;
 use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
 use crate::systemd::ids;
@@ -136,7 +137,7 @@ impl Reader {
             self.revision_lock = None;
         } else if self.revision_lock.is_none() {
             // Changes may have returned since the last poll, so a failure counts at once.
-            self.revision_lock = files.lock_revisions().inspect_err(|_| self.known_ms = None)?;
+            self.revision_lock = membership::lock_revisions(files).inspect_err(|_| self.known_ms = None)?;
         }
         Ok(())
     }
@@ -270,7 +271,7 @@ impl Reader {
 
 /// Whether a daemon runs that has read some settings, or that cannot be told.
 fn others_may_know_settings(locks: &Locks) -> bool {
-    match locks.storage.files.live_daemons() {
+    match membership::live_daemons(&locks.storage.files) {
         Ok(daemons) => daemons.iter().any(|daemon| daemon.settings_revision > 0),
         Err(_) => true,
     }

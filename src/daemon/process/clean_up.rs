@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::daemon::locks::Locks;
 use crate::daemon::storage::Files;
-use crate::daemon::storage::keeper_file::Crashed;
+use crate::daemon::storage::keeper_file::{Crashed, kept_locks};
 use crate::systemd::ids;
 
 /// How often to check whether the keepers of dead daemons have ended.

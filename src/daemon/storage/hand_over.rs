@@ -12,6 +12,7 @@ use super::file_id::FileId;
 use super::lock_directory::Files;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::network::backend::Backend;
+use super::roster;
 use crate::base::kept::KeptUntilDropped;
 use distrilock_engine::Mode;
 use distrilock_protocol::name::LockName;
@@ -104,7 +105,7 @@ impl Files {
         // protect them from now on, in case this process dies.
         file.publish_lock();
         if file.is_locked() {
-            self.list_unwritten(name, &mut file);
+            roster::list_unwritten(self, name, &mut file);
         }
         Some(file)
     }

@@ -10,6 +10,7 @@ use super::lock_directory::Files;
 use super::lock_file::OpenFile;
 use super::network::executor::NetworkExecutor;
 use super::ranges::{HELD, places};
+use super::roster;
 use distrilock_engine::Mode;
 use distrilock_engine::pool::{MEMBERS, place_of};
 use distrilock_engine::steps::call::CallResult;

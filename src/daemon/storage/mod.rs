@@ -49,7 +49,7 @@ mod perform;
 mod pool;
 mod probes;
 pub(crate) mod ranges;
-mod roster;
+pub(crate) mod roster;
 mod slots;
 mod system_calls;
 pub(crate) mod trial_lock;

@@ -12,6 +12,7 @@ use super::lock_directory::Files;
 use super::lock_file::{OpenFile, Performed};
 use super::network::executor::NetworkExecutor;
 use super::pool::Search;
+use super::roster;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::pool::places_of;
 use distrilock_engine::{FileOp, Outcome};
@@ -88,7 +89,7 @@ impl Files {
                 }
             }
             Outcome::Peeked { locked: false } => {
-                performed.outcome = match self.admit(name, None) {
+                performed.outcome = match roster::admit(self, name, None) {
                     Ok(is_free) => Outcome::Peeked { locked: !is_free },
                     Err(error) => self.roster_failed(&error),
                 };
