@@ -460,32 +460,6 @@ impl<C: BoardContent> BoardFile<C> {
     }
 }
 
-impl Files {
-    pub(crate) fn create_board(&self) -> io::Result<OwnBoard> {
-        OwnBoard::create(self)
-    }
-
-    pub(crate) fn boards<C: BoardContent>(
-        &self,
-        own: Option<&OwnBoard>,
-        now_ms: i64,
-        cache: &mut ReadBoards<C>,
-    ) -> io::Result<Vec<FoundBoard<C>>> {
-        read_boards(&self.dir, own, now_ms, cache)
-    }
-
-    pub(crate) fn claim_orphaned_boards<C: BoardContent>(
-        &self,
-        is_wanted: impl Fn(&C) -> bool,
-    ) -> Vec<OrphanedBoard<C>> {
-        claim_orphaned_boards(self, is_wanted)
-    }
-
-    pub(crate) fn remove_board(&self, name: &str) {
-        remove_board(&self.dir, name);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;

@@ -2,7 +2,7 @@
 //! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0042).
 
 use super::Boards;
-use super::board_file::OrphanedBoard;
+use super::board_file::{OrphanedBoard, claim_orphaned_boards};
 use super::content::Board;
 use crate::account::{Claimant, LockView, PoolShare};
 use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
@@ -16,7 +16,7 @@ pub(super) fn report(boards: &Boards) {
     let files = &boards.locks.storage.files;
     // The host's name may be that of a container, and a local directory has only one host.
     let is_of_this_host = |board: &Board| files.network().is_none() || board.node == boards.node;
-    for orphaned in files.claim_orphaned_boards(is_of_this_host) {
+    for orphaned in claim_orphaned_boards(files, is_of_this_host) {
         for lock in &orphaned.board.locks {
             for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
                 boards.telemetry.history.record_orphan(hold);

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::board_file::{OwnBoard, ReadBoards};
+use super::board_file::{OwnBoard, ReadBoards, read_boards};
 use super::content::{Board, LockText};
 use super::daemons::DaemonList;
 use super::{Boards, LastBoard, orphans};
@@ -231,7 +231,7 @@ impl BoardThread {
         let own = match &self.own {
             Some(own) => own,
             None => {
-                let new = self.boards.locks.storage.files.create_board()?;
+                let new = OwnBoard::create(&self.boards.locks.storage.files)?;
                 *locked(&self.boards.own) = Some(new.path().to_owned());
                 self.own.insert(new)
             }
@@ -274,7 +274,7 @@ impl BoardThread {
         // Without a clock nothing is old.
         let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
         // While resources are short, what was read before is all that is known.
-        let Ok(found) = files.boards(self.own.as_ref(), now_ms, &mut self.read) else {
+        let Ok(found) = read_boards(&files.dir, self.own.as_ref(), now_ms, &mut self.read) else {
             self.boards.shown.finish(Instant::now(), None);
             return;
         };

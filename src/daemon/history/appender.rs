@@ -5,7 +5,7 @@ use std::io;
 
 use super::prune::{Bound, prune};
 use super::record::{Closing, Record};
-use super::segment_file::OwnSegment;
+use super::segment_file::{HistoryFolder, OwnSegment};
 use crate::daemon::storage::Files;
 use crate::limits::HISTORY_SEGMENT_BYTES_MIN;
 
@@ -48,7 +48,7 @@ impl Appender {
         text.extend(batch.lines);
         self.unchecked_bytes += text.len() as u64;
         if self.segment.is_none() || self.unchecked_bytes >= self.bound.unchecked_bytes() {
-            if let Some(folder) = files.history_folder()? {
+            if let Some(folder) = HistoryFolder::find(&files.dir)? {
                 let own = self.segment.as_ref().map(OwnSegment::name);
                 let needed = (text.len() as u64).max(HISTORY_SEGMENT_BYTES_MIN);
                 prune(&folder, (self.bound, needed), own, (batch.now_ms, &mut self.pruned_ms))?;
@@ -63,7 +63,7 @@ impl Appender {
             None => {
                 // What goes on is repeated in each segment, which must not take most of the room.
                 self.full_bytes = self.bound.segment_bytes().max(2 * text.len() as u64);
-                files.create_segment(batch.started_ms)?
+                OwnSegment::create(files, batch.started_ms)?
             }
         };
         let is_full = segment.bytes + text.len() as u64 > self.full_bytes;

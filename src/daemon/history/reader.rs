@@ -72,7 +72,7 @@ impl Reader {
         let mut reading = Reading::new(since_ms, started_ms);
         let unread = |from_ms, until_ms| Gap { from_ms, until_ms, cause: GapCause::Unread, node: String::new() };
         let mut before = std::mem::take(&mut self.found);
-        if let Some(folder) = files.history_folder()? {
+        if let Some(folder) = HistoryFolder::find(&files.dir)? {
             let mut bytes_left = bytes_max;
             for listed in folder.list()?.into_iter().rev() {
                 reading.begins_ms = reading.begins_ms.min(listed.started_ms);

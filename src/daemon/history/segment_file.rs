@@ -160,13 +160,3 @@ impl OpenSegment {
         Ok(content)
     }
 }
-
-impl Files {
-    pub(crate) fn history_folder(&self) -> io::Result<Option<HistoryFolder>> {
-        HistoryFolder::find(&self.dir)
-    }
-
-    pub(crate) fn create_segment(&self, started_ms: u64) -> io::Result<OwnSegment> {
-        OwnSegment::create(self, started_ms)
-    }
-}

@@ -10,6 +10,7 @@ use super::appender::{Appender, Batch};
 use super::prune::Bound;
 use super::reader::{Reader, Scope};
 use super::record::{Closing, Record};
+use crate::daemon::boards::board_file::OwnBoard;
 use crate::daemon::storage::Files;
 use crate::limits::HISTORY_CONTINUED_MS;
 use distrilock_protocol::v1::{HistoryEvent, HistoryPage, HistoryQuery};
@@ -223,7 +224,7 @@ fn a_hold_keeps_all_its_members() {
 #[test]
 fn an_earlier_release_is_a_gap() {
     let site = Site::new();
-    let board = site.files.create_board().unwrap();
+    let board = OwnBoard::create(&site.files).unwrap();
     board.write(br#"{"node":"old\u001b","pid":7,"now_ms":5,"queues":true,"locks":[],"unlisted":0}"#).unwrap();
     assert_eq!(site.all().incomplete, ["a daemon at old is of an earlier release, which records no history"]);
 }

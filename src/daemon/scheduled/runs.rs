@@ -10,6 +10,7 @@ use std::{io, thread};
 
 use tokio::time::timeout;
 
+use super::records::run_end::{read_all_runs, read_run};
 use super::runs_read::{RunsAnswer, RunsRead, RunsUnknownError};
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
@@ -138,11 +139,11 @@ impl Runs {
         let (at, time_ms) = (Instant::now(), ahead_ms.saturating_add_unsigned(now_ms()));
         let read = match name {
             Some(name) => {
-                let run = files.run(&name, time_ms);
+                let run = read_run(files, &name, time_ms);
                 self.name_progress.fetch_add(1, Ordering::Relaxed);
                 run.map(|run| (run.map(|run| (name, run)).into_iter().collect(), 0))
             }
-            None => files.runs(time_ms, || _ = self.list_progress.fetch_add(1, Ordering::Relaxed)),
+            None => read_all_runs(files, time_ms, || _ = self.list_progress.fetch_add(1, Ordering::Relaxed)),
         };
         read.map(|(known, unread)| Arc::new(RunsRead { at, known, unread })).map_err(failed)
     }

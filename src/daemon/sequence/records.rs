@@ -293,12 +293,6 @@ fn read_page_once(file: &SharedFile, key: u64) -> io::Result<Option<Vec<Arrival>
     if is_unwritten { Ok(Some(Vec::new())) } else { Ok(None) }
 }
 
-impl Files {
-    pub(crate) fn lock_sequence(&self, name: &LockName) -> Result<SequenceFile<'_>, RecordError> {
-        SequenceFile::lock(self, name)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -11,6 +11,7 @@ use crate::access::{Identity, Rules};
 use crate::daemon::locks::CountFrom;
 use crate::daemon::locks::mailbox::Notice;
 use crate::daemon::locks::mailbox::Ticket;
+use crate::daemon::sequence::records::SequenceFile;
 use crate::daemon::shared::Budgets;
 use crate::limits::{BOARD_QUESTIONS_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
@@ -895,7 +896,7 @@ fn a_grant_that_is_held_back() {
         let table = Table::new();
         let mut client = table.session();
         // The check cannot end while this is locked.
-        let record = table.shared.locks.storage.files.lock_sequence(&name("b")).unwrap();
+        let record = SequenceFile::lock(&table.shared.locks.storage.files, &name("b")).unwrap();
         let mut read = client.ask(&format!(r#"{{"id":1,"op":"acquire",{locks},"wait_ms":null,"sequence":1}}"#));
         assert!(read.is_empty() && !client.0.is_at_rest(), "{read:?}");
         if meanwhile.is_empty() {

@@ -11,6 +11,7 @@ use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
 use super::pool::Search;
 use super::ranges::{ALL, BEYOND_SHARED, DELETION, HELD, Range, SHARED};
 use crate::base::clock::now_ms;
+use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
 use distrilock_engine::fault::Operation;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::steps::local::{Call, Next, Steps};

@@ -491,24 +491,6 @@ fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Writte
     file.write(&opened, &text)
 }
 
-impl Files {
-    pub(crate) fn keep_end(&self, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
-        keep_end(self, name, run, runner)
-    }
-
-    pub(crate) fn runs(
-        &self,
-        now_ms: i64,
-        on_progress: impl FnMut(),
-    ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
-        read_all_runs(self, now_ms, on_progress)
-    }
-
-    pub(crate) fn run(&self, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
-        read_run(self, name, now_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -92,12 +92,6 @@ fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -
     Ok(Some(run.age_ms.into()))
 }
 
-impl Files {
-    pub(crate) fn stamp(&self, name: &LockName, run: Option<Run>) -> CallResult {
-        read_or_write_stamp(self, name, run)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};

@@ -8,6 +8,7 @@ use nix::sys::stat::{Mode as Permissions, lstat};
 use nix::unistd::ftruncate;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
+use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
 use crate::daemon::storage::pool::Search;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
