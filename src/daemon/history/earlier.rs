@@ -7,6 +7,7 @@ use std::io;
 use serde::Deserialize;
 
 use super::record::{Gap, GapCause};
+use crate::daemon::boards::board_file::read_boards;
 use crate::daemon::boards::board_file::{BoardContent, FoundBoard, ReadBoards};
 use crate::daemon::membership::{Liveness, Release};
 use crate::daemon::storage::Files;
@@ -49,7 +50,7 @@ pub(super) fn gaps(
     from_ms: u64,
     now_ms: u64,
 ) -> io::Result<Vec<Gap>> {
-    let boards = files.boards(None, now_ms.cast_signed(), read)?;
+    let boards = read_boards(&files.dir, None, now_ms.cast_signed(), read)?;
     let mut gaps = Vec::new();
     for found in boards {
         if found.board.release() != Release::UpTo0_3 {

@@ -47,7 +47,7 @@ impl Locks {
                 };
                 // The file lock alone does not allow a grant. If storage does not admit the file,
                 // it unlocks it again, and the slow path finds out why.
-                if !self.storage.files.admit_at_once(name, file) {
+                if !roster::admit_at_once(&self.storage.files, name, file) {
                     return None;
                 }
                 Some(locked)

@@ -9,6 +9,8 @@ use super::storage_threads::{StorageThreads, Task};
 use super::{LockInput, Locks, Source};
 use crate::base::clock;
 use crate::daemon::scheduled::records::run_end::Runner;
+use crate::daemon::scheduled::records::run_end::keep_end;
+use crate::daemon::storage::roster;
 use crate::daemon::storage::{OpenFile, Performed, Search};
 use crate::limits::SHEDS_PER_CALL_MAX;
 use distrilock_engine::fault::Fault;
@@ -61,7 +63,7 @@ impl Locks {
         let fence = file.fence_at_once(clock::now_ms())?;
         // The file lock alone does not allow a grant. If storage does not admit the file, it
         // unlocks it again, and the usual operation finds out why.
-        if !self.storage.files.admit_at_once(&task.name, file) {
+        if !roster::admit_at_once(&self.storage.files, &task.name, file) {
             return None;
         }
         Some(fence)
@@ -201,7 +203,7 @@ impl Locks {
             Some(introduction) => Runner { session, host: introduction.host.as_deref(), pid: introduction.pid },
             None => Runner { session, host: None, pid: None },
         };
-        if let Err(fault) = self.storage.files.keep_end(name, run, runner) {
+        if let Err(fault) = keep_end(&self.storage.files, name, run, runner) {
             self.telemetry.log.fault(name, &fault);
         }
     }

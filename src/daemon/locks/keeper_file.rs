@@ -13,8 +13,8 @@ impl Locks {
     /// Creates the keeper file when the daemon starts. `delay_ms` is the lock delay that holders
     /// need by default. A failure is reported as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay_ms: u64) {
-        let own = Arc::new(self.storage.files.keeper_file(delay_ms));
-        let created = self.storage.files.create_keeper_file(&own);
+        let own = Arc::new(KeeperFile::new(&self.storage.files, delay_ms));
+        let created = own.create(&self.storage.files);
         // Other threads get the file only after its creation. Otherwise it would lack a revision of
         // the settings that is confirmed while it is being created.
         self.keeper_file.set(Arc::clone(&own)).expect("the daemon starts only once");
@@ -28,7 +28,7 @@ impl Locks {
     /// have failed. This may wait for the disk or a file server.
     pub(crate) fn renew_keeper_file(self: &Arc<Self>) {
         let Some(own) = self.keeper_file.get() else { return };
-        let created = self.with_room(|| self.storage.files.create_keeper_file(own));
+        let created = self.with_room(|| own.create(&self.storage.files));
         self.report_keeper_file_creation(&created);
         if created.is_ok() {
             own.write_and_sync();

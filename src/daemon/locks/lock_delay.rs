@@ -3,13 +3,14 @@
 
 use super::Locks;
 use crate::daemon::storage::Promise;
+use crate::daemon::storage::roster;
 
 impl Locks {
     /// Records that a session may keep working for `delay_ms` milliseconds after this daemon has
     /// died. Both the roster and the keeper file get that lock delay, unless they have a longer
     /// one.
     pub(crate) fn needs_delay(&self, delay_ms: u64) {
-        self.storage.files.raise_roster_delay(delay_ms);
+        roster::raise_delay(&self.storage.files, delay_ms);
         if let Some(keeper_file) = self.keeper_file.get() {
             keeper_file.raise_to(delay_ms);
         }
@@ -21,6 +22,6 @@ impl Locks {
     /// Dropping the result withdraws the promise. Returns `None` if they would wait that long
     /// anyway.
     pub(crate) fn promise_until(&self, until_ms: u64) -> Option<Promise> {
-        self.storage.files.promise_until(until_ms)
+        roster::promise_until(&self.storage.files, until_ms)
     }
 }

@@ -51,7 +51,7 @@ fn collect(files: &Files) {
 
 /// Returns whether the keeper of a dead daemon still holds locks in the directory.
 fn has_kept_locks(files: &Files) -> bool {
-    !files.kept_locks().is_empty()
+    !kept_locks(files).is_empty()
 }
 
 /// Makes one pass over the directory to delete the lock files that nobody holds, and logs the

@@ -18,6 +18,7 @@ use crate::daemon::history::Closing;
 use crate::daemon::locks::lease_watch;
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::mount::has_died;
+use crate::daemon::storage::roster;
 use crate::limits::FAREWELL_MS_MAX;
 use crate::systemd::ids;
 use crate::systemd::store::{self, StoreWriter};
@@ -116,7 +117,7 @@ impl Daemon {
     /// directory. This ends the protection of holders, so it may only follow [`Exit::Clean`].
     fn leave_directory(&self, keeper: &mut Keeper) {
         keeper.dismiss();
-        self.shared.locks.storage.files.leave_roster();
+        roster::leave(&self.shared.locks.storage.files);
         if let Some(keeper_file) = self.shared.locks.keeper_file.get() {
             keeper_file.remove();
         }

@@ -14,6 +14,7 @@ use nix::sys::stat::lstat;
 
 use super::daemon_dir::{SharedFile, safe_options};
 use super::fence::text::{Content, content_of};
+use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::ranges::ALL;
@@ -70,7 +71,7 @@ impl Files {
     pub(crate) fn sweep(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
         // A daemon that starts learns from the dead daemon's lock files which names to withhold, so
         // none of them may be deleted while its holders can still be working.
-        if let Some(crashed) = self.crashed() {
+        if let Some(crashed) = Crashed::find(self) {
             crashed.outwait();
         }
         // Ages are measured on the clock that stamps the files, which may be a file server's.

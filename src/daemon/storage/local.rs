@@ -90,7 +90,7 @@ impl<'a> LocalExecutor<'a> {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
             }
-            Call::Stamp(run) => self.files.stamp(self.name, run),
+            Call::Stamp(run) => read_or_write_stamp(self.files, self.name, run),
             Call::Check => self.check_path(),
             Call::Linked => self.check_linked(),
             Call::Held(mode) => self.is_held_elsewhere(mode),

@@ -73,7 +73,7 @@ impl Files {
             // So the roster must learn here how long our holders need to stop if this daemon dies.
             // The write fails only if the file server has dropped the roster. The lock is then lost
             // as well, so the error needs no report of its own.
-            let _ = self.write_roster_delay();
+            let _ = roster::write_delay(self);
         }
 
         // The roster is read after the file. Linux shows a daemon as dead before it frees that
@@ -129,14 +129,14 @@ impl Files {
         if refusal_must_unlock {
             return false;
         }
-        self.is_delayed(name)
+        roster::is_delayed(self, name)
     }
 
     /// Decides whether a file that a try has just locked may be granted. Returns `None` if it may,
     /// and otherwise the outcome that the engine gets instead.
     fn reason_not_to_grant(&self, name: &LockName, file: &mut OpenFile) -> Option<Outcome> {
         // This lists the name as in use by us, and looks for a dead daemon that had it in use.
-        match self.admit(name, Some(file)) {
+        match roster::admit(self, name, Some(file)) {
             Ok(true) => {}
             Ok(false) => return Some(Outcome::Refused),
             Err(error) => return Some(self.roster_failed(&error)),

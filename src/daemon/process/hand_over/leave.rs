@@ -14,6 +14,7 @@ use super::settle::{Settled, Waits, await_frozen, settle};
 use super::state::{State, version_for};
 use crate::base::clock::{millis, now_ms};
 use crate::base::patience::stretched;
+use crate::daemon::boards::board_file::remove_board;
 use crate::daemon::process::STORAGE_WAIT;
 use crate::daemon::server::{Frozen, HandedConnection, SessionThreads};
 use crate::daemon::shared::Shared;
@@ -98,7 +99,7 @@ pub(in crate::daemon::process) async fn hand_over(
         std::mem::forget(Arc::clone(threads));
         give_up::record_ended_holds(&shared.telemetry, state);
         if let Some(board) = board {
-            shared.locks.storage.files.remove_board(board.name());
+            remove_board(&shared.locks.storage.files.dir, board.name());
         }
         return Err(error);
     }

@@ -10,10 +10,12 @@ use super::give_up;
 use super::state::{State, UnusableError, VERSION, VERSION_ON_CEPH, Version, version_for};
 use crate::base::host::{descriptors_max, open_descriptors};
 use crate::base::omit::is_omitted;
+use crate::daemon::boards::board_file::remove_board;
 use crate::daemon::locks::Source;
 use crate::daemon::server::{Frozen, HandedConnection, Resumed, SessionThreads};
 use crate::daemon::shared::Shared;
 use crate::daemon::storage::network::lease::Lease;
+use crate::daemon::storage::roster;
 use crate::daemon::storage::{FileId, HandedFile, OpenFile};
 use crate::systemd::ids;
 use crate::systemd::store::{Contents, Store, StoreError};
@@ -76,7 +78,7 @@ fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Resu
         store.clear();
     }
     if let Some(board) = board {
-        shared.locks.storage.files.remove_board(&board);
+        remove_board(&shared.locks.storage.files.dir, &board);
     }
     if descriptors.len() != descriptor_count {
         return Err(UnusableError::Mismatch);
@@ -177,7 +179,7 @@ pub(in crate::daemon::process) fn take_over(
     }
     // The roster has to show the lock delay that these holders need. A failure needs no handling
     // here: the roster reports it, or is joined again.
-    let _ = shared.locks.storage.files.write_roster_delay();
+    let _ = roster::write_delay(&shared.locks.storage.files);
     // From here on, the keeper and the roster protect the holders. No lock or socket has been used
     // yet, so until here the next process could still have continued from the store.
     store.clear();

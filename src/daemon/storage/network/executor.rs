@@ -232,7 +232,7 @@ impl<'a> NetworkExecutor<'a> {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
             }
-            Call::Stamp(run) => self.files.stamp(self.name, run),
+            Call::Stamp(run) => read_or_write_stamp(self.files, self.name, run),
             Call::LockTurn => lost_as_gone(network, self.file_for_slots().lock_turn()),
             Call::UnlockTurn => lost_as_gone(network, self.file_for_slots().unlock_turn()),
             Call::LockHeld => lost_as_gone(network, self.file_for_slots().lock_held()),
