@@ -4,7 +4,7 @@
 //! ```text
 //! HistoryEvent -+- --audit, rate limit -+-> the journal
 //!               |                       '-> Recent: memory, for HTTP
-//!               '-> Backlog -> peers::history -> the lock directory
+//!               '-> Backlog -> the writer -> the lock directory
 //! ```
 
 pub(crate) mod backlog;
