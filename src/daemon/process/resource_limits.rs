@@ -17,8 +17,7 @@ use crate::systemd::ids;
 pub(super) fn survive_file_size_limit(runtime: &Runtime) -> io::Result<()> {
     let _context = runtime.enter();
     // tokio leaves its handler installed when the stream of signals is dropped.
-    let signals = signal(SignalKind::from_raw(SIGXFSZ))?;
-    drop(signals);
+    let _signals = signal(SignalKind::from_raw(SIGXFSZ))?;
     Ok(())
 }
 
