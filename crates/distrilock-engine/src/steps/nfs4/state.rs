@@ -195,13 +195,14 @@ impl Steps {
     }
 
     /// Asks the server to prove the file's locks, because the lease may have expired since the last
-    /// proof. If several proofs in a row were too old when they returned, the operation fails.
-    pub(super) fn prove(&mut self) -> Next {
+    /// proof. If several proofs in a row were too old when they returned, `give_up` ends the
+    /// operation as a failure.
+    pub(super) fn prove(&mut self, give_up: fn(&mut Self, Outcome) -> Next) -> Next {
         self.proofs += 1;
         if self.proofs <= PROOFS_MAX {
             return self.ask(Call::Prove);
         }
-        self.give_up(Outcome::Failed(Fault { cause: Cause::ServerSlow, path: "".into() }))
+        give_up(self, Outcome::Failed(Fault { cause: Cause::ServerSlow, path: "".into() }))
     }
 
     /// Ends an operation that could not get an answer, with this outcome. An anchored file stays

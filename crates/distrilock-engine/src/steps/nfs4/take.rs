@@ -47,7 +47,8 @@ impl Steps {
 
             (Call::Recent, CallResult::Yes) if self.op.takes_fence() => self.ask(Call::Fence(Mode::Slots(slot_count))),
             (Call::Recent, CallResult::Yes) => self.ask(Call::UnlockTurn),
-            (Call::Recent, _) => self.prove(),
+            // A take that gives up must not unlock the slots of the holders that it joins (I2).
+            (Call::Recent, _) => self.prove(Self::abandon_take),
             // The proof itself may have taken longer than the lease can be relied on.
             (Call::Prove, CallResult::Yes) => self.ask(Call::Recent),
             (Call::Fence(_), result) => {

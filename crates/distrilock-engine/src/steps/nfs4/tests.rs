@@ -1,4 +1,4 @@
-//! The calls of a probe and a peek.
+//! The calls of a probe, a peek, and a take that fails.
 
 use super::state::DROPPED;
 use super::*;
@@ -60,4 +60,26 @@ fn a_peek_that_meets_a_deletion_does_not_say_free() {
     let (mut steps, next) = Steps::begin(FileOp::Peek, start);
     assert_eq!(next, Next::Call(Call::Gate(Some(Mode::Shared))));
     assert_eq!(steps.returned(No), Next::End(Outcome::Disturbed));
+}
+
+/// Sessions hold slots, and one more wants a slot while no proof returns in time. The take fails,
+/// and the holders keep their locks.
+#[test]
+fn a_take_that_gives_up_leaves_the_other_holders_their_slots() {
+    let locked = Some(Mode::Slots(3));
+    let start = Start { open: true, locked, lost: false, deletes: true, locks_twice: true, probe_locks: false };
+    let (mut steps, mut next) = Steps::begin(FileOp::Take { of: 3, take: 1, joins: true, fence: false }, start);
+    let mut calls = Vec::new();
+    while let Next::Call(call) = next {
+        let result = match call {
+            Call::LockSlots(..) => CallResult::Slots(crate::Taken::from([1])),
+            Call::Recent => No,
+            _ => Yes,
+        };
+        calls.push(call);
+        next = steps.returned(result);
+    }
+    assert!(matches!(next, Next::End(Outcome::Failed(_))), "{next:?}");
+    assert!(!calls.contains(&Call::Unlock) && !calls.contains(&Call::Close), "{calls:?}");
+    assert_eq!(calls.last(), Some(&Call::UnlockTurn));
 }

@@ -87,7 +87,7 @@ impl Steps {
             (Call::Fence(_), result) => Next::End(with_fence(self.outcome.clone(), result)),
             // The lock was refused on the right file. Only a holder locks byte 0.
             (Call::Recent, CallResult::Yes) => self.ask(Call::Held(mode)),
-            (Call::Recent, _) => self.prove(),
+            (Call::Recent, _) => self.prove(Self::give_up),
             // The proof itself may have taken longer than the lease can be relied on.
             (Call::Prove, CallResult::Yes) => self.ask(Call::Recent),
 
