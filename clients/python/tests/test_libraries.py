@@ -29,7 +29,7 @@ def found(pattern: str, text: str) -> Set[str]:
 
 
 def read(pattern: str, but: str = "_test.go") -> str:
-    files = [file for file in sorted(PROJECT.glob(pattern)) if not file.name.endswith(but)]
+    files = [file for file in sorted(PROJECT.glob(pattern)) if not file.as_posix().endswith(but)]
     assert files, f"there is no {pattern}"
     return "\n".join(file.read_text(encoding="utf-8") for file in files)
 
@@ -47,14 +47,14 @@ def rust(blocking: bool = False) -> Names:
         "crates/distrilock-client/src",
         (r"(?:impl|pub enum)", r"^    (?: *pub (?:async )?fn |(?=[A-Z]))(\w+)"),
     )
-    names = members(read(f"{sources}/**/*.rs", but="blocking.rs"), *shape)
+    names = members(read(f"{sources}/**/*.rs", but="blocking/mod.rs"), *shape)
     protocol = read("crates/distrilock-protocol/src/**/*.rs")
     names.update({kind: members(protocol, *shape)[kind] for kind in ("Replace", "Change")})
-    fields = members(protocol + read(f"{sources}/grant.rs"), "pub struct", r"^    pub (\w+):")
+    fields = members(protocol + read(f"{sources}/acquire/grant.rs"), "pub struct", r"^    pub (\w+):")
     exported = found(r"\w+", " ".join(found(r"^pub use [^;]+", read(f"{sources}/lib.rs"))))
     names[""] = exported | names["Builder"] | fields["HeldLock"] | fields["HistoryPage"] | fields["HistoryQuery"]
     if blocking:
-        names.update(members(read(f"{sources}/blocking.rs"), *shape))
+        names.update(members(read(f"{sources}/blocking/mod.rs"), *shape))
     names[""] |= names["Acquire"] | names["Wanted"]
     return {**names, "client": names["Client"], "held": names["Held"]}
 
