@@ -36,6 +36,7 @@ mod client;
 mod config;
 mod connect;
 mod driver;
+mod encoding;
 mod error;
 mod link;
 #[doc(hidden)]
@@ -71,15 +72,15 @@ pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, Recor
 pub use distrilock_protocol::v1::{
     HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser,
 };
+#[doc(hidden)]
+pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
+pub use encoding::{name_of_text, shown_name};
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
 pub use ops::job_runs::{JobRuns, JobState};
 pub use ops::kick::KickOutcome;
 pub use ops::run_record::RunRecord;
 pub use ops::watch::Watch;
 pub use session::Standing;
-#[doc(hidden)]
-pub use text::encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
-pub use text::encoding::{name_of_text, shown_name};
 pub use time::boottime::BootTime;
 
 // The command and the daemon use these. They are no interface for other programs.

@@ -1,7 +1,6 @@
 //! Text files as people save them: with a byte order mark, or the line ends of another system.
 //! Another encoding than UTF-8 is an error that names it, since guessing might change a name.
 
-pub(crate) mod encoding;
 #[doc(hidden)]
 pub mod shell;
 

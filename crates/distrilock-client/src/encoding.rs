@@ -158,7 +158,7 @@ mod tests {
     /// The vectors that all clients share.
     #[test]
     fn names_are_as_specified() {
-        let vectors: Value = serde_json::from_str(include_str!("../../../../clients/conformance/names.json")).unwrap();
+        let vectors: Value = serde_json::from_str(include_str!("../../../clients/conformance/names.json")).unwrap();
         let [texts, others] = ["texts", "other_names"].map(|list| vectors[list].as_array().unwrap());
         for vector in texts {
             assert_eq!(name_of_text(vector["text"].as_str().unwrap()).unwrap().as_str(), vector["name"]);
