@@ -35,11 +35,26 @@ impl Tree {
     pub fn processes(&self) -> Vec<(Pid, String)> {
         let entries = fs::read_dir("/proc").expect("there is a /proc");
         let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
-        let ours = numbers.filter(|pid| self.carries(*pid)).map(|pid| {
+        let mut processes = Vec::new();
+        for pid in numbers {
+            if let Some(line) = self.command_line(pid) {
+                processes.push((Pid::from_raw(pid), line));
+            }
+        }
+        processes
+    }
+
+    /// The command line of a living process that carries the mark.
+    fn command_line(&self, pid: i32) -> Option<String> {
+        // A process can exit or exec between the two reads. Its command line is then empty, and
+        // says nothing about what it is, so both reads are repeated.
+        while self.carries(pid) {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            (Pid::from_raw(pid), String::from_utf8_lossy(&line).replace('\0', " ").trim_end().to_owned())
-        });
-        ours.collect()
+            if !line.is_empty() {
+                return Some(String::from_utf8_lossy(&line).replace('\0', " ").trim_end().to_owned());
+            }
+        }
+        None
     }
 
     /// A zombie no longer has an environment.
