@@ -16,6 +16,9 @@ const LOCAL_RECOVERY_US: u64 = 5 * SECOND;
 /// The same on NFS, where it first waits until the holders of lost locks have stopped.
 const NFS_RECOVERY_US: u64 = 10 * SECOND;
 
+/// How long a test for delegations takes.
+const DELEGATION_TEST_US: u64 = 2 * SECOND;
+
 /// One fault at one daemon.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Episode {
@@ -87,6 +90,24 @@ impl Episode {
         self.began_us <= other.ended_us() && self.recovered_us() >= other.began_us
     }
 
+    /// The process that starts with this restart tests for delegations. If one of these faults
+    /// keeps the test from succeeding, returns by when a later one has: they are a lease apart.
+    fn assumes_delegations_until_us(&self, troubles: &[Self]) -> Option<u64> {
+        if !plan().is_nfs {
+            return None;
+        }
+        let mut tested_us = self.recovered_us() + DELEGATION_TEST_US;
+        let mut is_spoilt = false;
+        for other in troubles {
+            let spoils_tests = matches!(other.fault, Fault::FailingCalls | Fault::FullDisk | Fault::Outage);
+            if spoils_tests && other.began_us <= tested_us && other.ended_us() >= self.began_us {
+                is_spoilt = true;
+                tested_us = tested_us.max(other.ended_us() + LEASE_US + DELEGATION_TEST_US);
+            }
+        }
+        if is_spoilt { Some(tested_us) } else { None }
+    }
+
     /// Whether the daemon's sessions end. A hand-over ends none, unless there is no descriptor
     /// store, or another fault meets it.
     pub(crate) fn ends_sessions(&self) -> bool {
@@ -123,18 +144,12 @@ impl Node {
             if troubles.iter().any(|other| other.fault == Fault::FailingCalls && other.meets(restart)) {
                 until_us = until_us.max(restart.recovered_us().saturating_add(cluster::delay_option_us_max()));
             }
-            // It tests for delegations just after its start. If that fails it has to assume them,
-            // and then waits for a lease if it loses its own (docs/operating/nfs.md,
-            // "Delegations").
-            let spoils_the_test = |other: &Episode| {
-                !other.is_restart()
-                    && other.began_us <= restart.recovered_us()
-                    && other.recovered_us() >= restart.began_us
-            };
-            if plan().is_nfs && troubles.iter().any(spoils_the_test) {
-                for outage in
-                    troubles.iter().filter(|it| it.fault == Fault::Outage && it.ended_us() > it.began_us + LEASE_US)
-                {
+            // While it has to assume delegations, it waits for a lease if it loses its own
+            // (docs/operating/nfs.md, "Delegations").
+            let Some(tested_us) = restart.assumes_delegations_until_us(&troubles) else { continue };
+            for outage in troubles.iter().filter(|it| it.fault == Fault::Outage) {
+                let loses_lease = outage.ended_us() > outage.began_us + LEASE_US;
+                if loses_lease && outage.began_us <= tested_us && outage.ended_us() >= restart.began_us {
                     until_us = until_us.max(outage.recovered_us() + LEASE_US);
                 }
             }

@@ -95,9 +95,14 @@ impl Record {
 
     fn may_have_begun_at(&self, shown_us: u64) -> bool {
         // docs/reference/protocol.md, "history": the hold includes the check under the lock. That
-        // check is quick unless it has to wait for another daemon.
-        let may_be_delayed = self.is_verified() && !excuses::is_calm_since(self.asked_us);
-        let earliest_us = if may_be_delayed { self.asked_us } else { self.granted_us };
+        // check is quick unless it has to wait for another daemon that hangs.
+        let hangs_meanwhile = |episode: &Episode| {
+            episode.is_hang() && episode.began_us <= self.granted_us && episode.recovered_us() >= self.asked_us
+        };
+        let check_may_wait = self.is_verified() && excuses::episodes().iter().any(hangs_meanwhile);
+        // The same row: a try for several names holds each one from when it has taken that.
+        let takes_names_in_turn = self.is_try() && self.request.parts.len() > 1;
+        let earliest_us = if check_may_wait || takes_names_in_turn { self.asked_us } else { self.granted_us };
         earliest_us.saturating_sub(REPLY_US_MAX) <= shown_us && shown_us <= self.granted_us + REPLY_US_MAX
     }
 

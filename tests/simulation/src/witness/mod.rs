@@ -65,6 +65,8 @@ pub(crate) struct Record {
     released_us: u64,
     /// By when the daemon has forgotten it, if nothing disturbs the daemon.
     pub(crate) gone_us: u64,
+    /// When its session was revoked, its job said `bye`, or the connection was closed.
+    session_ended_us: u64,
     /// Its slots or members.
     units: Vec<Value>,
     fence: Option<u64>,
@@ -112,6 +114,7 @@ pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<&str>) 
         work_ended_us: NEVER,
         released_us: NEVER,
         gone_us: NEVER,
+        session_ended_us: NEVER,
         units: Vec::new(),
         fence: None,
         report: None,

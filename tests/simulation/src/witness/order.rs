@@ -1,7 +1,7 @@
 //! No waiter is overtaken, except as docs/concepts/queue.md allows. The times are those of
 //! docs/internals/mechanisms.md, "The order of the queue".
 
-use kernel::thread::{MS, NEVER, SECOND, now_us};
+use kernel::thread::{MS, SECOND, now_us};
 
 use super::{Record, waits};
 use crate::cluster::{self, REPLY_US_MAX};
@@ -110,11 +110,17 @@ impl Record {
         }
     }
 
-    /// Whether the job around it is at another daemon, or had ended when this request came.
+    /// Whether the job around it is at another daemon, or had ended when this request was granted.
     fn may_have_unknown_outer(&self, all: &[Self]) -> bool {
         let Some(outer) = &self.outer else { return false };
         let mut of_outer = all.iter().filter(|record| record.job == *outer);
-        of_outer.all(|record| record.node != self.node || record.asked_us == NEVER || record.gone_us <= self.asked_us)
+        of_outer.any(|record| record.node != self.node || record.session_ended_us <= self.granted_us)
+    }
+
+    /// The earliest time at which its daemon can have taken its name for it. A request for several
+    /// names has the first of them long before its grant.
+    fn taken_after_us(&self) -> u64 {
+        if self.request.parts.len() > 1 { self.asked_us } else { self.decided_after_us }
     }
 
     /// Whether it wants several names, and its part of a pool may have changed under it before
@@ -159,16 +165,16 @@ impl Record {
         // Its daemon begins to wait when both have come, and nobody is ahead of the hung one.
         let may_be_awaited = |third: &Self| {
             let earlier = third.others(all).filter(|it| it.asked_us < third.asked_us + third.swap_us_max(it));
-            let left_us = earlier.map(|it| it.answered_us).filter(|at_us| *at_us < other.decided_after_us).max();
+            let left_us = earlier.map(|it| it.answered_us).filter(|at_us| *at_us < other.taken_after_us()).max();
             let since_us = self.asked_us.max(left_us.unwrap_or(0));
-            other.decided_after_us < since_us + waits::passed_over_us_max()
+            other.taken_after_us() < since_us + waits::passed_over_us_max()
         };
         other.node != self.node && self.others(all).any(|third| is_ahead_and_hangs(third) && may_be_awaited(third))
     }
 
     /// Whether another request was granted what this one wants, while it was known to wait.
     fn has_waited_beyond(&self, other: &Self) -> bool {
-        let decided_after_us = if other.request.parts.len() > 1 { other.asked_us } else { other.decided_after_us };
+        let decided_after_us = other.taken_after_us();
         if decided_after_us < self.asked_us + self.swap_us_max(other) {
             return false;
         }

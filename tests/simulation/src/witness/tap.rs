@@ -86,7 +86,10 @@ impl Tap {
                     record.report = Some(Report { status, sent_us: now_us(), is_confirmed: false });
                 }
             }),
-            Some("bye") => self.has_said_bye = true,
+            Some("bye") => {
+                self.has_said_bye = true;
+                self.end_session();
+            }
             _ => {}
         }
         self.unanswered
@@ -101,6 +104,7 @@ impl Tap {
             let after_us = message["after_ms"].as_u64().expect("a revoke has a time") * MS;
             self.revoked_for_us = Some(after_us);
             self.revoked_until_us = now_us() + after_us;
+            self.end_session();
             records(|all| refusals::check_revocation(self, message, all));
         } else if message["event"] == "lost" {
             self.has_lost = true;
@@ -157,6 +161,7 @@ impl Tap {
     /// after the lock delay (docs/concepts/safety.md, "The lock delay").
     pub(crate) fn closed(&mut self, closer: Closer) {
         self.is_over = true;
+        self.end_session();
         // A daemon that fails to send an earlier reply does not read on.
         let reads_bye = self.has_said_bye && self.unanswered.len() <= 1;
         if reads_bye || (closer == Closer::Job && self.is_direct) {
@@ -171,6 +176,14 @@ impl Tap {
         };
         let stopped_us = heard_us + delay_us + self.revoked_for_us.unwrap_or(0);
         self.end_records(stopped_us.max(self.revoked_until_us).max(now_us()));
+    }
+
+    fn end_session(&self) {
+        RECORDS.with_borrow_mut(|all| {
+            for record in all.iter_mut().filter(|record| record.job == self.job) {
+                record.session_ended_us = record.session_ended_us.min(now_us());
+            }
+        });
     }
 
     fn end_records(&self, gone_us: u64) {
