@@ -230,8 +230,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
                 remote_waiters.insert(key, line.into_iter().map(|(_, ranks)| ranks).reduce(Ranks::with));
             }
             self.standing = self.heads.standing();
-            let next = self.standing.behind.iter().map(|(_, page)| *page).collect();
-            if !self.others.judge(&next, self.read_ms, is_owned) {
+            if !self.others.judge(&self.standing.first_pages(), self.read_ms, is_owned) {
                 break;
             }
             self.has_passed_over = true;

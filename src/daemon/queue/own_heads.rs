@@ -19,8 +19,10 @@ pub(super) struct OwnHeads {
 enum Position {
     /// It is the very first, and others wait behind it.
     Leads,
-    /// Nobody is in its way.
-    Next,
+    /// No other daemon has a waiter.
+    Alone,
+    /// The daemon with this page is first, but nobody is in its way: all ahead share the name.
+    Beside(usize),
     /// So many daemons are ahead, and the first has this page.
     Behind(usize, usize),
 }
@@ -35,6 +37,22 @@ pub(super) struct Standing {
     /// For the names that it has to leave to others: how many daemons are ahead, and the page of
     /// the first.
     pub(super) behind: BTreeSet<(usize, usize)>,
+    /// For the names that it can share with those ahead: the page of the first.
+    beside: BTreeSet<usize>,
+}
+
+impl Standing {
+    /// Returns the pages of the daemons that are first for a name that is also waited for here.
+    /// Those have to keep writing, or they are passed over.
+    ///
+    /// That includes a daemon that is in nobody's way. While it counts as first, this daemon does
+    /// not write regularly, and others would take it for hung too. Besides, all waiters for a pool
+    /// share its name, even if they compete for a member.
+    pub(super) fn first_pages(&self) -> BTreeSet<usize> {
+        let mut pages = self.beside.clone();
+        pages.extend(self.behind.iter().map(|(_, page)| *page));
+        pages
+    }
 }
 
 impl OwnHeads {
@@ -66,11 +84,11 @@ impl OwnHeads {
     /// next one first. Returns whether the queue has moved for it.
     pub(super) fn place(&mut self, key: u64, line: &[(usize, Ranks)]) -> bool {
         let position = self.heads.get(&key).map(|head| {
-            let [(next, ranks), ..] = line else { return (Position::Next, None) };
+            let [(next, ranks), ..] = line else { return (Position::Alone, None) };
             let in_the_way = line.iter().filter_map(|(_, ranks)| ranks.in_the_way(head.shares));
             match in_the_way.filter(|rank| *rank < head.ranks.first).count() {
                 0 if head.ranks.first <= ranks.first => (Position::Leads, None),
-                0 => (Position::Next, None),
+                0 => (Position::Beside(*next), None),
                 ahead => (Position::Behind(ahead, *next), Some(ranks.first)),
             }
         });
@@ -91,7 +109,11 @@ impl OwnHeads {
         for position in self.counts.keys() {
             match *position {
                 Position::Leads => (standing.is_next, standing.leads) = (true, true),
-                Position::Next => standing.is_next = true,
+                Position::Alone => standing.is_next = true,
+                Position::Beside(first) => {
+                    standing.is_next = true;
+                    standing.beside.insert(first);
+                }
                 Position::Behind(ahead, next) => _ = standing.behind.insert((ahead, next)),
             }
         }

@@ -147,6 +147,24 @@ fn a_writer_is_served_beside_standbys() {
     }
 }
 
+/// The first reader's daemon hangs. A second reader keeps its place ahead of a later writer.
+#[test]
+fn a_reader_beside_a_hung_daemon_keeps_its_place() {
+    for medium in MEDIA {
+        for released_ms in (15_000..16_000).step_by(100) {
+            let mut world = World::new(1, medium, 4, 0);
+            let reader = |daemon, comes_ms| Client { mode: Mode::Shared, ..client(daemon, 0, comes_ms, FOR_EVER_MS) };
+            world.add(client(0, 0, 0, released_ms));
+            world.add(reader(1, 100));
+            let second_reader = world.add(reader(2, 2000));
+            let writer = world.add(client(3, 0, 4000, FOR_EVER_MS));
+            world.add_pause(1, 6000, FOR_EVER_MS);
+            world.run_until(25_000);
+            assert!(!world.waits(second_reader) && world.waits(writer), "{medium:?}, released at {released_ms}");
+        }
+    }
+}
+
 /// Standbys need all pages for ever, and a writer at one more daemon gets its turn.
 #[test]
 fn nobody_starves_for_lack_of_a_page() {

@@ -118,6 +118,11 @@ impl World {
         }
     }
 
+    /// From this time on, a daemon does nothing for so long.
+    pub(super) fn add_pause(&mut self, daemon: usize, at_ms: u64, for_ms: u64) {
+        self.plan(at_ms, daemon, Event::Pause(for_ms));
+    }
+
     pub(super) fn waits(&self, client: usize) -> bool {
         self.since_ms[client].is_some()
     }
