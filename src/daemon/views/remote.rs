@@ -10,6 +10,7 @@ use super::queue_position::Queue;
 use super::waits::RemoteWaits;
 use crate::account::{Claimant, LockView};
 use crate::base::clock::{millis, now_ms};
+use crate::base::patience::stretched_ms;
 use crate::limits::PLACE_AGE_MS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::LockDelay;
@@ -75,7 +76,9 @@ impl RemoteLocks {
 
     /// Why locks may be missing that are not counted in `unlisted`.
     pub(crate) fn incomplete(&self) -> Option<String> {
-        if self.is_outdated() {
+        // On a busy machine, one reading of large boards can take longer than this limit.
+        let is_overdue = self.read.is_none() || self.age_ms() >= stretched_ms(PLACE_AGE_MS_MAX);
+        if is_overdue {
             return Some("the lock directory does not say in time what other daemons hold; ask again".to_owned());
         }
         let unread = self.unread;
