@@ -5,7 +5,14 @@
 
 use std::time::Duration;
 
+use distrilock_engine::time::{Millis, Moment};
 use nix::time::{ClockId, clock_gettime};
+
+/// The present moment.
+#[must_use]
+pub(crate) fn now() -> Moment {
+    Moment(now_ms())
+}
 
 /// Milliseconds since the host started.
 #[must_use]
@@ -26,4 +33,10 @@ pub(crate) fn until_next_second() -> Duration {
 #[must_use]
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A duration in the form that timers and sleeps take.
+#[must_use]
+pub(crate) fn duration(time: Millis) -> Duration {
+    Duration::from_millis(time.0)
 }

@@ -80,6 +80,7 @@ mod state;
 pub mod steps;
 #[cfg(test)]
 mod tests;
+pub mod time;
 mod wait_list;
 mod waiter;
 mod waiters;
