@@ -5,9 +5,10 @@
 #![no_main]
 
 use distrilock_engine::fault::{Cause, Fault, Operation};
+use distrilock_engine::time;
 use distrilock_engine::{
-    Answer, Asked, Config, Effect, Engine, Extent, FileOp, Admission, Input, Mode, Outcome, Pace, Ranks, RequestId, RemoteWaiter,
-    SessionId, Timer, Totals, Want, Withdrawal,
+    Admission, Answer, Asked, Config, Effect, Engine, Extent, FileOp, Input, Mode, Outcome, Pace, Ranks, RemoteWaiter,
+    RequestId, SessionId, Timer, Totals, Want, Withdrawal,
 };
 use distrilock_protocol::name::LockName;
 use libfuzzer_sys::fuzz_target;

@@ -14,6 +14,7 @@ use crate::pool::PLACES;
 use crate::record::{File, Record};
 use crate::spans::Spans;
 use crate::state::Quantum;
+use crate::time::Moment;
 
 /// Up to this length, everything is checked; beyond it, only every so often.
 const SMALL: usize = 16;
@@ -25,7 +26,7 @@ fn is_checked(length: usize) -> bool {
 }
 
 /// Asserts the invariants of one settled name. `contended_names` says whether a timer will try it.
-pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &ContendedNames, now_ms: u64) {
+pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &ContendedNames, now: Moment) {
     check_holders(name, record);
     let in_flight = record.file.is_in_flight();
     if is_checked(record.waiters.len()) {
@@ -41,7 +42,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
         let yields = record.turn == Quantum::Yielding || defers;
         let contended = record.contention.is_contended() && contended_names.will_try(name);
         let kept = !record.holders.is_empty() || record.stopping.is_some();
-        let has_nothing = || record.head_wants_pool() && !has_plan(record, now_ms);
+        let has_nothing = || record.head_wants_pool() && !has_plan(record, now);
         assert!(kept || contended || yields || has_nothing(), "I7: {name} waits for nothing");
         // I6: a request that does not wait may stay only until a timer has found its answer.
         let disturbed = contended && record.contention.is_disturbed();
@@ -58,7 +59,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
         assert!(!joins || defers || record.holders.is_empty(), "I7: {name} has a shared waiter that could enter");
         assert!(!slots_are_free(record) || contended || yields, "I7: {name} has slots for a waiter");
         let may_take = record.stopping.is_none() && record.holders.front().is_some_and(|it| it.mode() == Mode::POOL);
-        assert!(!may_take || contended || yields || !has_plan(record, now_ms), "I7: {name} has a share for a waiter");
+        assert!(!may_take || contended || yields || !has_plan(record, now), "I7: {name} has a share for a waiter");
     }
     assert!(!record.is_empty(), "I10: {name} has a record that says nothing");
     assert!(!record.is_idle() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
@@ -74,9 +75,9 @@ fn defers_until_timer<F>(record: &Record<F>) -> bool {
 
 /// Returns whether a take could grant something from the pool. It plans on a copy of the queue with
 /// every request woken, so it also finds one that the engine has forgotten to wake.
-fn has_plan<F>(record: &Record<F>, now_ms: u64) -> bool {
+fn has_plan<F>(record: &Record<F>, now: Moment) -> bool {
     let Some(pool) = &record.waiters.pool else { return false };
-    let Some(gate) = record.gate(now_ms) else { return false };
+    let Some(gate) = record.gate(now) else { return false };
     match &pool.members {
         None => record.plan_slots(gate).is_some(),
         Some(queue) => {

@@ -5,6 +5,8 @@ use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::pool::{PoolUse, Taken};
 use distrilock_protocol::want::{Extent, Mode, Want};
 
+use crate::time::{Millis, Moment};
+
 /// What a session holds of a name, or wants of it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
@@ -12,10 +14,10 @@ pub struct Claim {
     pub session: SessionId,
     /// How much of the lock it holds or wants.
     pub extent: Extent,
-    /// The monotonic moment of the grant or, for a waiter, of the request's arrival.
-    pub since_ms: u64,
-    /// How long the request waited for the grant, in milliseconds.
-    pub waited_ms: u64,
+    /// The moment of the grant or, for a waiter, of the request's arrival.
+    pub since: Moment,
+    /// How long the request waited for the grant.
+    pub waited: Millis,
     /// Which slots it holds, or which part of a pool it holds or wants.
     pub slots: Taken,
     /// The fence of its grant.
@@ -30,9 +32,9 @@ pub struct Claim {
 impl Claim {
     /// The claim of a session that wants a lock, or holds it without slots and fence.
     #[must_use]
-    pub fn new(session: SessionId, want: Want, since_ms: u64) -> Self {
+    pub fn new(session: SessionId, want: Want, since: Moment) -> Self {
         let Want { extent, priority, reserves: reserved, .. } = want;
-        Self { session, extent, since_ms, waited_ms: 0, slots: Taken::default(), fence: None, priority, reserved }
+        Self { session, extent, since, waited: Millis::ZERO, slots: Taken::default(), fence: None, priority, reserved }
     }
 
     /// The mode in which it holds the lock or wants it.
@@ -49,10 +51,10 @@ pub struct Totals {
     pub held: usize,
     /// How many requests wait.
     pub waiting: usize,
-    /// The monotonic moment at which the oldest of these requests arrived.
-    pub oldest_ms: Option<u64>,
-    /// The monotonic moment at which the lock that has been held longest was granted.
-    pub held_since_ms: Option<u64>,
+    /// The moment at which the oldest of these requests arrived.
+    pub oldest_arrival: Option<Moment>,
+    /// The moment at which the lock that has been held longest was granted.
+    pub held_since: Option<Moment>,
 }
 
 impl Totals {
@@ -62,14 +64,14 @@ impl Totals {
         Self {
             held: self.held + more.held,
             waiting: self.waiting + more.waiting,
-            oldest_ms: earlier(self.oldest_ms, more.oldest_ms),
-            held_since_ms: earlier(self.held_since_ms, more.held_since_ms),
+            oldest_arrival: earlier(self.oldest_arrival, more.oldest_arrival),
+            held_since: earlier(self.held_since, more.held_since),
         }
     }
 }
 
 /// Returns the earlier of two moments, or the only one if the other is missing.
-fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+fn earlier(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
         (only, None) | (None, only) => only,

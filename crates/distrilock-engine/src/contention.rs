@@ -13,21 +13,22 @@ use crate::limits::{
 };
 use crate::message::Timer;
 use crate::state::Contention;
+use crate::time::Millis;
 
 /// The time between two tries for a name that another process holds: bounded for each name, and for
 /// all of a shard together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pace {
-    /// The shortest, in milliseconds.
-    pub min_ms: u64,
+    /// The shortest delay between two tries of a name.
+    pub delay_min: Millis,
     /// What each such name of the shard adds, in microseconds.
     pub us_per_name: u64,
-    /// The longest, in milliseconds.
-    pub max_ms: u64,
-    /// After how many milliseconds without a change a name is calm, and tried rarely.
-    pub calm_ms: u64,
-    /// The shortest time for calm names, in milliseconds.
-    pub calm_min_ms: u64,
+    /// The longest delay between two tries of a name.
+    pub delay_max: Millis,
+    /// How long the first waiter has to be next in line before the name is *calm*: tried rarely.
+    pub calm_after: Millis,
+    /// The shortest delay for calm names.
+    pub calm_delay_min: Millis,
     /// What each calm name of the shard adds, in microseconds.
     pub calm_us_per_name: u64,
     /// How many members of a large pool one poll checks: few where wake-ups always come.
@@ -37,35 +38,36 @@ pub struct Pace {
 impl Pace {
     /// On a local file system, where a try takes microseconds.
     pub const LOCAL: Self = Self {
-        min_ms: RETRY_MS_MIN,
+        delay_min: Millis(RETRY_MS_MIN),
         us_per_name: RETRY_US_PER_NAME,
-        max_ms: RETRY_MS_MAX,
-        calm_ms: CALM_MS,
-        calm_min_ms: RECHECK_MS,
+        delay_max: Millis(RETRY_MS_MAX),
+        calm_after: Millis(CALM_MS),
+        calm_delay_min: Millis(RECHECK_MS),
         calm_us_per_name: 2 * RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS / 4,
     };
 
     /// On a network file system, where a try is a request to the server.
     pub const NETWORK: Self = Self {
-        min_ms: NETWORK_RETRY_MS_MIN,
+        delay_min: Millis(NETWORK_RETRY_MS_MIN),
         us_per_name: NETWORK_RETRY_US_PER_NAME,
-        max_ms: NETWORK_RETRY_MS_MAX,
-        calm_ms: NETWORK_CALM_MS,
-        calm_min_ms: NETWORK_RECHECK_MS,
+        delay_max: Millis(NETWORK_RETRY_MS_MAX),
+        calm_after: Millis(NETWORK_CALM_MS),
+        calm_delay_min: Millis(NETWORK_RECHECK_MS),
         calm_us_per_name: NETWORK_RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS,
     };
 
-    /// Returns the delay before the next try, in milliseconds, if this many names are polled. It
-    /// grows with their number, which bounds the tries per second.
-    fn after_ms(self, names: usize) -> u64 {
-        (self.us_per_name * names as u64).div_ceil(1000).clamp(self.min_ms, self.max_ms)
+    /// Returns the delay before the next try if this many names are polled. It grows with their
+    /// number, which bounds the tries per second.
+    fn delay(self, names: usize) -> Millis {
+        let for_all_names = Millis((self.us_per_name * names as u64).div_ceil(1000));
+        for_all_names.clamp(self.delay_min, self.delay_max)
     }
 
     /// Returns the slower pace at which calm names are polled.
     fn calm(self) -> Self {
-        Self { min_ms: self.calm_min_ms, us_per_name: self.calm_us_per_name, ..self }
+        Self { delay_min: self.calm_delay_min, us_per_name: self.calm_us_per_name, ..self }
     }
 }
 
@@ -108,7 +110,7 @@ impl ContendedNames {
             // The first name of a sweep that is refused again arms the timer for all that were
             // swept with it.
             let names = self.polled.len().max(std::mem::take(&mut self.swept));
-            cx.arm(Timer::Retry, pace.after_ms(names));
+            cx.arm(Timer::Retry, pace.delay(names));
         }
         if !disturbed && !was_listed {
             cx.report_contended();
@@ -129,7 +131,7 @@ impl ContendedNames {
         self.calmed += 1;
         if !self.recheck_armed {
             self.recheck_armed = true;
-            cx.arm(Timer::Recheck, pace.calm().after_ms(std::mem::take(&mut self.calmed)));
+            cx.arm(Timer::Recheck, pace.calm().delay(std::mem::take(&mut self.calmed)));
         }
         if !was_listed {
             cx.report_contended();
@@ -146,7 +148,8 @@ impl ContendedNames {
         if !self.fallback_armed {
             self.fallback_armed = true;
             // All shards try at the same moment: waking a thread costs more than a try.
-            cx.arm(Timer::Fallback, FALLBACK_MS - cx.now_ms % FALLBACK_MS);
+            let until_next_multiple = Millis(FALLBACK_MS - cx.now.0 % FALLBACK_MS);
+            cx.arm(Timer::Fallback, until_next_multiple);
         }
         if !was_listed {
             cx.report_contended();

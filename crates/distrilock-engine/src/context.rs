@@ -5,14 +5,15 @@ use distrilock_protocol::name::LockName;
 
 use crate::claim::Claim;
 use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, Past, Timer, WaitEnd};
+use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
 
 /// The name that an input is about, the time, and the effects to which a decision appends.
 #[derive(Debug)]
 pub(crate) struct Context<'a, F> {
     pub(crate) name: &'a LockName,
-    /// The monotonic moment of the last `Input::Now`.
-    pub(crate) now_ms: u64,
+    /// The moment of the last `Input::Now`.
+    pub(crate) now: Moment,
     pub(crate) tells_past: bool,
     pub(crate) effects: &'a mut Vec<Effect<F>>,
 }
@@ -44,14 +45,14 @@ impl<F> Context<'_, F> {
     /// Reports the end of a hold for the history. A mere reservation is not reported.
     pub(crate) fn report_hold_ended(&mut self, holder: &Claim, end: HoldEnd) {
         if !holder.reserved {
-            self.report(|| holder.clone(), Past::ended(holder, self.now_ms, end));
+            self.report(|| holder.clone(), Past::ended(holder, self.now, end));
         }
     }
 
     /// Reports for the history that a request has stopped waiting without a grant.
     pub(crate) fn report_gave_up(&mut self, waiter: &Waiter, why: WaitEnd) {
-        let waited_ms = self.now_ms.saturating_sub(waiter.since_ms);
-        self.report(|| waiter.claim(), Past::GaveUp { waited_ms, why });
+        let waited = self.now.since(waiter.since);
+        self.report(|| waiter.claim(), Past::GaveUp { waited, why });
     }
 
     /// Queues an [`Effect::Past`] if the engine is configured to. Only then is the claim built.
@@ -61,10 +62,10 @@ impl<F> Context<'_, F> {
         }
     }
 
-    /// Notifies a holder that its lock is certain for only `valid_ms` more milliseconds or, with
+    /// Notifies a holder that its lock is certain for only the duration `valid_for` or, with
     /// `None`, that the doubt is over.
-    pub(crate) fn notify_doubt(&mut self, session: SessionId, valid_ms: Option<u64>) {
-        self.effects.push(Effect::Doubt { name: self.name.clone(), session, valid_ms });
+    pub(crate) fn notify_doubt(&mut self, session: SessionId, valid_for: Option<Millis>) {
+        self.effects.push(Effect::Doubt { name: self.name.clone(), session, valid_for });
     }
 
     /// Reports that sessions here wait for another process, so that other daemons can wake this
@@ -73,13 +74,13 @@ impl<F> Context<'_, F> {
         self.effects.push(Effect::Contended(self.name.clone()));
     }
 
-    /// Asks the caller to send `Input::Elapsed` for this timer after the duration `after_ms`.
-    pub(crate) fn arm(&mut self, timer: Timer, after_ms: u64) {
-        self.effects.push(Effect::Arm(timer, after_ms));
+    /// Asks the caller to send `Input::Elapsed` for this timer after `delay`.
+    pub(crate) fn arm(&mut self, timer: Timer, delay: Millis) {
+        self.effects.push(Effect::Arm(timer, delay));
     }
 
     /// Arms the timer of the daemon's turn with the name.
-    pub(crate) fn arm_turn(&mut self, after_ms: u64) {
-        self.arm(Timer::Quantum(self.name.clone()), after_ms);
+    pub(crate) fn arm_turn(&mut self, delay: Millis) {
+        self.arm(Timer::Quantum(self.name.clone()), delay);
     }
 }

@@ -43,8 +43,8 @@ impl<F> Engine<F> {
             }
             Input::Peek(asked) => self.peek(&mut self.about(&asked.name, effects), asked.asker()),
             Input::Withdraw { asked, why } => self.withdraw(&mut self.about(&asked.name, effects), asked.asker(), why),
-            Input::Advance { asked, since_ms } => {
-                self.advance(&mut self.about(&asked.name, effects), asked.asker(), since_ms);
+            Input::Advance { asked, since } => {
+                self.advance(&mut self.about(&asked.name, effects), asked.asker(), since);
             }
             Input::Promote(asked) => self.promote(&mut self.about(&asked.name, effects), asked.asker()),
             Input::Pass(name, session, pass) => self.update_pass(&mut self.about(&name, effects), session, pass),
@@ -58,9 +58,9 @@ impl<F> Engine<F> {
             Input::HeldElsewhere(name, places) => self.held_elsewhere(&name, &places),
             Input::Stalled { name, fault } => self.refuse_stalled(&mut self.about(&name, effects), &fault),
             Input::Probe(name) => self.probe(&mut self.about(&name, effects)),
-            Input::Suspect(valid_ms) => self.notify_doubt(Some(valid_ms), effects),
+            Input::Suspect(valid_for) => self.notify_doubt(Some(valid_for), effects),
             Input::Trust => self.notify_doubt(None, effects),
-            Input::Silence { reason, stop_ms } => self.lose_all_locks(reason, stop_ms, effects),
+            Input::Silence { reason, stop_time } => self.lose_all_locks(reason, stop_time, effects),
 
             // Other daemons.
             Input::Hint(name) => self.wake_up(&mut self.about(&name, effects)),
@@ -79,7 +79,7 @@ impl<F> Engine<F> {
             Input::Admission(name, admission) => self.set_admission(&mut self.about(&name, effects), admission),
 
             // The daemon itself.
-            Input::Now(now_ms) => self.now_ms = now_ms,
+            Input::Now(now) => self.now = now,
             Input::Elapsed(timer) => self.timer_expired(&timer, effects),
             Input::Shed => self.retire_oldest(effects),
             Input::Drain => self.drain(effects),

@@ -116,7 +116,7 @@ impl<F> Record<F> {
     /// If this has gone on for too long, requests that do not wait are refused with a fault of the
     /// storage. To answer that the name is held would be false.
     pub(crate) fn disturbed(&mut self, cx: &mut Context<'_, F>) {
-        let has_lasted_too_long = self.contention.count_disturbance(cx.now_ms);
+        let has_lasted_too_long = self.contention.count_disturbance(cx.now);
         if has_lasted_too_long {
             let fault = Fault { cause: Cause::StalledDeletion, path: cx.name.as_str().into() };
             self.refuse_all_tries(cx, &Answer::Storage(fault));
@@ -133,7 +133,7 @@ impl<F> Record<F> {
     fn grant_to_waiters(&mut self, cx: &mut Context<'_, F>, mode: Mode, mut fence: Option<u64>) {
         for _ in 0..GRANTS_MAX {
             let Some(head) = self.waiters.front() else { return };
-            if self.defers(cx.now_ms) {
+            if self.defers(cx.now) {
                 return;
             }
             // I2: a holder has the mode in which the file is locked.
@@ -191,10 +191,10 @@ impl<F> Record<F> {
             "I2: a grant needs a file that is locked in its mode"
         );
         if let Some(order) = &mut self.place {
-            order.record_grant(waiter, cx.now_ms);
+            order.record_grant(waiter, cx.now);
         }
-        let waited_ms = cx.now_ms.saturating_sub(waiter.since_ms);
-        let holder = Claim { since_ms: cx.now_ms, waited_ms, slots, fence, ..waiter.claim() };
+        let waited = cx.now.since(waiter.since);
+        let holder = Claim { since: cx.now, waited, slots, fence, ..waiter.claim() };
         cx.answer(waiter.asker(), Answer::granted(&holder));
         cx.report_grant(&holder);
         self.holders.push_back(holder);
@@ -273,7 +273,7 @@ impl<F> Record<F> {
             self.free(slots);
             return;
         }
-        if self.defers(cx.now_ms) {
+        if self.defers(cx.now) {
             self.free(slots);
             return;
         }
@@ -402,7 +402,7 @@ impl<F> Record<F> {
                 (Outcome::Lost(reason), _) => Answer::Lost(reason),
                 (Outcome::Failed(fault), _) => Answer::Storage(fault.clone()),
                 // From here on, the probe has shown that the lock is real.
-                (Outcome::Stamped(Ok(age_ms)), Question::Stamp(_)) => Answer::Stamped(*age_ms),
+                (Outcome::Stamped(Ok(age)), Question::Stamp(_)) => Answer::Stamped(*age),
                 (Outcome::Stamped(Err(fault)), Question::Stamp(_)) => Answer::Storage(fault.clone()),
                 (outcome, Question::Stamp(_)) => panic!("{}: {outcome:?} answers no question about a stamp", cx.name),
                 (_, Question::Verify) => match self.held_by(session) {

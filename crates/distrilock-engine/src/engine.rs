@@ -19,13 +19,13 @@ use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
 use crate::record::Record;
 use crate::state::{Contention, Leftover};
+use crate::time::{Millis, Moment};
 
 /// The configuration of an engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// How long a released file stays open for the next acquire, in milliseconds. With 0, it is
-    /// closed at once.
-    pub linger_ms: u64,
+    /// How long a released file stays open for the next acquire. With zero, it is closed at once.
+    pub linger_time: Millis,
     /// The most released files that stay open.
     pub linger_files_max: usize,
     /// What happens to a released file when that many are open. If true, it evicts the oldest one.
@@ -49,11 +49,10 @@ pub struct Engine<F> {
     pub(crate) lists: Lists,
     /// `None` until the settings are known. Requests for pools wait until then.
     pub(crate) pools: Option<Arc<Pools>>,
-    /// The monotonic moment of the last [`Input::Now`](crate::Input::Now).
-    pub(crate) now_ms: u64,
-    /// The monotonic moment by which all holders that lost their locks to a silent storage will
-    /// have stopped.
-    pub(crate) stopped_at_ms: u64,
+    /// The moment of the last [`Input::Now`](crate::Input::Now).
+    pub(crate) now: Moment,
+    /// The moment by which all holders that lost their locks to a silent storage will have stopped.
+    pub(crate) stopped_at: Moment,
     /// Whether the daemon is stopping, so that nothing new is granted.
     pub(crate) closing: bool,
 }
@@ -94,15 +93,15 @@ impl<F> Engine<F> {
             records: BTreeMap::new(),
             lists: Lists::default(),
             pools: None,
-            now_ms: 0,
-            stopped_at_ms: 0,
+            now: Moment::BOOT,
+            stopped_at: Moment::BOOT,
             closing: false,
         }
     }
 
     /// Returns the context for decisions about `name`. They append their effects to `effects`.
     pub(crate) fn about<'a>(&self, name: &'a LockName, effects: &'a mut Vec<Effect<F>>) -> Context<'a, F> {
-        Context { name, now_ms: self.now_ms, tells_past: self.config.tells_past, effects }
+        Context { name, now: self.now, tells_past: self.config.tells_past, effects }
     }
 
     /// Returns the record of a name, and creates it if there is none. The caller has to settle the
@@ -147,7 +146,7 @@ impl<F> Engine<F> {
         if cfg!(debug_assertions)
             && let Some(record) = self.records.get(name)
         {
-            check::record(name, record, &self.lists.contended, self.now_ms);
+            check::record(name, record, &self.lists.contended, self.now);
         }
     }
 
@@ -157,7 +156,7 @@ impl<F> Engine<F> {
     /// If an invariant does not hold. The message has its number.
     pub fn check_all(&self) {
         for (name, record) in &self.records {
-            check::record(name, record, &self.lists.contended, self.now_ms);
+            check::record(name, record, &self.lists.contended, self.now);
         }
         for name in self.lists.contended.names() {
             let is_contended = self.records.get(name).is_some_and(|record| record.contention.is_contended());
@@ -232,7 +231,7 @@ impl<F> Engine<F> {
     pub(crate) fn drain(&mut self, effects: &mut Vec<Effect<F>>) {
         self.closing = true;
         // Without a linger time, settling a name retires its idle file.
-        self.config.linger_ms = 0;
+        self.config.linger_time = Millis::ZERO;
         for name in std::mem::take(&mut self.lists.lingering) {
             if let Some(record) = self.records.get_mut(&name) {
                 record.linger.unlist();
@@ -254,7 +253,7 @@ impl Lists {
     /// Decides whether the file of `record` stays open once it is released. It does if files linger
     /// at all, and the linger queue has room for it or can make room.
     pub(crate) fn retention<F>(&self, config: &Config, record: &Record<F>) -> Retention {
-        if config.linger_ms == 0 {
+        if config.linger_time == Millis::ZERO {
             return Retention::Retire;
         }
         let has_room = record.linger.is_listed() || self.lingering.len() < config.linger_files_max;
@@ -297,9 +296,10 @@ impl Lists {
 
         // If a file was left behind and nobody wants the name, schedule the next deletion.
         if record.is_closed_and_unused() {
-            let first_delay_ms = if config.linger_ms > 0 { DELETE_MS } else { DELETE_MS_AT_ONCE };
-            if let Some(delay_ms) = record.leftover.schedule(first_delay_ms) {
-                cx.arm(Timer::Delete(cx.name.clone()), delay_ms);
+            let first_delay =
+                if config.linger_time > Millis::ZERO { Millis(DELETE_MS) } else { Millis(DELETE_MS_AT_ONCE) };
+            if let Some(delay) = record.leftover.schedule(first_delay) {
+                cx.arm(Timer::Delete(cx.name.clone()), delay);
             }
         }
 
@@ -341,7 +341,7 @@ impl Lists {
         let expects_wake_up = record.place.as_ref().is_some_and(|order| order.expects_wake_up);
         if is_held_elsewhere && expects_wake_up {
             self.contended.add_expecting(cx);
-        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now_ms) {
+        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now) {
             self.contended.add_calm(cx, config.pace);
         } else if record.contention.is_contended() {
             self.contended.add_polled(cx, record.contention, config.pace);
@@ -352,11 +352,11 @@ impl Lists {
 
     /// Arms the linger timer for its next tick, if files linger and it is not armed already.
     fn arm_linger_timer<F>(&mut self, config: &Config, effects: &mut Vec<Effect<F>>) {
-        let files_linger = config.linger_ms > 0 && !self.lingering.is_empty();
+        let files_linger = config.linger_time > Millis::ZERO && !self.lingering.is_empty();
         if files_linger && !self.linger_armed {
             self.linger_armed = true;
-            let tick_ms = config.linger_ms.div_ceil(u64::from(LINGER_TICKS));
-            effects.push(Effect::Arm(Timer::Linger, tick_ms));
+            let tick = Millis(config.linger_time.0.div_ceil(u64::from(LINGER_TICKS)));
+            effects.push(Effect::Arm(Timer::Linger, tick));
         }
     }
 }

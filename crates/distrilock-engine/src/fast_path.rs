@@ -21,6 +21,7 @@ use crate::file::{File, Retention};
 use crate::message::{FileOp, HoldEnd, Past};
 use crate::record::Record;
 use crate::state::Leftover;
+use crate::time::{Millis, Moment};
 
 /// The operation with which the fast path locks a new name.
 const EXCLUSIVE_TRY: FileOp = FileOp::Try(Mode::Exclusive);
@@ -42,7 +43,7 @@ impl<F> Engine<F> {
         &mut self,
         name: &LockName,
         session: SessionId,
-        now_ms: u64,
+        now: Moment,
         lock: impl FnOnce(&mut F) -> Option<Locked>,
     ) -> Option<(Past, Locked)> {
         let record = self.records.get_mut(name)?;
@@ -53,7 +54,7 @@ impl<F> Engine<F> {
         // The record changes only after the file is locked, so a failure leaves nothing to undo.
         let locked = lock(file)?;
         record.file.mark_locked_exclusively();
-        let past = record.add_exclusive_holder(session, locked.fence, now_ms);
+        let past = record.add_exclusive_holder(session, locked.fence, now);
         self.check(name);
         Some((past, locked))
     }
@@ -66,13 +67,13 @@ impl<F> Engine<F> {
         &mut self,
         name: &LockName,
         session: SessionId,
-        now_ms: u64,
+        now: Moment,
         unlock: impl FnOnce(&mut F) -> bool,
     ) -> Option<Past> {
         let record = self.records.get_mut(name)?;
         // An idle file has to be in the linger queue (I10). Joining it may need a timer, and this
         // path has no effects, so the name has to be in the queue already.
-        let stays_open = self.config.linger_ms > 0 && record.linger.is_listed();
+        let stays_open = self.config.linger_time > Millis::ZERO && record.linger.is_listed();
         if !stays_open || !record.is_only_used_by(session) {
             return None;
         }
@@ -87,7 +88,7 @@ impl<F> Engine<F> {
         record.turn.file_unlocked();
         record.record_fast_use();
         self.check(name);
-        Some(Past::ended(&holder, now_ms, HoldEnd::Released))
+        Some(Past::ended(&holder, now, HoldEnd::Released))
     }
 
     /// Begins an exclusive try for a name that has no record, and returns that operation. Returns
@@ -115,7 +116,7 @@ impl<F> Engine<F> {
         &mut self,
         name: &LockName,
         session: SessionId,
-        now_ms: u64,
+        now: Moment,
         file: &mut Option<F>,
     ) -> Option<Past> {
         let record = self.records.get_mut(name).expect("a name with an operation in flight has a record (I10)");
@@ -125,7 +126,7 @@ impl<F> Engine<F> {
         }
         record.file = File::locked(file.take(), Mode::Exclusive);
         record.leftover = Leftover::Nothing;
-        let past = record.add_exclusive_holder(session, None, now_ms);
+        let past = record.add_exclusive_holder(session, None, now);
         self.check(name);
         Some(past)
     }
@@ -140,7 +141,7 @@ impl<F> Engine<F> {
         &mut self,
         name: &LockName,
         session: SessionId,
-        now_ms: u64,
+        now: Moment,
     ) -> Option<(Past, Claim, FileOp, Option<F>)> {
         let record = self.records.get_mut(name)?;
         if !record.is_only_used_by(session) {
@@ -151,7 +152,7 @@ impl<F> Engine<F> {
             Retention::KeepOpen => FileOp::Unlock,
             Retention::Retire => FileOp::Retire,
         };
-        let past = Past::ended(&holder, now_ms, HoldEnd::Released);
+        let past = Past::ended(&holder, now, HoldEnd::Released);
         let file = record.file.begin(op, Vec::new());
         Some((past, holder, op, file))
     }
@@ -166,10 +167,10 @@ impl<F> Record<F> {
 
     /// Makes a session the exclusive holder of a name whose file the fast path has just locked.
     /// Returns the event that the slow path would have reported as an effect.
-    fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now_ms: u64) -> Past {
+    fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now: Moment) -> Past {
         debug_assert!(self.holders.is_empty(), "I1: an exclusive holder is the only one");
         debug_assert!(matches!(self.file, File::Locked(_, Mode::Exclusive)), "I2: a holder has a locked file");
-        let holder = Claim { fence, ..Claim::new(session, Want::from(Mode::Exclusive), now_ms) };
+        let holder = Claim { fence, ..Claim::new(session, Want::from(Mode::Exclusive), now) };
         let past = Past::granted(&holder);
         self.holders.push_back(holder);
         self.record_fast_use();

@@ -108,7 +108,7 @@ impl<F> Engine<F> {
         assert!(handed.is_sound(), "{} is held without a locked file (I2)", handed.name);
         let Handed { name, file, locked, holders, mut waiters } = handed;
         // They join the queue in the order of their arrival, as they did in the previous process.
-        waiters.sort_by_key(|waiter| waiter.claim.since_ms);
+        waiters.sort_by_key(|waiter| waiter.claim.since);
         let mut leftover = Leftover::Nothing;
         // A name with nothing else is handed over only because its file still has to be deleted.
         if file.is_none() && holders.is_empty() && waiters.is_empty() {
@@ -175,7 +175,7 @@ impl Waiter {
     /// of its name is not handed over, and starts from its default.
     fn taken_over(handed: HandedWaiter) -> Self {
         let HandedWaiter { claim, request, waits, fence } = handed;
-        let Claim { session, extent, since_ms, priority, reserved: reserves, slots, .. } = claim;
+        let Claim { session, extent, since, priority, reserved: reserves, slots, .. } = claim;
         let wanted = match slots {
             Taken::Pool(wanted) => Some(Demand::new(wanted, None)),
             Taken::Slots(_) => None,
@@ -183,7 +183,7 @@ impl Waiter {
         Self {
             session,
             request,
-            since_ms,
+            since,
             extent,
             fence,
             waits,

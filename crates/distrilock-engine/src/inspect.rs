@@ -17,6 +17,7 @@ use crate::claim::{Claim, Totals, View};
 use crate::deadlock::{Holder, Queue};
 use crate::engine::Engine;
 use crate::record::Record;
+use crate::time::Moment;
 
 /// Questions about one name.
 impl<F> Engine<F> {
@@ -33,7 +34,7 @@ impl<F> Engine<F> {
     #[must_use]
     pub fn is_calm(&self, name: &LockName) -> bool {
         let Some(record) = self.records.get(name) else { return false };
-        !record.has_tries() && record.is_calm(self.config.pace, self.now_ms)
+        !record.has_tries() && record.is_calm(self.config.pace, self.now)
     }
 
     /// Returns whether a session of this daemon holds the name exclusively.
@@ -124,13 +125,13 @@ impl<F> Engine<F> {
         let mut totals = Totals::default();
         let mut counted = 0;
         for (name, record) in self.records_after(after) {
-            // Holders are ordered by `since_ms`, and a reservation is not a hold yet.
+            // Holders are ordered by `since`, and a reservation is not a hold yet.
             let longest_holder = record.holders.iter().find(|holder| !holder.reserved);
             totals = totals.with(Totals {
                 held: record.holders.len(),
                 waiting: record.waiters.len(),
-                oldest_ms: record.waiters.oldest().map(|waiter| waiter.since_ms),
-                held_since_ms: longest_holder.map(|holder| holder.since_ms),
+                oldest_arrival: record.waiters.oldest().map(|waiter| waiter.since),
+                held_since: longest_holder.map(|holder| holder.since),
             });
             counted += 1;
             if counted == most {
@@ -140,8 +141,8 @@ impl<F> Engine<F> {
         (totals, None)
     }
 
-    /// Lists the holds that began before the monotonic moment `before_ms`, for the names after
-    /// `after`. Each entry has the name, the session, and the moment of the grant.
+    /// Lists the holds that began before the moment `before`, for the names after `after`. Each
+    /// entry has the name, the session, and the moment of the grant.
     ///
     /// It stops once it has visited `count` names and holders, and then also returns the name after
     /// which to continue.
@@ -150,19 +151,19 @@ impl<F> Engine<F> {
         &self,
         after: Option<&LockName>,
         count: usize,
-        before_ms: u64,
-    ) -> (Vec<(LockName, SessionId, u64)>, Option<LockName>) {
+        before: Moment,
+    ) -> (Vec<(LockName, SessionId, Moment)>, Option<LockName>) {
         let mut holds = Vec::new();
         let mut visited = 0;
         for (name, record) in self.records_after(after) {
             visited += 1 + record.holders.len();
             for holder in record.holders.iter() {
-                // Holders are ordered by `since_ms`, so the rest are too recent as well.
-                if holder.since_ms >= before_ms {
+                // Holders are ordered by `since`, so the rest are too recent as well.
+                if holder.since >= before {
                     break;
                 }
                 if !holder.reserved {
-                    holds.push((name.clone(), holder.session, holder.since_ms));
+                    holds.push((name.clone(), holder.session, holder.since));
                 }
             }
             if visited >= count {

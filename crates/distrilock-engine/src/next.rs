@@ -13,6 +13,7 @@ use crate::query::{ProbePriority, Query, Question, ReleaseKind};
 use crate::record::Record;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Quantum};
+use crate::time::Moment;
 use crate::waiter::Waiter;
 
 /// Whether sessions of this daemon hold slots through the file when a try begins.
@@ -62,7 +63,7 @@ impl<F> Record<F> {
             let answer = Answer::BusyHere(None);
             self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter.priority, waiter.passes), &answer);
         }
-        if self.defers(cx.now_ms) {
+        if self.defers(cx.now) {
             // The name is not polled while its head defers, and is tried at once when that ends.
             self.contention.due();
         }
@@ -135,11 +136,11 @@ impl<F> Record<F> {
         if let Mode::Slots(of) = mode {
             return self.next_when_slots_held(cx, of);
         }
-        if self.joiner(mode, cx.now_ms) == Joiner::None {
+        if self.joiner(mode, cx.now) == Joiner::None {
             self.refuse_tries_as_held_here(cx);
         }
         // The refusals may have changed the head, so ask again.
-        let joiner = self.joiner(mode, cx.now_ms);
+        let joiner = self.joiner(mode, cx.now);
         self.next_probe(mode, joiner)
     }
 
@@ -155,12 +156,12 @@ impl<F> Record<F> {
 
     /// Returns whether the head may join the sessions that hold the name in `mode`. Only a shared
     /// request can join a shared lock, and only from the front of the queue (I5).
-    fn joiner(&self, mode: Mode, now_ms: u64) -> Joiner {
+    fn joiner(&self, mode: Mode, now: Moment) -> Joiner {
         if mode != Mode::Shared {
             return Joiner::None;
         }
         let Some(head) = self.waiters.front() else { return Joiner::None };
-        if head.extent != Extent::Shared || self.defers(now_ms) {
+        if head.extent != Extent::Shared || self.defers(now) {
             return Joiner::None;
         }
         if head.fence { Joiner::Fenced } else { Joiner::Plain }
@@ -212,7 +213,7 @@ impl<F> Record<F> {
             return self.unlock_operation(retention);
         };
         // Other processes get their chance before the waiters here.
-        if self.turn == Quantum::Over || self.defers(cx.now_ms) {
+        if self.turn == Quantum::Over || self.defers(cx.now) {
             return FileOp::Unlock;
         }
         // The file is locked already, but a grant needs a fresh try all the same (I3).
@@ -242,8 +243,8 @@ impl<F> Record<F> {
     /// A failed try reveals such a disagreement only for the mode that it asked for, which is the
     /// head's. So the file has to be asked for requests in other modes, and for all of them if the
     /// head defers and makes no try. It is asked at most once for each request between two tries.
-    fn needs_mode_check(&self, now_ms: u64) -> bool {
-        let defers = self.defers(now_ms);
+    fn needs_mode_check(&self, now: Moment) -> bool {
+        let defers = self.defers(now);
         let Some(head) = self.waiters.front() else { return false };
         let is_blocked = self.contention == Contention::Refused || defers;
         let is_open = matches!(self.file, File::Idle(_));
@@ -269,10 +270,10 @@ impl<F> Record<F> {
     fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> Option<FileOp> {
         // The file is not tried for the moment, so requests that do not wait cannot be granted. For
         // a pool, `next_take` decides that.
-        if self.gives_way(cx.now_ms) && !self.head_wants_pool() {
+        if self.gives_way(cx.now) && !self.head_wants_pool() {
             self.refuse_all_tries(cx, &Answer::BusyHere(None));
         }
-        if self.needs_mode_check(cx.now_ms) {
+        if self.needs_mode_check(cx.now) {
             return Some(FileOp::Look);
         }
         if self.head_wants_pool()
@@ -283,7 +284,7 @@ impl<F> Record<F> {
         // `next_take` may have refused the head, so this is not an `else`.
         if let Some(head) = self.waiters.front()
             && !self.head_wants_pool()
-            && !self.gives_way(cx.now_ms)
+            && !self.gives_way(cx.now)
         {
             if let Extent::Slots { of, .. } = head.extent {
                 return self.next_when_slots_wanted(cx, of);
@@ -347,7 +348,7 @@ impl<F> Record<F> {
                 self.refuse_head(cx, Answer::BusyHere(holder));
                 continue;
             }
-            let holds_back = head.waits && self.gives_way(cx.now_ms);
+            let holds_back = head.waits && self.gives_way(cx.now);
             if holds_back || self.head_awaits_retry() {
                 break;
             }

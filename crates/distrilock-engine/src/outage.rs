@@ -8,6 +8,7 @@ use crate::engine::Engine;
 use crate::fault::Fault;
 use crate::file::File;
 use crate::message::{Effect, FileOp, Timer};
+use crate::time::Millis;
 
 impl<F> Engine<F> {
     /// Refuses the requests that depend on the name's file operation, because it has not returned
@@ -29,26 +30,26 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Notifies every holder of the shard that its lock is certain for only `valid_ms` more
-    /// milliseconds or, with `None`, that the doubt is over. A lock in doubt is still held.
-    pub(crate) fn notify_doubt(&self, valid_ms: Option<u64>, effects: &mut Vec<Effect<F>>) {
+    /// Notifies every holder of the shard that its lock is certain for only the duration
+    /// `valid_for` or, with `None`, that the doubt is over. A lock in doubt is still held.
+    pub(crate) fn notify_doubt(&self, valid_for: Option<Millis>, effects: &mut Vec<Effect<F>>) {
         for (name, record) in &self.records {
             let mut cx = self.about(name, effects);
             for holder in record.holders.iter() {
-                cx.notify_doubt(holder.session, valid_ms);
+                cx.notify_doubt(holder.session, valid_for);
             }
         }
     }
 
     /// Declares every lock of the shard lost, because the storage has been silent for too long.
     ///
-    /// The former holders may go on working for the duration `stop_ms`. Their files therefore stay
-    /// locked, and nobody else is granted those names, until [`Timer::Stopped`] expires.
-    pub(crate) fn lose_all_locks(&mut self, reason: &'static str, stop_ms: u64, effects: &mut Vec<Effect<F>>) {
+    /// The former holders may go on working for the duration `stop_time`. Their files therefore
+    /// stay locked, and nobody else is granted those names, until [`Timer::Stopped`] expires.
+    pub(crate) fn lose_all_locks(&mut self, reason: &'static str, stop_time: Millis, effects: &mut Vec<Effect<F>>) {
         let names: Vec<LockName> = self.held(None).cloned().collect();
         if !names.is_empty() {
-            self.stopped_at_ms = self.now_ms + stop_ms;
-            effects.push(Effect::Arm(Timer::Stopped, stop_ms));
+            self.stopped_at = self.now + stop_time;
+            effects.push(Effect::Arm(Timer::Stopped, stop_time));
         }
         for name in names {
             let cx = &mut self.about(&name, effects);
@@ -68,9 +69,9 @@ impl<F> Engine<F> {
     pub(crate) fn free_stopped_locks(&mut self, effects: &mut Vec<Effect<F>>) {
         // The timer is early, or the storage has been silent again since it was armed. Some holder
         // may still be working, so wait for the rest of the time.
-        if self.now_ms < self.stopped_at_ms {
-            let remaining_ms = self.stopped_at_ms - self.now_ms;
-            effects.push(Effect::Arm(Timer::Stopped, remaining_ms));
+        if self.now < self.stopped_at {
+            let remaining = self.stopped_at.since(self.now);
+            effects.push(Effect::Arm(Timer::Stopped, remaining));
             return;
         }
         let stopping = self.records.iter().filter(|(_, record)| record.stopping.is_some());

@@ -10,6 +10,7 @@ use distrilock_protocol::want::Mode;
 use crate::context::Context;
 use crate::limits::{READERS_LOOKED_AT_MAX, TURN_MS};
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
+use crate::time::{Millis, Moment};
 use crate::wait_list::Entry;
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
@@ -18,65 +19,65 @@ use crate::waiters::Waiters;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct QueueOrder {
     remote_waiter: Option<RemoteWaiter>,
-    /// The monotonic moment at which [`Timer::RemoteWaiter`] expires, if it is armed.
-    armed_ms: Option<u64>,
-    /// The monotonic moment until which waiters here may use the remote waiter's slack.
-    follow_until_ms: u64,
+    /// The moment at which [`Timer::RemoteWaiter`] expires, if it is armed.
+    timer_at: Option<Moment>,
+    /// The moment until which waiters here may use the remote waiter's slack.
+    slack_until: Moment,
     /// The first waiter here, as it was last reported for other daemons.
     told: Option<QueueHead>,
-    /// The monotonic moment since which that waiter has been first among all daemons.
-    first_since_ms: u64,
+    /// The moment since which that waiter has been first among all daemons.
+    first_since: Moment,
     /// Whether the name's holder is going to send a wake-up.
     pub(crate) expects_wake_up: bool,
 }
 
 impl QueueOrder {
     /// Returns whether a remote waiter that is in this waiter's way ranks before it by more than
-    /// `slack_ms`. A request that does not wait is never behind one: what other daemons report may
-    /// be out of date, and must not cause a refusal.
-    fn is_behind(&self, waiter: &Waiter, slack_ms: u16) -> bool {
+    /// `slack`. A request that does not wait is never behind one: what other daemons report may be
+    /// out of date, and must not cause a refusal.
+    fn is_behind(&self, waiter: &Waiter, slack: Millis) -> bool {
         if !waiter.waits {
             return false;
         }
         let Some(remote_waiter) = self.remote_waiter else { return false };
         let Some(remote_rank) = remote_waiter.ranks.in_the_way(waiter.shares()) else { return false };
-        remote_rank.saturating_add(i64::from(slack_ms)) < waiter.rank()
+        remote_rank.saturating_add_unsigned(slack.0) < waiter.rank()
     }
 
     /// Whether the first waiter leaves the name to the remote waiter.
-    pub(crate) fn defers(&self, head: &Waiter, now_ms: u64) -> bool {
-        self.is_behind(head, self.slack_ms(now_ms))
+    pub(crate) fn defers(&self, head: &Waiter, now: Moment) -> bool {
+        self.is_behind(head, self.slack(now))
     }
 
     /// Returns by how much waiters here may overtake the remote waiter. They may do so only for a
     /// short time after a grant that was in order, since moving a name to another daemon costs more
     /// than a short hold.
-    fn slack_ms(&self, now_ms: u64) -> u16 {
+    fn slack(&self, now: Moment) -> Millis {
         match self.remote_waiter {
-            Some(remote_waiter) if now_ms < self.follow_until_ms => remote_waiter.slack_ms,
-            _ => 0,
+            Some(remote_waiter) if now < self.slack_until => remote_waiter.slack,
+            _ => Millis::ZERO,
         }
     }
 
     /// Returns the highest rank at which a waiter for members of a pool need not defer to a remote
     /// waiter that wants the whole name. Returns `None` if there is no such remote waiter.
-    pub(crate) fn member_rank_max(&self, now_ms: u64) -> Option<i64> {
+    pub(crate) fn member_rank_max(&self, now: Moment) -> Option<i64> {
         let remote_waiter = self.remote_waiter?;
         let remote_rank = remote_waiter.ranks.unshared?;
-        Some(remote_rank.saturating_add(i64::from(self.slack_ms(now_ms))))
+        Some(remote_rank.saturating_add_unsigned(self.slack(now).0))
     }
 
     /// Whether the first waiter may be deferring, and a timer is going to end that (I7).
     pub(crate) fn will_end(&self, head: &Waiter) -> bool {
-        self.armed_ms.is_some() && self.is_behind(head, 0)
+        self.timer_at.is_some() && self.is_behind(head, Millis::ZERO)
     }
 
     /// Records a grant to `head`. If it was its turn among all daemons, the waiters behind it may
     /// use the remote waiter's slack for [`TURN_MS`]. A grant out of turn does not extend that
     /// time.
-    pub(crate) fn record_grant(&mut self, head: &Waiter, now_ms: u64) {
-        if self.remote_waiter.is_some() && !self.is_behind(head, 0) {
-            self.follow_until_ms = now_ms + TURN_MS;
+    pub(crate) fn record_grant(&mut self, head: &Waiter, now: Moment) {
+        if self.remote_waiter.is_some() && !self.is_behind(head, Millis::ZERO) {
+            self.slack_until = now + Millis(TURN_MS);
         }
     }
 
@@ -89,10 +90,10 @@ impl QueueOrder {
         remote_waiter: Option<RemoteWaiter>,
     ) {
         // The head has been behind until this moment, so its time as the first starts over.
-        if self.is_behind(head, 0) {
-            self.first_since_ms = cx.now_ms;
+        if self.is_behind(head, Millis::ZERO) {
+            self.first_since = cx.now;
         }
-        self.remote_waiter = remote_waiter.filter(|remote_waiter| remote_waiter.until_ms >= cx.now_ms);
+        self.remote_waiter = remote_waiter.filter(|remote_waiter| remote_waiter.until >= cx.now);
         self.arm(cx);
     }
 
@@ -100,13 +101,13 @@ impl QueueOrder {
     /// the timer again if the news has been renewed.
     pub(crate) fn timer_expired<F>(&mut self, cx: &mut Context<'_, F>) {
         // Timers of earlier queues for the name run out as well, and must not be armed again.
-        if let Some(armed_ms) = self.armed_ms
-            && armed_ms <= cx.now_ms
+        if let Some(timer_at) = self.timer_at
+            && timer_at <= cx.now
         {
-            self.armed_ms = None;
+            self.timer_at = None;
         }
         if let Some(remote_waiter) = self.remote_waiter
-            && remote_waiter.until_ms <= cx.now_ms
+            && remote_waiter.until <= cx.now
         {
             self.remote_waiter = None;
         }
@@ -115,11 +116,11 @@ impl QueueOrder {
 
     /// Arms the timer for just after the news of the remote waiter expires, unless it is armed.
     fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
-        if self.armed_ms.is_none()
+        if self.timer_at.is_none()
             && let Some(remote_waiter) = self.remote_waiter
         {
-            self.armed_ms = Some(remote_waiter.until_ms);
-            cx.arm(Timer::RemoteWaiter(cx.name.clone()), remote_waiter.until_ms - cx.now_ms + 1);
+            self.timer_at = Some(remote_waiter.until);
+            cx.arm(Timer::RemoteWaiter(cx.name.clone()), remote_waiter.until.since(cx.now) + Millis(1));
         }
     }
 
@@ -129,15 +130,15 @@ impl QueueOrder {
         let head = head_of(waiters);
         if head != self.told {
             self.told = head;
-            self.first_since_ms = cx.now_ms;
+            self.first_since = cx.now;
             self.expects_wake_up = false;
             cx.effects.push(Effect::QueueHead(cx.name.clone(), head));
         }
     }
 
     /// For how long the first waiter here has been the first of all.
-    pub(crate) fn first_for_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.first_since_ms)
+    pub(crate) fn first_for(&self, now: Moment) -> Millis {
+        now.since(self.first_since)
     }
 }
 
@@ -159,5 +160,5 @@ fn head_of(waiters: &Waiters) -> Option<QueueHead> {
         unshared = Some(unexamined);
     }
     let ranks = Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) };
-    Some(QueueHead { ranks, shares: first.shares(), since_ms: first.since_ms })
+    Some(QueueHead { ranks, shares: first.shares(), since: first.since })
 }

@@ -21,6 +21,7 @@ use crate::query::{ProbePriority, Query, Question, Release};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
+use crate::time::{Millis, Moment};
 use crate::wait_list::{Entry, WaitList};
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
@@ -189,15 +190,15 @@ impl<F> Record<F> {
     /// Returns whether the first waiter *defers*, which means that it may neither try the lock nor
     /// be granted it. It defers to an earlier waiter at another daemon, to a process that blocks
     /// its fence, and to a pause of the name.
-    pub(crate) fn defers(&self, now_ms: u64) -> bool {
-        self.head_is_behind_remote_waiter(now_ms) || self.head_awaits_fence() || self.head_is_paused()
+    pub(crate) fn defers(&self, now: Moment) -> bool {
+        self.head_is_behind_remote_waiter(now) || self.head_awaits_fence() || self.head_is_paused()
     }
 
     /// Returns whether a waiter at another daemon goes before the first waiter here.
-    fn head_is_behind_remote_waiter(&self, now_ms: u64) -> bool {
+    fn head_is_behind_remote_waiter(&self, now: Moment) -> bool {
         let Some(order) = &self.place else { return false };
         let Some(head) = self.waiters.front() else { return false };
-        order.defers(head, now_ms)
+        order.defers(head, now)
     }
 
     /// Returns whether the name is paused, and the pause applies to the first waiter.
@@ -222,15 +223,15 @@ impl<F> Record<F> {
 
     /// Returns whether the waiters must leave the file alone for the moment: this daemon has used
     /// up its turn and yields to others, or the first waiter [defers](Self::defers).
-    pub(crate) fn gives_way(&self, now_ms: u64) -> bool {
-        self.turn == Quantum::Yielding || self.defers(now_ms)
+    pub(crate) fn gives_way(&self, now: Moment) -> bool {
+        self.turn == Quantum::Yielding || self.defers(now)
     }
 
     /// Returns whether the name is *calm*, and so is polled rarely. It is calm once its first
     /// waiter has been next among all daemons for a long time. A large pool is always calm, since
     /// each poll of it costs many calls.
-    pub(crate) fn is_calm(&self, pace: Pace, now_ms: u64) -> bool {
-        let has_waited_long = self.place.as_ref().is_some_and(|order| order.first_for_ms(now_ms) >= pace.calm_ms);
+    pub(crate) fn is_calm(&self, pace: Pace, now: Moment) -> bool {
+        let has_waited_long = self.place.as_ref().is_some_and(|order| order.first_for(now) >= pace.calm_after);
         has_waited_long || self.pool().is_some_and(Pool::is_large)
     }
 }
@@ -375,7 +376,7 @@ impl<F> Record<F> {
     pub(crate) fn begin_turn(&mut self, cx: &mut Context<'_, F>) {
         let has_begun = self.turn.begin();
         if has_begun {
-            cx.arm_turn(TURN_MS);
+            cx.arm_turn(Millis(TURN_MS));
         }
     }
 
@@ -386,7 +387,7 @@ impl<F> Record<F> {
             return false;
         }
         self.turn.start_yielding();
-        cx.arm_turn(YIELD_MS);
+        cx.arm_turn(Millis(YIELD_MS));
         true
     }
 

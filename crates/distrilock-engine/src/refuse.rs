@@ -12,6 +12,7 @@ use crate::file::File;
 use crate::limits::{FENCE_RETRY_MS, REFUSALS_MAX};
 use crate::message::{Answer, Timer};
 use crate::record::Record;
+use crate::time::Millis;
 use crate::waiter::Waiter;
 
 /// The limit for a refusal that applies to every matching request.
@@ -74,7 +75,7 @@ impl<F> Record<F> {
         if some_wait_for_fence && !self.fence_is_busy {
             // They defer while this flag is set, so a timer has to clear it (I7).
             self.fence_is_busy = true;
-            cx.arm(Timer::Fence(cx.name.clone()), FENCE_RETRY_MS);
+            cx.arm(Timer::Fence(cx.name.clone()), Millis(FENCE_RETRY_MS));
         }
     }
 

@@ -18,6 +18,7 @@ use crate::engine::Engine;
 use crate::limits::{POOL_QUEUE_MAX, QUEUE_MAX};
 use crate::message::{Answer, HoldEnd, WaitEnd, Withdrawal};
 use crate::query::{Question, Release, ReleaseKind};
+use crate::time::Moment;
 use crate::waiter::{Demand, Waiter};
 
 /// An acquire request, from either of the two inputs that can bring one.
@@ -70,7 +71,7 @@ impl<F> Engine<F> {
             let waiter = Waiter {
                 session: asker.session,
                 request: asker.request,
-                since_ms: cx.now_ms,
+                since: cx.now,
                 extent: want.extent,
                 fence: want.fence,
                 priority: want.priority,
@@ -96,11 +97,11 @@ impl<F> Engine<F> {
     pub(crate) fn confirm(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(mut holder) = record.holders.remove(session, |holder| holder.reserved) else { return };
-        holder.waited_ms += cx.now_ms.saturating_sub(holder.since_ms);
-        holder.since_ms = cx.now_ms;
+        holder.waited += cx.now.since(holder.since);
+        holder.since = cx.now;
         holder.reserved = false;
         cx.report_grant(&holder);
-        // It goes to the back, so that the holders stay ordered by `since_ms`.
+        // It goes to the back, so that the holders stay ordered by `since`.
         record.holders.push_back(holder);
         self.check(cx.name);
     }
@@ -164,11 +165,11 @@ impl<F> Engine<F> {
     }
 
     /// Moves a waiting request forward in the queue, as if it had arrived at the earlier moment
-    /// `since_ms`. It leaves the queue and joins it again, so earlier tries no longer count for it.
-    pub(crate) fn advance(&mut self, cx: &mut Context<'_, F>, asker: Asker, since_ms: u64) {
+    /// `since`. It leaves the queue and joins it again, so earlier tries no longer count for it.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_, F>, asker: Asker, since: Moment) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        let Some(waiter) = record.waiters.remove_if_later(asker, since_ms) else { return };
-        record.admit(cx, Waiter { since_ms, ..waiter });
+        let Some(waiter) = record.waiters.remove_if_later(asker, since) else { return };
+        record.admit(cx, Waiter { since, ..waiter });
         self.settle(cx);
     }
 

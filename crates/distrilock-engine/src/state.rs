@@ -3,6 +3,7 @@
 //! ([`Linger`]), and whether one was left behind ([`Leftover`]).
 
 use crate::limits::{DELETE_DOUBLINGS_MAX, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS};
+use crate::time::{Millis, Moment};
 
 /// The daemon's turn with a name that it passes on among its own sessions, so that it does not keep
 /// other daemons out.
@@ -111,8 +112,8 @@ pub(crate) enum Contention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Disturbance {
     tries: u8,
-    /// The monotonic moment of the first of them.
-    since_ms: u64,
+    /// The moment of the first of them.
+    since: Moment,
 }
 
 impl Contention {
@@ -138,15 +139,15 @@ impl Contention {
     /// Counts a try that was blocked by a process which is deleting the file. Returns whether that
     /// has gone on for both too many tries and too much time.
     #[must_use]
-    pub(crate) fn count_disturbance(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn count_disturbance(&mut self, now: Moment) -> bool {
         let mut disturbance = match *self {
-            Self::Clear | Self::Refused => Disturbance { tries: 0, since_ms: now_ms },
+            Self::Clear | Self::Refused => Disturbance { tries: 0, since: now },
             Self::Disturbed(disturbance) | Self::Again(disturbance) => disturbance,
         };
         disturbance.tries = (disturbance.tries + 1).min(DISTURBED_MAX + 1);
         *self = Self::Disturbed(disturbance);
         let has_tried_enough = disturbance.tries > DISTURBED_MAX;
-        has_tried_enough && disturbance.since_ms + DISTURBED_MS_MAX <= now_ms
+        has_tried_enough && disturbance.since + Millis(DISTURBED_MS_MAX) <= now
     }
 
     /// Forgets the disturbances, because an operation has shown that nobody is deleting the file.
@@ -196,12 +197,12 @@ impl Leftover {
     }
 
     /// Schedules the deletion of a file that was left behind, and returns the delay for the timer
-    /// that the caller has to arm. The delay is `first_delay_ms`, doubled for each failed attempt.
+    /// that the caller has to arm. The delay is `first_delay`, doubled for each failed attempt.
     /// Returns `None` if there is no such file or it is scheduled already.
-    pub(crate) fn schedule(&mut self, first_delay_ms: u64) -> Option<u64> {
+    pub(crate) fn schedule(&mut self, first_delay: Millis) -> Option<Millis> {
         let Self::Left(failed) = *self else { return None };
         *self = Self::Waits(failed);
-        Some((first_delay_ms << failed).min(DELETE_MS_MAX))
+        Some(first_delay.times(1 << failed).min(Millis(DELETE_MS_MAX)))
     }
 
     /// Makes the deletion of a file that was left behind due, if there is such a file.

@@ -35,6 +35,12 @@ impl Add for Millis {
     }
 }
 
+impl AddAssign for Millis {
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
+    }
+}
+
 /// A moment on this host's monotonic clock, which starts at boot and which nobody sets. It means
 /// nothing on another host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,6 +49,9 @@ pub struct Moment(pub u64);
 impl Moment {
     /// The moment before all others.
     pub const BOOT: Self = Self(0);
+
+    /// The moment after all others.
+    pub const NEVER: Self = Self(u64::MAX);
 
     /// The time from `earlier` to this moment, or zero if `earlier` is in fact later.
     #[must_use]

@@ -11,6 +11,7 @@ use crate::claim::Claim;
 use crate::deadlock::Waiting;
 use crate::limits::BEHIND_ALL;
 use crate::pool::Pool;
+use crate::time::Moment;
 use crate::wait_list::Entry;
 
 /// A request that has not been granted yet.
@@ -18,8 +19,8 @@ use crate::wait_list::Entry;
 pub(crate) struct Waiter {
     pub(crate) session: SessionId,
     pub(crate) request: RequestId,
-    /// The monotonic moment at which it arrived.
-    pub(crate) since_ms: u64,
+    /// The moment at which it arrived.
+    pub(crate) since: Moment,
     pub(crate) extent: Extent,
     /// Whether the grant should carry a fence.
     pub(crate) fence: bool,
@@ -49,13 +50,13 @@ pub(crate) struct Demand {
     pub(crate) share: Arc<Share>,
     /// Who asks, if a reservation names that identity.
     pub(crate) identity: Option<Arc<str>>,
-    /// The monotonic moment at which it is refused, unless the pool can serve it again by then.
-    pub(crate) deadline_ms: Option<u64>,
+    /// The moment at which it is refused, unless the pool can serve it again by then.
+    pub(crate) deadline: Option<Moment>,
 }
 
 impl Demand {
     pub(crate) fn new(share: Arc<Share>, identity: Option<Arc<str>>) -> Arc<Self> {
-        Arc::new(Self { share, identity, deadline_ms: None })
+        Arc::new(Self { share, identity, deadline: None })
     }
 }
 
@@ -83,7 +84,7 @@ impl Waiter {
             reserves: self.reserves,
             ..Want::PLAIN
         };
-        let mut claim = Claim::new(self.session, want, self.since_ms);
+        let mut claim = Claim::new(self.session, want, self.since);
         if let Some(demand) = &self.wanted {
             claim.slots = Taken::Pool(Arc::clone(&demand.share));
         }
@@ -138,7 +139,7 @@ impl Entry for Waiter {
         if self.passes {
             shift -= BEFORE_PAUSED;
         }
-        rank(self.since_ms, self.priority).saturating_add(shift)
+        rank(self.since.0, self.priority).saturating_add(shift)
     }
 
     fn class(&self) -> Class {

@@ -7,6 +7,7 @@ use distrilock_protocol::ids::SessionId;
 
 use crate::message::Asker;
 use crate::pool::state::PoolState;
+use crate::time::Moment;
 use crate::wait_list::WaitList;
 use crate::waiter::{Class, Waiter};
 
@@ -108,9 +109,9 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Takes this request out if it waits, and arrived after the monotonic moment `since_ms`.
-    pub(crate) fn remove_if_later(&mut self, asker: Asker, since_ms: u64) -> Option<Waiter> {
-        let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since_ms > since_ms;
+    /// Takes this request out if it waits, and arrived after the moment `since`.
+    pub(crate) fn remove_if_later(&mut self, asker: Asker, since: Moment) -> Option<Waiter> {
+        let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since > since;
         let waiter = self.list.remove(asker.session, matches)?;
         Some(unindexed(&mut self.pool, waiter))
     }

@@ -53,7 +53,7 @@ impl Search<'_> {
         let mut cycle = self.find_cycle()?;
         let (youngest, _) = cycle.iter().enumerate().max_by_key(|(_, link)| {
             let waiter = self.waiter_at(link.wait);
-            (waiter.since_ms, waiter.session)
+            (waiter.since, waiter.session)
         })?;
         cycle.rotate_left(youngest);
 

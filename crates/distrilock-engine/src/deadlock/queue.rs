@@ -10,6 +10,7 @@ use distrilock_protocol::want::Mode;
 use crate::claim::Claim;
 use crate::limits::BEHIND_ALL;
 use crate::pool::{Pool, places_of};
+use crate::time::Moment;
 
 /// A request for a pool with a higher rank than this has no place in the order for now: it needs a
 /// paused member, or the pool cannot serve it.
@@ -37,8 +38,8 @@ pub struct Holder {
     pub slots: u32,
     /// Which members of a pool it has, if that is known.
     pub members: Option<HeldMembers>,
-    /// The moment on the engine's clock at which it was granted.
-    pub since_ms: u64,
+    /// The moment at which it was granted.
+    pub since: Moment,
 }
 
 /// The members that a session holds.
@@ -65,8 +66,8 @@ pub struct Waiting {
     pub room: Option<u32>,
     /// What it wants of a pool, if that is known.
     pub wanted: Option<Arc<Share>>,
-    /// The moment on the engine's clock at which it came.
-    pub since_ms: u64,
+    /// The moment at which it came.
+    pub since: Moment,
     /// Its place in the order of all requests.
     pub rank: i64,
 }
@@ -78,13 +79,7 @@ impl Holder {
             Some(share) if !share.members.is_empty() => Some(HeldMembers::Granted(share)),
             _ => None,
         };
-        Self {
-            session: claim.session,
-            mode: claim.mode(),
-            slots: claim.slots.count(),
-            members,
-            since_ms: claim.since_ms,
-        }
+        Self { session: claim.session, mode: claim.mode(), slots: claim.slots.count(), members, since: claim.since }
     }
 
     /// Returns the places of its members in the lock file. The list is empty if it holds no
@@ -103,13 +98,13 @@ impl Waiting {
     /// Copies from the claim of a waiting request what the search for deadlocks needs. `pool` is
     /// what the settings say of the name, if it is a pool.
     pub(crate) fn of(claim: &Claim, request: RequestId, rank: i64, pool: Option<&Pool>) -> Self {
-        let Claim { session, extent, since_ms, .. } = *claim;
+        let Claim { session, extent, since, .. } = *claim;
         let wanted = share_of(claim);
         let room = match (pool, &wanted) {
             (Some(pool), Some(wanted)) => pool.room_beside(wanted),
             _ => None,
         };
-        Self { session, request, mode: extent.mode(), take: extent.slots(), room, wanted, since_ms, rank }
+        Self { session, request, mode: extent.mode(), take: extent.slots(), room, wanted, since, rank }
     }
 
     /// Returns the labels by which it selects members (its `where`), if it wants a pool and they

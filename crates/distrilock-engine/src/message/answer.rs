@@ -6,6 +6,7 @@ use distrilock_protocol::want::Mode;
 use super::input::Withdrawal;
 use crate::claim::{Claim, View};
 use crate::fault::Fault;
+use crate::time::Millis;
 
 /// The engine's answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -65,9 +66,8 @@ pub enum Answer {
         /// The fence of its grant.
         fence: Option<u64>,
     },
-    /// The session's lock is real, and the stamp of its name is this old in milliseconds, if there
-    /// is one.
-    Stamped(Option<u64>),
+    /// The session's lock is real, and the stamp of its name is this old, if there is one.
+    Stamped(Option<Millis>),
     /// The session's lock was not real, and is not held any more.
     Lost(&'static str),
     /// Who holds the name.

@@ -9,6 +9,7 @@ use super::input::Withdrawal;
 use super::queue_head::QueueHead;
 use super::timer::Timer;
 use crate::claim::Claim;
+use crate::time::{Millis, Moment};
 
 /// What the engine wants done.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,8 +51,8 @@ pub enum Effect<F> {
         name: LockName,
         /// The session that holds it.
         session: SessionId,
-        /// How many milliseconds it is certain for; `None`: the doubt is over.
-        valid_ms: Option<u64>,
+        /// For how much longer the lock is certain to be held. `None` means that the doubt is over.
+        valid_for: Option<Millis>,
     },
     /// Something for counts and for the history of a name, which nobody has to answer.
     Past {
@@ -70,10 +71,10 @@ pub enum Effect<F> {
     QueueHead(LockName, Option<QueueHead>),
     /// Another request is the first in this queue of a pool, or none is.
     MemberHead(LockName, u32, Option<QueueHead>),
-    /// Send [`Input::Elapsed`] after this many milliseconds.
+    /// Send [`Input::Elapsed`] after this delay.
     ///
     /// [`Input::Elapsed`]: crate::Input::Elapsed
-    Arm(Timer, u64),
+    Arm(Timer, Millis),
 }
 
 /// Something that happened to a session and a name, and how long it took
@@ -83,21 +84,21 @@ pub enum Past {
     /// The session was granted the lock.
     Granted {
         /// How long it had waited.
-        waited_ms: u64,
+        waited: Millis,
     },
     /// The session holds the lock no longer.
     Ended {
         /// How long it held the lock.
-        held_ms: u64,
+        held_for: Millis,
         /// How long it had waited for it.
-        waited_ms: u64,
+        waited: Millis,
         /// How that ended.
         end: HoldEnd,
     },
     /// The session waits no longer, without a grant.
     GaveUp {
         /// How long it waited.
-        waited_ms: u64,
+        waited: Millis,
         /// Why it ended.
         why: WaitEnd,
     },
@@ -106,12 +107,12 @@ pub enum Past {
 impl Past {
     /// Returns the event for the grant that made this holder.
     pub(crate) fn granted(holder: &Claim) -> Self {
-        Self::Granted { waited_ms: holder.waited_ms }
+        Self::Granted { waited: holder.waited }
     }
 
-    /// Returns the event for a hold that ends at the monotonic moment `now_ms`.
-    pub(crate) fn ended(holder: &Claim, now_ms: u64, end: HoldEnd) -> Self {
-        Self::Ended { held_ms: now_ms.saturating_sub(holder.since_ms), waited_ms: holder.waited_ms, end }
+    /// Returns the event for a hold that ends at the moment `now`.
+    pub(crate) fn ended(holder: &Claim, now: Moment, end: HoldEnd) -> Self {
+        Self::Ended { held_for: now.since(holder.since), waited: holder.waited, end }
     }
 }
 

@@ -5,6 +5,7 @@ use distrilock_protocol::pool::Taken;
 use distrilock_protocol::want::{Mode, Run};
 
 use crate::fault::Fault;
+use crate::time::Millis;
 
 /// An operation on a lock file; [`steps`](crate::steps) has the calls that it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -120,9 +121,8 @@ pub enum Outcome {
     Disturbed,
     /// Try or probe with a fence: locked, or real; and the fence, or why there is none.
     Fenced(Result<u64, Fault>),
-    /// Stamp: the lock is real; and how old the stamp is in milliseconds, if there is one, or why
-    /// that is unknown.
-    Stamped(Result<Option<u64>, Fault>),
+    /// Stamp: the lock is real; and how old the stamp is, if there is one, or why that is unknown.
+    Stamped(Result<Option<Millis>, Fault>),
     /// Take: these slots are locked; and the fence, or why there is none.
     Taken {
         /// As many as were asked for.

@@ -14,6 +14,7 @@ use crate::admission::{Admission, Pass};
 use crate::asker::Asker;
 use crate::fault::Fault;
 use crate::pool::Pools;
+use crate::time::{Millis, Moment};
 
 /// A request about a name: who asks, and about which name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -100,8 +101,8 @@ pub enum Input<F> {
     Advance {
         /// The waiting request.
         asked: Asked,
-        /// A monotonic moment, on the clock of [`Input::Now`].
-        since_ms: u64,
+        /// A moment, on the clock of [`Input::Now`].
+        since: Moment,
     },
     /// A waiting request joins the hold of an enclosing session, and so goes before all others; no
     /// effect if it does not wait (any more).
@@ -137,9 +138,8 @@ pub enum Input<F> {
     /// Find out whether the lock on a name is real, although nobody asks; no effect if nobody holds
     /// it.
     Probe(LockName),
-    /// The storage is silent: tell every holder that its lock is certain for only this many more
-    /// milliseconds.
-    Suspect(u64),
+    /// The storage is silent: tell every holder that its lock is certain for only this much longer.
+    Suspect(Millis),
     /// The storage answers again: tell every holder that its lock is held.
     Trust,
     /// The storage was silent for too long: every lock counts as lost. If the storage turns out to
@@ -147,8 +147,8 @@ pub enum Input<F> {
     Silence {
         /// Why the locks are lost, for their holders.
         reason: &'static str,
-        /// How long it may take until all of them have stopped, in milliseconds.
-        stop_ms: u64,
+        /// How long it may take until all of them have stopped.
+        stop_time: Millis,
     },
     /// A timer that was armed has run out. A late or repeated one is a no-op.
     Elapsed(Timer),
@@ -167,8 +167,8 @@ pub enum Input<F> {
     /// The name's holder is a daemon that is going to send a wake-up. Until the next hint, the name
     /// is tried only every [`FALLBACK_MS`](crate::limits::FALLBACK_MS).
     ExpectHint(LockName),
-    /// The present moment on the monotonic clock, in milliseconds. The engine has no other clock.
-    Now(u64),
+    /// The present moment. The engine has no other clock.
+    Now(Moment),
     /// The daemon is short of descriptors, so the file that has been idle longest is closed.
     Shed,
     /// The daemon stops: waiting requests are refused, nothing is granted any more, idle files go,

@@ -1,5 +1,7 @@
 //! What daemons tell each other about their first waiters, to keep one order (decision 33).
 
+use crate::time::{Millis, Moment};
+
 /// How far ahead the requests of a queue are, by their [`rank`](distrilock_protocol::want::rank).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ranks {
@@ -36,8 +38,8 @@ pub struct QueueHead {
     pub ranks: Ranks,
     /// Whether it wants the name shared.
     pub shares: bool,
-    /// The monotonic moment at which it arrived.
-    pub since_ms: u64,
+    /// The moment at which it arrived.
+    pub since: Moment,
 }
 
 /// The first request that waits for a name at other daemons, as far as they have said so.
@@ -47,7 +49,7 @@ pub struct RemoteWaiter {
     pub ranks: Ranks,
     /// By how much waiters here may overtake it right after one whose turn it was: passing a name
     /// to another daemon costs more than a short hold.
-    pub slack_ms: u16,
-    /// The monotonic moment at which this news expires.
-    pub until_ms: u64,
+    pub slack: Millis,
+    /// The moment at which this news expires.
+    pub until: Moment,
 }

@@ -32,6 +32,7 @@ use crate::fault::{Cause, Fault};
 use crate::record::File;
 use crate::steps::call::CallResult;
 use crate::steps::local::{Call, Next, Steps};
+use crate::time::{Millis, Moment};
 use crate::*;
 
 /// An open file is known by the number of the process that opened it.
@@ -375,7 +376,7 @@ const NOW_MS: u64 = 1;
 
 /// It goes before all but those with a priority, until its timer runs out.
 const RIVAL: RemoteWaiter =
-    RemoteWaiter { ranks: Ranks { first: 0, unshared: Some(0) }, slack_ms: 0, until_ms: NOW_MS };
+    RemoteWaiter { ranks: Ranks { first: 0, unshared: Some(0) }, slack: Millis(0), until: Moment(NOW_MS) };
 
 fn name() -> LockName {
     LockName::parse(b"n").unwrap()
@@ -388,14 +389,14 @@ fn asked(session: usize) -> Asked {
 impl World {
     fn new(scope: &Scope) -> Self {
         let mut engine = Engine::new(Config {
-            linger_ms: scope.linger_ms,
+            linger_time: Millis(scope.linger_ms),
             linger_files_max: 1,
             linger_evicts: false,
             pace: Pace::LOCAL,
             tells_past: false,
             tells_heads: false,
         });
-        engine.input(Input::Now(NOW_MS), &mut Vec::new());
+        engine.input(Input::Now(Moment(NOW_MS)), &mut Vec::new());
         Self {
             engine,
             kernel: Kernel::default(),
@@ -503,7 +504,7 @@ impl World {
             }
             Action::Withdraw(n) => self.input(Input::Withdraw { asked: asked(*n), why: Withdrawal::Cancelled }),
             Action::Promote(n) => self.input(Input::Promote(asked(*n))),
-            Action::Advance(n) => self.input(Input::Advance { asked: asked(*n), since_ms: NOW_MS - 1 }),
+            Action::Advance(n) => self.input(Input::Advance { asked: asked(*n), since: Moment(NOW_MS - 1) }),
             Action::Confirm(n) => self.input(Input::Confirm { name: name(), session: SessionId(*n as u64) }),
             Action::Release(n) => {
                 self.sessions[*n].holds = None;
@@ -537,7 +538,7 @@ impl World {
             Action::RemoteWaiter(waits) => self.input(Input::RemoteWaiter(name(), waits.then_some(RIVAL))),
             Action::Silence => {
                 self.silences -= 1;
-                self.input(Input::Silence { reason: SILENT, stop_ms: 0 });
+                self.input(Input::Silence { reason: SILENT, stop_time: Millis(0) });
             }
             Action::MarkIsBusy => {
                 self.busy_marks -= 1;
@@ -622,7 +623,7 @@ impl World {
     fn hand_over(&mut self) {
         let handed = self.engine.hand_over();
         self.engine = Engine::new(self.engine.config.clone());
-        self.engine.input(Input::Now(NOW_MS), &mut Vec::new());
+        self.engine.input(Input::Now(Moment(NOW_MS)), &mut Vec::new());
         self.timers.clear();
         for handed in handed {
             let mut effects = Vec::new();
@@ -713,7 +714,9 @@ impl World {
                             Some(_) => None,
                         }
                     };
-                    let Some((_, locked)) = engine.grant_at_once(&name, session, NOW_MS, lock) else { continue };
+                    let Some((_, locked)) = engine.grant_at_once(&name, session, Moment(NOW_MS), lock) else {
+                        continue;
+                    };
                     if let Some(fence) = locked.fence {
                         short.fences += 1;
                         short.rises(fence);
@@ -726,7 +729,7 @@ impl World {
                         kernel.unlock(*file, ALL);
                         true
                     };
-                    if engine.release_at_once(&name, session, NOW_MS, unlock).is_none() {
+                    if engine.release_at_once(&name, session, Moment(NOW_MS), unlock).is_none() {
                         continue;
                     }
                     short.sessions[n].holds = None;
@@ -755,11 +758,11 @@ impl World {
                 Some(under_way @ UnderWay { op: FileOp::Try(Mode::Exclusive), file, .. })
                     if is_idle
                         && under_way.clone().step(DAEMON, &mut self.kernel.clone()) == Some(Outcome::Locked)
-                        && fast.grant_new(&name, session, NOW_MS, &mut { *file }).is_some() =>
+                        && fast.grant_new(&name, session, Moment(NOW_MS), &mut { *file }).is_some() =>
                 {
                     (1, vec![acquire, Input::Done { name, file: *file, outcome: Outcome::Locked, leaves_file: false }])
                 }
-                _ if fast.begin_release(&name, session, NOW_MS).is_some() => (2, vec![leave]),
+                _ if fast.begin_release(&name, session, Moment(NOW_MS)).is_some() => (2, vec![leave]),
                 _ => continue,
             };
             let mut slow = self.engine.clone();
@@ -821,7 +824,7 @@ impl World {
             && self.daemon.is_none()
             && !scope.by_hand
             // For some milliseconds, sessions may leave the name to others.
-            && self.engine.records.get(&name()).is_some_and(|record| !record.gives_way(NOW_MS))
+            && self.engine.records.get(&name()).is_some_and(|record| !record.gives_way(Moment(NOW_MS)))
         {
             let in_vain = |session: &Session| session.asks.is_some_and(|(want, _)| held.disagrees_with(want.mode()));
             assert!(!self.sessions.iter().any(in_vain), "M6: a request waits in vain");

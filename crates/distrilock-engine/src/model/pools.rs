@@ -17,6 +17,7 @@ use super::{ALL, FileId, Kernel, NOW_MS, UnderWay, asked, explore, name, slot_pa
 use crate::pool::{Plan, Pool, Service, places_of};
 use crate::steps::call::CallResult;
 use crate::steps::local::{Call, Next};
+use crate::time::{Millis, Moment};
 use crate::*;
 
 /// The number of slots that stands for a pool in the model's kernel.
@@ -101,7 +102,7 @@ impl Daemon {
     fn new(settings: Settings, sessions: usize) -> Self {
         let (pace, sessions) = (Pace::LOCAL, vec![Session::Idle; sessions]);
         let config = Config {
-            linger_ms: 0,
+            linger_time: Millis(0),
             linger_files_max: 1,
             linger_evicts: false,
             pace,
@@ -115,7 +116,7 @@ impl Daemon {
     }
 
     fn start(&mut self) {
-        self.engine.input(Input::Now(NOW_MS), &mut Vec::new());
+        self.engine.input(Input::Now(Moment(NOW_MS)), &mut Vec::new());
         self.engine.input(pools(self.settings), &mut Vec::new());
     }
 

@@ -115,9 +115,9 @@ impl<F> Engine<F> {
         if matches!(timer, Timer::Pool(_)) {
             pool.is_armed = false;
             record.recheck_some(cx);
-        } else if pool.deadline_ms.is_some() {
+        } else if pool.deadline.is_some() {
             // The check refuses the requests whose deadline has passed, and arms the next timer.
-            pool.deadline_ms = None;
+            pool.deadline = None;
             record.recheck_all(cx);
         }
         if self.config.tells_heads {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::context::Context;
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
+use crate::time::{Millis, Moment};
 use crate::wait_list::Entry;
 use crate::waiter::Waiter;
 
@@ -18,8 +19,8 @@ pub(crate) struct MemberOrder {
     remote: BTreeMap<u32, RemoteWaiter>,
     /// The queues of `remote` in which nobody waits here, so that no update is certain to come.
     unwatched: BTreeSet<u32>,
-    /// The moment on the engine's clock at which [`Timer::RemoteWaiter`] expires, if it is armed.
-    timer_at_ms: Option<u64>,
+    /// The moment at which [`Timer::RemoteWaiter`] expires, if it is armed.
+    timer_at: Option<Moment>,
 }
 
 impl MemberOrder {
@@ -50,7 +51,7 @@ impl MemberOrder {
     /// request that was behind it may be first.
     pub(crate) fn set_remote<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, remote: Option<RemoteWaiter>) -> bool {
         let remote = match remote {
-            Some(remote) if remote.until_ms >= cx.now_ms => remote,
+            Some(remote) if remote.until >= cx.now => remote,
             _ => return self.remote.remove(&queue).is_some(),
         };
         if !self.announced.contains_key(&queue) {
@@ -78,12 +79,12 @@ impl MemberOrder {
     /// (I7).
     pub(crate) fn expire<F>(&mut self, cx: &mut Context<'_, F>) -> Vec<u32> {
         // If that moment is still to come, another timer has expired, and ours is still armed.
-        if self.timer_at_ms.is_some_and(|timer_at_ms| timer_at_ms <= cx.now_ms) {
-            self.timer_at_ms = None;
+        if self.timer_at.is_some_and(|timer_at| timer_at <= cx.now) {
+            self.timer_at = None;
         }
         let mut expired = Vec::new();
         for (queue, remote) in &self.remote {
-            if remote.until_ms <= cx.now_ms {
+            if remote.until <= cx.now {
                 expired.push(*queue);
             }
         }
@@ -97,11 +98,11 @@ impl MemberOrder {
 
     /// Arms the timer for the remote waiter whose entry expires first, unless it is armed already.
     fn arm_expiry<F>(&mut self, cx: &mut Context<'_, F>) {
-        if self.timer_at_ms.is_none()
-            && let Some(until_ms) = self.remote.values().map(|remote| remote.until_ms).min()
+        if self.timer_at.is_none()
+            && let Some(until) = self.remote.values().map(|remote| remote.until).min()
         {
-            self.timer_at_ms = Some(until_ms);
-            cx.arm(Timer::RemoteWaiter(cx.name.clone()), until_ms.saturating_sub(cx.now_ms) + 1);
+            self.timer_at = Some(until);
+            cx.arm(Timer::RemoteWaiter(cx.name.clone()), until.since(cx.now) + Millis(1));
         }
     }
 
@@ -111,7 +112,7 @@ impl MemberOrder {
         let head = first.map(|first| QueueHead {
             ranks: Ranks { first: first.rank(), unshared: Some(first.rank()) },
             shares: false,
-            since_ms: first.since_ms,
+            since: first.since,
         });
         let before = match head {
             Some(head) => self.announced.insert(queue, head),

@@ -16,6 +16,7 @@ use crate::message::{Answer, Asker, FileOp, Outcome, Timer};
 use crate::pool::{Plan, Pool, places_of};
 use crate::record::{File, Record};
 use crate::state::{Contention, Quantum};
+use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
 
 /// How soon a large pool has to announce the changes of its queues.
@@ -35,7 +36,7 @@ impl<F> Record<F> {
 
     /// Returns the conditions that a request for the pool must pass to be granted now, or `None`
     /// if no request may be granted.
-    pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
+    pub(crate) fn gate(&self, now: Moment) -> Option<Gate> {
         let pool = self.waiters.pool.as_ref()?;
         if !pool.unchecked.is_empty() {
             return None;
@@ -44,10 +45,10 @@ impl<F> Record<F> {
         if pool.collects && !self.has_tries() {
             return None;
         }
-        if self.defers(now_ms) {
+        if self.defers(now) {
             return None;
         }
-        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms));
+        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now));
         Some(Gate {
             admission: self.admission,
             fence_is_busy: self.fence_is_busy,
@@ -57,9 +58,9 @@ impl<F> Record<F> {
     }
 
     /// Plans the next take of either kind of pool. Returns `None` if no request can be granted.
-    fn plan(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
+    fn plan(&mut self, gate: Gate, now: Moment) -> Option<Plan> {
         let pool = self.waiters.pool.as_deref_mut()?;
-        if pool.members.is_some() { pool.plan_members(gate, now_ms) } else { self.plan_slots(gate) }
+        if pool.members.is_some() { pool.plan_members(gate, now) } else { self.plan_slots(gate) }
     }
 
     /// Plans a take of a pool with a size, for the first request that fits beside what this daemon
@@ -113,7 +114,7 @@ impl<F> Record<F> {
     pub(super) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
         // After the last waiter has left, the pool's state may be gone before a timer expires.
         let is_due = announcement == Announcement::Due || self.waiters.is_empty();
-        let awaits_batch = self.awaits_batch(cx.now_ms);
+        let awaits_batch = self.awaits_batch(cx.now);
         let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
         let Some(members) = &mut pool.members else { return };
 
@@ -133,7 +134,7 @@ impl<F> Record<F> {
         // Too many pending changes would make the step that announces them slow.
         let may_wait = !is_due || awaits_batch;
         if may_wait && pending < POOL_STEP_MAX {
-            pool.arm(cx, POOL_TELL_MS);
+            pool.arm(cx, Millis(POOL_TELL_MS));
         } else {
             members.announce(cx, &mut pool.order);
         }
@@ -142,26 +143,26 @@ impl<F> Record<F> {
     /// Returns whether the waiters of a busy pool have only just come, and the take for their batch
     /// is under way or about to begin. They are then not announced yet: daemons that knew of them
     /// would take turns with this one, with one member in each take.
-    fn awaits_batch(&self, now_ms: u64) -> bool {
+    fn awaits_batch(&self, now: Moment) -> bool {
         let Some(pool) = &self.waiters.pool else { return false };
         if pool.order.has_announced() || self.holders.len() < COLLECT_FROM_HELD {
             return false;
         }
         let is_take_near = pool.collects || self.file.is_in_flight() || self.contention.is_disturbed();
-        is_take_near && self.waiters.front().is_some_and(|head| now_ms < head.since_ms + COLLECT_UNTOLD_MS)
+        is_take_near && self.waiters.front().is_some_and(|head| now < head.since + Millis(COLLECT_UNTOLD_MS))
     }
 
     /// Returns the take to start now, and stores its plan. If there is none, this refuses the
     /// requests that do not wait, unless their answer is still open.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
-        let gate = self.gate(cx.now_ms);
+        let gate = self.gate(cx.now);
         let is_contended = self.contention.is_contended();
         // While a process that holds nothing is in the way, nobody knows what is free.
         if is_contended && self.contention.is_disturbed() && gate.is_some() {
             return None;
         }
 
-        let plan = gate.and_then(|gate| self.plan(gate, cx.now_ms));
+        let plan = gate.and_then(|gate| self.plan(gate, cx.now));
         let fence = plan.as_ref().is_some_and(|plan| self.needs_fence(plan));
         let is_long = self.pool().is_some_and(Pool::is_large);
         if let Some(pool) = self.waiters.pool.as_deref_mut() {
@@ -280,14 +281,14 @@ impl<F> Record<F> {
             && let Some(pool) = &mut self.waiters.pool
         {
             pool.collects = true;
-            pool.arm(cx, POOL_TELL_MS);
+            pool.arm(cx, Millis(POOL_TELL_MS));
         }
     }
 
     /// Returns the request for which a share was taken, if it may still have it. The request, the
     /// queue and the settings can all have changed while the take was in flight.
-    fn recipient(&mut self, now_ms: u64, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
-        let gate = self.gate(now_ms)?;
+    fn recipient(&mut self, now: Moment, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
+        let gate = self.gate(now)?;
         // The holders that it was to join may have lost their shares, and be about to stop.
         if self.stopping.is_some() {
             return None;
@@ -333,13 +334,13 @@ impl<F> Record<F> {
 
         // Only a request that waits can be behind a remote waiter, so ask as if this one did.
         let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
-        let is_behind_for_name = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms));
+        let is_behind_for_name = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now));
         let is_behind =
             is_behind_for_name || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
         if !is_behind {
             return false;
         }
-        cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), DEFERRED_TRY_MS);
+        cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), Millis(DEFERRED_TRY_MS));
         self.waiters.remove(waiter.asker());
         self.enqueue(waiter);
         true
@@ -356,7 +357,7 @@ impl<F> Record<F> {
         share: Share,
         fence: Option<&Result<u64, Fault>>,
     ) {
-        let recipient = self.recipient(cx.now_ms, plan, asker, &share);
+        let recipient = self.recipient(cx.now, plan, asker, &share);
         let taken = Taken::Pool(Arc::new(share));
         let Some(recipient) = recipient else {
             self.free(&taken);

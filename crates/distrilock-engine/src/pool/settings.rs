@@ -12,6 +12,7 @@ use crate::limits::{MISFIT_GRACE_MS, POOL_STEP_MAX};
 use crate::message::{Answer, Timer};
 use crate::pool::Pool;
 use crate::record::Record;
+use crate::time::{Millis, Moment};
 use crate::waiter::{Demand, Waiter};
 
 impl<F> Record<F> {
@@ -58,7 +59,7 @@ impl<F> Record<F> {
         let count = POOL_STEP_MAX.min(pool.unchecked.len());
         let tickets: Vec<u64> = pool.unchecked.drain(..count).collect();
         if !pool.unchecked.is_empty() {
-            pool.arm(cx, 0);
+            pool.arm(cx, Millis::ZERO);
         }
 
         for ticket in tickets {
@@ -104,16 +105,16 @@ impl<F> Record<F> {
 
         if let Some(reason) = misfit {
             // The grace time counts from the first check that found the misfit.
-            let deadline_ms = wanted.deadline_ms.unwrap_or(cx.now_ms + MISFIT_GRACE_MS);
-            set_deadline(wanted, Some(deadline_ms));
-            if !waiter.waits || deadline_ms <= cx.now_ms {
+            let deadline = wanted.deadline.unwrap_or(cx.now + Millis(MISFIT_GRACE_MS));
+            set_deadline(wanted, Some(deadline));
+            if !waiter.waits || deadline <= cx.now {
                 cx.answer(waiter.asker(), Answer::Misfit(reason.into()));
                 return None;
             }
-            let is_earliest = pool.deadline_ms.is_none_or(|armed_ms| deadline_ms < armed_ms);
+            let is_earliest = pool.deadline.is_none_or(|timer_at| deadline < timer_at);
             if is_earliest {
-                pool.deadline_ms = Some(deadline_ms);
-                cx.arm(Timer::Misfit(cx.name.clone()), deadline_ms - cx.now_ms + 1);
+                pool.deadline = Some(deadline);
+                cx.arm(Timer::Misfit(cx.name.clone()), deadline.since(cx.now) + Millis(1));
             }
         } else {
             set_deadline(wanted, None);
@@ -127,8 +128,8 @@ impl<F> Record<F> {
 
 /// Sets or clears the moment at which a request that does not fit its pool is refused. The demand
 /// is shared, so it is copied, but only if the deadline changes.
-fn set_deadline(demand: &mut Arc<Demand>, deadline_ms: Option<u64>) {
-    if demand.deadline_ms != deadline_ms {
-        *demand = Arc::new(Demand { deadline_ms, ..Demand::clone(demand) });
+fn set_deadline(demand: &mut Arc<Demand>, deadline: Option<Moment>) {
+    if demand.deadline != deadline {
+        *demand = Arc::new(Demand { deadline, ..Demand::clone(demand) });
     }
 }

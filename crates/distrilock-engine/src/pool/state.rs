@@ -13,6 +13,7 @@ use crate::limits::FALLBACK_MS;
 use crate::message::Timer;
 use crate::pool::{Plan, Pool};
 use crate::spans::Spans;
+use crate::time::{Millis, Moment};
 
 /// What the engine keeps for a name that sessions hold or want as a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -32,10 +33,10 @@ pub(crate) struct PoolState {
     pub(crate) collects: bool,
     /// Whether [`Timer::Pool`] is armed.
     pub(crate) is_armed: bool,
-    /// The earliest moment on the engine's clock for which a [`Timer::Misfit`] is armed.
-    pub(crate) deadline_ms: Option<u64>,
-    /// The moment on the engine's clock at which planning last polled, or else first planned.
-    polled_at_ms: Option<u64>,
+    /// The earliest moment for which a [`Timer::Misfit`] is armed.
+    pub(crate) deadline: Option<Moment>,
+    /// The moment at which planning last polled, or else first planned.
+    polled_at: Option<Moment>,
     /// The places of all holders, so that no step has to go through the holders.
     held: Spans,
     /// The held places that were taken before the pool last shrank, or lost its size.
@@ -88,13 +89,13 @@ impl PoolState {
     }
 
     /// Plans the next take of a pool with members. Returns `None` if no request can be granted.
-    pub(crate) fn plan_members(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
+    pub(crate) fn plan_members(&mut self, gate: Gate, now: Moment) -> Option<Plan> {
         let members = self.members.as_mut()?;
         // Timers poll only between takes, and a busy pool may always have a take in flight. So
         // planning polls as well, from time to time.
-        let polled_at_ms = *self.polled_at_ms.get_or_insert(now_ms);
-        if now_ms >= polled_at_ms + FALLBACK_MS {
-            self.polled_at_ms = Some(now_ms);
+        let polled_at = *self.polled_at.get_or_insert(now);
+        if now >= polled_at + Millis(FALLBACK_MS) {
+            self.polled_at = Some(now);
             members.poll(Pace::LOCAL.members);
         }
         members.plan(gate, &self.order, &self.held)
@@ -117,10 +118,10 @@ impl PoolState {
     }
 
     /// Arms [`Timer::Pool`] to expire after this duration, unless it is armed already.
-    pub(crate) fn arm<F>(&mut self, cx: &mut Context<'_, F>, after_ms: u64) {
+    pub(crate) fn arm<F>(&mut self, cx: &mut Context<'_, F>, delay: Millis) {
         if !self.is_armed {
             self.is_armed = true;
-            cx.arm(Timer::Pool(cx.name.clone()), after_ms);
+            cx.arm(Timer::Pool(cx.name.clone()), delay);
         }
     }
 }

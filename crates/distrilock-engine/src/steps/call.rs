@@ -5,6 +5,7 @@ use distrilock_protocol::want::Mode;
 
 use crate::fault::Fault;
 use crate::message::Outcome;
+use crate::time::Millis;
 
 /// The result of a system call of [`local`](super::local) or [`nfs4`](super::nfs4).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,8 +23,8 @@ pub enum CallResult {
     Slots(Taken),
     /// For `Fence`: the number that was taken.
     Fence(u64),
-    /// For `Stamp`: the age of the stamp in milliseconds, if there is one.
-    Stamp(Option<u64>),
+    /// For `Stamp`: the age of the stamp, if there is one.
+    Stamp(Option<Millis>),
     /// The system refused.
     Failed(Fault),
 }
@@ -86,7 +87,7 @@ pub(super) fn give_outcome(result: CallResult) -> Outcome {
 /// the stamp, with this result. A failure concerns only the stamp; the lock stays valid.
 pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
     match result {
-        CallResult::Stamp(age_ms) => Outcome::Stamped(Ok(age_ms)),
+        CallResult::Stamp(age) => Outcome::Stamped(Ok(age)),
         CallResult::Failed(fault) => Outcome::Stamped(Err(fault)),
         result => unreachable!("{result:?} is no stamp"),
     }

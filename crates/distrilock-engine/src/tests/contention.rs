@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::limits::{CALM_MS, FALLBACK_MS, RECHECK_MS, RETRY_US_PER_NAME, SHARDS};
+use crate::time::{Millis, Moment};
 
 /// A session waits for a name that another process holds.
 fn contended() -> Scenario {
     let mut n = Scenario::new();
     n.wait(1, Exclusive);
-    assert_eq!(n.done(Outcome::Refused), [Effect::Arm(Timer::Retry, RETRY_MS_MIN), Effect::Contended(name("n"))]);
+    assert_eq!(
+        n.done(Outcome::Refused),
+        [Effect::Arm(Timer::Retry, Millis(RETRY_MS_MIN)), Effect::Contended(name("n"))]
+    );
     n
 }
 
@@ -50,9 +54,12 @@ fn calm() -> Scenario {
     let mut n = Scenario::with(Config { tells_heads: true, ..Scenario::new().engine.config });
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);
-    n.input(Input::Now(CALM_MS));
+    n.input(Input::Now(Moment(CALM_MS)));
     assert_eq!(n.elapsed(Timer::Retry), [retry()]);
-    assert_eq!(n.done(Outcome::Refused), [Effect::Arm(Timer::Recheck, RECHECK_MS), Effect::Contended(name("n"))]);
+    assert_eq!(
+        n.done(Outcome::Refused),
+        [Effect::Arm(Timer::Recheck, Millis(RECHECK_MS)), Effect::Contended(name("n"))]
+    );
     n
 }
 
@@ -69,11 +76,11 @@ fn calm_names_are_tried_when_a_daemon_ends() {
 /// hint, even during a try, the holder may be another one, and the name is polled again.
 #[test]
 fn a_wake_up_is_expected_until_the_next_hint() {
-    let armed = |timer, after_ms| [Effect::Arm(timer, after_ms), Effect::Contended(name("n"))];
+    let armed = |timer, after_ms| [Effect::Arm(timer, Millis(after_ms)), Effect::Contended(name("n"))];
     let hint = || Input::Hint(name("n"));
     for inputs in [vec![hint()], vec![Input::HintAll], vec![Input::Elapsed(Timer::Fallback), hint()]] {
         let mut n = calm();
-        assert_eq!(n.input(Input::ExpectHint(name("n"))), [Effect::Arm(Timer::Fallback, FALLBACK_MS)]);
+        assert_eq!(n.input(Input::ExpectHint(name("n"))), [Effect::Arm(Timer::Fallback, Millis(FALLBACK_MS))]);
         assert_eq!(n.elapsed(Timer::Recheck), []);
         assert_eq!(n.elapsed(Timer::Fallback), [retry()]);
         assert_eq!(n.done(Outcome::Refused), armed(Timer::Fallback, FALLBACK_MS));
@@ -102,7 +109,7 @@ fn a_calm_name_is_forgotten() {
 fn a_deletion_gives_no_word() {
     let mut n = calm();
     assert_eq!(n.try_it(2, Exclusive), [file(FileOp::Try(Exclusive))]);
-    assert_eq!(n.done(Outcome::Disturbed), [Effect::Arm(Timer::Retry, RETRY_MS_MIN)]);
+    assert_eq!(n.done(Outcome::Disturbed), [Effect::Arm(Timer::Retry, Millis(RETRY_MS_MIN))]);
     let before = n.engine.clone();
     assert_eq!(n.input(Input::Hint(name("n"))), []);
     assert_eq!(n.engine, before);
@@ -120,7 +127,7 @@ struct Clockwork {
 
 impl Clockwork {
     fn input(&mut self, input: Input<u32>) {
-        let mut inputs = VecDeque::from([Input::Now(self.now_ms), input]);
+        let mut inputs = VecDeque::from([Input::Now(Moment(self.now_ms)), input]);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
             self.engine.input(input, &mut effects);
@@ -135,7 +142,7 @@ impl Clockwork {
                             leaves_file: false,
                         });
                     }
-                    Effect::Arm(timer, after_ms) => {
+                    Effect::Arm(timer, Millis(after_ms)) => {
                         self.timers.entry(self.now_ms + after_ms).or_default().push(timer);
                     }
                     _ => {}

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::limits::{GRANTS_MAX, QUERIES_MAX, QUEUE_MAX, REFUSALS_MAX};
+use crate::time::Millis;
 
 const CROWD: u64 = 9;
 
@@ -118,7 +119,7 @@ fn any_of_a_crowd_may_leave() {
     for session in [6, 1, 3, 2] {
         assert_eq!(n.release(session), [released(session)]);
     }
-    assert_eq!(n.release(5), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))]);
+    assert_eq!(n.release(5), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [released(5), granted(11, Exclusive)]);
     n.release(11);
     assert_eq!(n.done(Outcome::Locked), [released(11), granted(14, Shared)]);

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::limits::{DELETE_MS, DELETE_MS_AT_ONCE};
+use crate::time::Millis;
 
-const LINGERS: Effect<u32> = Effect::Arm(Timer::Linger, 2000);
+const LINGERS: Effect<u32> = Effect::Arm(Timer::Linger, Millis(2000));
 
 fn due() -> Timer {
     Timer::Delete(name("n"))
@@ -28,7 +29,7 @@ impl Scenario {
         assert_eq!(n.done(UNLOCKED), [released(1), LINGERS]);
         assert_eq!(n.elapsed(Timer::Linger), [LINGERS]);
         assert_eq!(n.elapsed(Timer::Linger), [file(FileOp::Retire)]);
-        assert_eq!(n.leaves(), [Effect::Arm(due(), DELETE_MS)]);
+        assert_eq!(n.leaves(), [Effect::Arm(due(), Millis(DELETE_MS))]);
         n
     }
 }
@@ -39,7 +40,7 @@ impl Scenario {
 fn tried_until_it_is_gone() {
     let mut n = Scenario::left();
     assert_eq!(n.elapsed(due()), [delete()]);
-    assert_eq!(n.leaves(), [Effect::Arm(due(), 2 * DELETE_MS)]);
+    assert_eq!(n.leaves(), [Effect::Arm(due(), Millis(2 * DELETE_MS))]);
     assert_eq!(n.elapsed(due()), [delete()]);
     assert!(n.engine.owes_deletions());
     assert_eq!(n.closed(UNLOCKED), []);
@@ -71,7 +72,7 @@ fn not_forgotten_at_the_end() {
     let mut next = Scenario::new();
     let mut effects = Vec::new();
     handed.into_iter().for_each(|name| next.engine.take_over(name, |_| true, &mut effects));
-    assert_eq!(effects, [Effect::Arm(due(), DELETE_MS)]);
+    assert_eq!(effects, [Effect::Arm(due(), Millis(DELETE_MS))]);
     assert_eq!(next.input(Input::Drain), [delete()]);
-    assert_eq!(next.leaves(), [Effect::Arm(due(), 2 * DELETE_MS_AT_ONCE)]);
+    assert_eq!(next.leaves(), [Effect::Arm(due(), Millis(2 * DELETE_MS_AT_ONCE))]);
 }

@@ -10,6 +10,7 @@ use distrilock_protocol::name::LockName;
 use crate::deadlock::{Holder, Queue, Waiting};
 use crate::fault::{Cause, Fault, Operation};
 use crate::limits::{DISTURBED_MAX, RETRY_MS_MAX, RETRY_MS_MIN, TURN_MS, YIELD_MS};
+use crate::time::{Millis, Moment};
 use crate::*;
 use Mode::{Exclusive, Shared};
 
@@ -40,7 +41,7 @@ struct Scenario {
 impl Scenario {
     fn new() -> Self {
         Self::with(Config {
-            linger_ms: 2000,
+            linger_time: Millis(2000),
             linger_files_max: 2,
             linger_evicts: true,
             pace: Pace::LOCAL,
@@ -51,7 +52,7 @@ impl Scenario {
 
     fn without_linger() -> Self {
         Self::with(Config {
-            linger_ms: 0,
+            linger_time: Millis(0),
             linger_files_max: 2,
             linger_evicts: false,
             pace: Pace::LOCAL,
@@ -147,7 +148,7 @@ fn released(session: u64) -> Effect<u32> {
 }
 
 fn busy_here(session: u64, holder: u64, mode: Mode) -> Effect<u32> {
-    let holder = Claim::new(SessionId(holder), mode.into(), 0);
+    let holder = Claim::new(SessionId(holder), mode.into(), Moment(0));
     says(session, Answer::BusyHere(Some(holder)))
 }
 
@@ -190,7 +191,7 @@ fn first_come_first_served() {
     n.held(1, Exclusive);
     assert_eq!(n.wait(2, Exclusive), []);
     assert_eq!(n.wait(3, Exclusive), []);
-    assert_eq!(n.release(1), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))]);
+    assert_eq!(n.release(1), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [released(1), granted(2, Exclusive)]);
     assert_eq!(n.release(2), [file(FileOp::Try(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [released(2), granted(3, Exclusive)]);
@@ -242,7 +243,7 @@ fn a_join_finds_a_lost_lock() {
     assert_eq!(n.wait(3, Shared), [probe(Shared)]);
     let effects = n.done(Outcome::Lost("gone"));
     let try_again = file(FileOp::Try(Shared));
-    assert_eq!(effects, [lost(1, "gone"), lost(2, "gone"), Effect::Arm(turn(), TURN_MS), try_again]);
+    assert_eq!(effects, [lost(1, "gone"), lost(2, "gone"), Effect::Arm(turn(), Millis(TURN_MS)), try_again]);
     assert_eq!(n.done(Outcome::Locked), [granted(3, Shared)]);
 }
 
@@ -257,7 +258,7 @@ fn a_join_meets_a_fault() {
     n.wait(4, Exclusive);
     let refused = |session| says(session, Answer::Storage(fault()));
     assert_eq!(n.done(Outcome::Failed(fault())), [refused(2), refused(3)]);
-    assert_eq!(n.release(1), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))]);
+    assert_eq!(n.release(1), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))]);
 }
 
 /// A request that does not wait comes while others wait: it is refused at once, whether or not it
@@ -315,10 +316,10 @@ fn queues_are_read_in_pieces() {
     n.input(acquire("wanted", 2, Shared, true));
     n.input(acquire("wanted", 3, Mode::Slots(2), true));
     n.input(acquire("wished", 3, Exclusive, true));
-    let holder = Holder { session: SessionId(1), mode: Exclusive, slots: 0, members: None, since_ms: 0 };
+    let holder = Holder { session: SessionId(1), mode: Exclusive, slots: 0, members: None, since: Moment(0) };
     let waiting = |session, mode, take| {
         let (session, request) = (SessionId(session), RequestId(session));
-        Waiting { session, request, mode, take, room: None, wanted: None, since_ms: 0, rank: 0 }
+        Waiting { session, request, mode, take, room: None, wanted: None, since: Moment(0), rank: 0 }
     };
     let wanted = Queue {
         name: name("wanted"),
@@ -340,7 +341,7 @@ fn the_wait_ends_during_its_try() {
     n.wait(1, Exclusive);
     assert_eq!(n.withdraw(1, Withdrawal::Cancelled), [says(1, Answer::Cancelled)]);
     assert_eq!(n.wait(2, Shared), []);
-    assert_eq!(n.done(Outcome::Locked), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Shared))]);
+    assert_eq!(n.done(Outcome::Locked), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Shared))]);
     n.withdraw(2, Withdrawal::Cancelled);
     assert_eq!(n.done(Outcome::Locked), [file(FileOp::Unlock)]);
 }
@@ -354,7 +355,7 @@ fn sessions_leave_with_everything() {
     n.wait(2, Exclusive);
     n.wait(3, Exclusive);
     assert_eq!(n.leave(2), []);
-    assert_eq!(n.leave(1), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))]);
+    assert_eq!(n.leave(1), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [granted(3, Exclusive)]);
 }
 
@@ -369,7 +370,7 @@ fn sessions_leave_with_their_questions() {
     assert_eq!(n.done(Outcome::Real), [file(FileOp::Unlock)]);
     assert_eq!(n.input(Input::Peek(asked(2))), []);
     assert_eq!(n.leave(2), []);
-    assert_eq!(n.done(UNLOCKED), [Effect::Arm(Timer::Linger, 2000)]);
+    assert_eq!(n.done(UNLOCKED), [Effect::Arm(Timer::Linger, Millis(2000))]);
     n.held(3, Exclusive);
     n.release(3);
     n.leave(3);
@@ -385,7 +386,7 @@ fn a_release_is_answered_after_the_unlock() {
     assert_eq!(n.release(1), [file(FileOp::Unlock)]);
     let gone = Outcome::Unlocked { file_gone: true };
     let answer = says(1, Answer::Released { file_gone: true });
-    assert_eq!(n.done(gone), [answer, Effect::Arm(Timer::Linger, 2000)]);
+    assert_eq!(n.done(gone), [answer, Effect::Arm(Timer::Linger, Millis(2000))]);
     assert_eq!(n.release(1), [says(1, Answer::NotHeld { by_another: false })]);
 }
 
@@ -411,7 +412,7 @@ fn a_hand_on_is_refused() {
     let effects = n.done(Outcome::Refused);
     assert_eq!(effects.len(), 3, "{effects:?}");
     assert_eq!(effects[0], released(1));
-    assert!(matches!(effects[1], Effect::Arm(Timer::Retry, RETRY_MS_MIN..=RETRY_MS_MAX)));
+    assert!(matches!(effects[1], Effect::Arm(Timer::Retry, Millis(RETRY_MS_MIN..=RETRY_MS_MAX))));
     assert_eq!(effects[2], Effect::Contended(name("n")));
     assert_eq!(n.elapsed(Timer::Retry), [file(FileOp::Retry(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [granted(2, Exclusive)]);
@@ -503,7 +504,7 @@ fn verify_finds_a_lost_lock() {
     let effects = n.done(Outcome::Lost("gone"));
     assert_eq!(effects, [says(1, Answer::Lost("gone")), lost(1, "gone"), file(FileOp::Unlock)]);
     assert_eq!(n.input(Input::Verify(asked(1))), [says(1, Answer::NotHeld { by_another: false })]);
-    assert_eq!(n.done(UNLOCKED), [Effect::Arm(Timer::Linger, 2000)]);
+    assert_eq!(n.done(UNLOCKED), [Effect::Arm(Timer::Linger, Millis(2000))]);
 }
 
 /// A holder reads the stamp of its name and writes it, one operation after the other and apart from
@@ -524,9 +525,12 @@ fn a_holder_has_the_stamp() {
     assert_eq!(stamp(&mut n, 1, None), [file(FileOp::Stamp(Exclusive, SessionId(1), None))]);
     assert_eq!(stamp(&mut n, 2, run), []);
     assert_eq!(n.input(Input::Verify(Asked { request: RequestId(3), ..asked(1) })), []);
-    assert_eq!(n.done(Outcome::Stamped(Ok(Some(70)))), [says(1, Answer::Stamped(Some(70))), probe(Exclusive)]);
+    assert_eq!(
+        n.done(Outcome::Stamped(Ok(Some(Millis(70))))),
+        [says(1, Answer::Stamped(Some(Millis(70)))), probe(Exclusive)]
+    );
     assert_eq!(n.done(Outcome::Real), [says(3, Answer::Real), file(FileOp::Stamp(Exclusive, SessionId(1), run))]);
-    assert_eq!(n.done(Outcome::Stamped(Ok(Some(5)))), [says(2, Answer::Stamped(Some(5)))]);
+    assert_eq!(n.done(Outcome::Stamped(Ok(Some(Millis(5))))), [says(2, Answer::Stamped(Some(Millis(5))))]);
     stamp(&mut n, 4, run);
     assert_eq!(n.done(Outcome::Stamped(Err(fault()))), [says(4, Answer::Storage(fault()))]);
     stamp(&mut n, 5, None);
@@ -567,7 +571,7 @@ fn no_stamp_without_the_lock() {
     assert_eq!(n.input(stamp(2)), [says(2, Answer::NotHeld { by_another: true })]);
     assert_eq!(n.input(stamp(1)), [file(FileOp::Stamp(Exclusive, SessionId(1), run))]);
     assert_eq!(n.release(1), [says(1, Answer::NotHeld { by_another: false })]);
-    assert_eq!(n.done(Outcome::Stamped(Ok(Some(0)))), [file(FileOp::Unlock)]);
+    assert_eq!(n.done(Outcome::Stamped(Ok(Some(Millis(0))))), [file(FileOp::Unlock)]);
     assert!(n.done(UNLOCKED).contains(&released(1)));
 }
 
@@ -599,18 +603,18 @@ fn peeks() {
     n.input(Input::Peek(asked(9)));
     assert_eq!(n.closed(Outcome::Failed(fault())), [says(9, Answer::Storage(fault()))]);
     assert_eq!(n.engine, Scenario::new().engine, "a peek leaves no record behind (I10)");
-    n.input(Input::Now(50));
+    n.input(Input::Now(Moment(50)));
     n.held(1, Shared);
-    n.input(Input::Now(60));
+    n.input(Input::Now(Moment(60)));
     n.wait(2, Exclusive);
-    let seen = |session, mode: Mode, since_ms| Claim::new(SessionId(session), mode.into(), since_ms);
+    let seen = |session, mode: Mode, since_ms| Claim::new(SessionId(session), mode.into(), Moment(since_ms));
     let answer = Answer::Peeked(view(&[seen(1, Shared, 50)], &[seen(2, Exclusive, 60)], false));
     assert_eq!(n.input(Input::Peek(asked(9))), [says(9, answer)]);
-    n.input(Input::Now(70));
+    n.input(Input::Now(Moment(70)));
     n.wait(3, Exclusive);
     assert_eq!(
         n.engine.count(None, 9),
-        (Totals { held: 1, waiting: 2, oldest_ms: Some(60), held_since_ms: Some(50) }, None)
+        (Totals { held: 1, waiting: 2, oldest_arrival: Some(Moment(60)), held_since: Some(Moment(50)) }, None)
     );
     assert_eq!(n.engine.names(None).map(LockName::as_str).collect::<Vec<_>>(), ["n"]);
     assert_eq!(n.engine.names(Some(&name("n"))).count(), 0);
@@ -625,33 +629,33 @@ fn what_is_past() {
         let is_it = |claim: &Claim| claim.session == SessionId(session) && claim.mode() == Exclusive;
         effects.iter().any(|it| matches!(it, Effect::Past { claim, past, .. } if is_it(claim) && *past == expected))
     };
-    n.input(Input::Now(50));
+    n.input(Input::Now(Moment(50)));
     n.wait(1, Exclusive);
     n.done(Outcome::Locked);
     n.wait(2, Exclusive);
     n.wait(3, Exclusive);
-    n.input(Input::Now(1049));
+    n.input(Input::Now(Moment(1049)));
     let end = HoldEnd::Released;
-    assert!(tells(&n.release(1), 1, Past::Ended { held_ms: 999, waited_ms: 0, end }));
-    n.input(Input::Now(1050));
+    assert!(tells(&n.release(1), 1, Past::Ended { held_for: Millis(999), waited: Millis(0), end }));
+    n.input(Input::Now(Moment(1050)));
     let entered = n.done(Outcome::Locked);
-    assert!(tells(&entered, 2, Past::Granted { waited_ms: 1000 }), "{entered:?}");
-    assert!(tells(&n.release(2), 2, Past::Ended { held_ms: 0, waited_ms: 1000, end }));
+    assert!(tells(&entered, 2, Past::Granted { waited: Millis(1000) }), "{entered:?}");
+    assert!(tells(&n.release(2), 2, Past::Ended { held_for: Millis(0), waited: Millis(1000), end }));
     n.done(Outcome::Locked);
     n.wait(4, Exclusive);
     n.wait(5, Exclusive);
-    n.input(Input::Now(2100));
+    n.input(Input::Now(Moment(2100)));
     let withdrawn = n.input(Input::Withdraw { asked: asked(4), why: Withdrawal::TimedOut });
-    assert!(tells(&withdrawn, 4, Past::GaveUp { waited_ms: 1050, why: WaitEnd::TimedOut }));
-    assert!(tells(&n.leave(5), 5, Past::GaveUp { waited_ms: 1050, why: WaitEnd::SessionEnded }));
+    assert!(tells(&withdrawn, 4, Past::GaveUp { waited: Millis(1050), why: WaitEnd::TimedOut }));
+    assert!(tells(&n.leave(5), 5, Past::GaveUp { waited: Millis(1050), why: WaitEnd::SessionEnded }));
     let left = n.leave(3);
     let end = HoldEnd::SessionEnded;
-    assert!(tells(&left, 3, Past::Ended { held_ms: 1050, waited_ms: 1000, end }), "{left:?}");
+    assert!(tells(&left, 3, Past::Ended { held_for: Millis(1050), waited: Millis(1000), end }), "{left:?}");
     let mut n = Scenario::with(config);
     n.wait(1, Exclusive);
     n.done(Outcome::Locked);
-    let lost = Past::Ended { held_ms: 0, waited_ms: 0, end: HoldEnd::Lost("silent") };
-    assert!(tells(&n.input(Input::Silence { reason: "silent", stop_ms: 9 }), 1, lost));
+    let lost = Past::Ended { held_for: Millis(0), waited: Millis(0), end: HoldEnd::Lost("silent") };
+    assert!(tells(&n.input(Input::Silence { reason: "silent", stop_time: Millis(9) }), 1, lost));
 }
 
 /// The storage was silent for too long, and has kept a lock all the same: it is given up once its
@@ -659,17 +663,17 @@ fn what_is_past() {
 #[test]
 fn a_lock_is_kept_until_its_holder_stops() {
     let mut n = Scenario::new();
-    n.input(Input::Now(100));
+    n.input(Input::Now(Moment(100)));
     n.held(1, Exclusive);
     assert_eq!(n.wait(2, Exclusive), []);
-    let silence = n.input(Input::Silence { reason: "silent", stop_ms: 9 });
-    assert_eq!(silence, [Effect::Arm(Timer::Stopped, 9), lost(1, "silent")]);
+    let silence = n.input(Input::Silence { reason: "silent", stop_time: Millis(9) });
+    assert_eq!(silence, [Effect::Arm(Timer::Stopped, Millis(9)), lost(1, "silent")]);
     assert!(matches!(n.try_it(3, Exclusive)[..], [Effect::Answer { answer: Answer::BusyHere(Some(_)), .. }]));
-    n.input(Input::Now(108));
-    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(Timer::Stopped, 1)], "the timer is early");
+    n.input(Input::Now(Moment(108)));
+    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(Timer::Stopped, Millis(1))], "the timer is early");
     assert_eq!(n.leave(1), []);
-    n.input(Input::Now(109));
-    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))]);
+    n.input(Input::Now(Moment(109)));
+    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))]);
 }
 
 /// Released files are kept: the one that has been idle longest goes when there are too many, when
@@ -687,13 +691,13 @@ fn released_files_linger() {
         let effects = s.input(done(text, UNLOCKED));
         effects[1..].to_vec()
     };
-    assert_eq!(used("a"), [Effect::Arm(Timer::Linger, 2000)]);
+    assert_eq!(used("a"), [Effect::Arm(Timer::Linger, Millis(2000))]);
     assert_eq!(used("b"), []);
     assert_eq!(used("c"), [retire("a")], "at the bound");
     s.input(Input::Done { name: name("a"), file: None, outcome: UNLOCKED, leaves_file: false });
     assert_eq!(s.input(Input::Shed), [retire("b")]);
     s.input(Input::Done { name: name("b"), file: None, outcome: UNLOCKED, leaves_file: false });
-    assert_eq!(s.elapsed(Timer::Linger), [Effect::Arm(Timer::Linger, 2000)], "c is younger than the linger");
+    assert_eq!(s.elapsed(Timer::Linger), [Effect::Arm(Timer::Linger, Millis(2000))], "c is younger than the linger");
     assert_eq!(s.elapsed(Timer::Linger), [retire("c")]);
     s.input(Input::Done { name: name("c"), file: None, outcome: UNLOCKED, leaves_file: false });
     assert_eq!(s.input(Input::Shed), []);
@@ -786,11 +790,11 @@ fn the_turn_ends() {
     n.held(1, Exclusive);
     n.wait(2, Exclusive);
     n.wait(3, Exclusive);
-    assert_eq!(n.release(1)[0], Effect::Arm(turn(), TURN_MS));
+    assert_eq!(n.release(1)[0], Effect::Arm(turn(), Millis(TURN_MS)));
     n.done(Outcome::Locked);
     assert_eq!(n.elapsed(turn()), [], "the holder is left in peace");
     assert_eq!(n.release(2), [file(FileOp::Unlock)]);
-    assert_eq!(n.done(UNLOCKED), [released(2), Effect::Arm(turn(), YIELD_MS)]);
+    assert_eq!(n.done(UNLOCKED), [released(2), Effect::Arm(turn(), Millis(YIELD_MS))]);
     assert_eq!(n.try_it(4, Exclusive), [says(4, Answer::BusyHere(None))], "others wait");
     assert_eq!(n.elapsed(turn()), [file(FileOp::Retry(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [granted(3, Exclusive)]);
@@ -811,7 +815,7 @@ fn the_turn_is_broken() {
     n.held(3, Exclusive);
     n.wait(4, Exclusive);
     assert_eq!(n.elapsed(turn()), []);
-    assert_eq!(n.release(3), [Effect::Arm(turn(), TURN_MS), file(FileOp::Try(Exclusive))], "a turn of its own");
+    assert_eq!(n.release(3), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))], "a turn of its own");
 }
 
 /// Timers that are not needed any more run out: nothing happens.

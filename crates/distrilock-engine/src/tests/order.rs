@@ -4,17 +4,18 @@ use distrilock_protocol::limits::PRIORITY_STEP_MS;
 
 use super::*;
 use crate::limits::{NETWORK_CALM_MS, NETWORK_RECHECK_MS};
+use crate::time::{Millis, Moment};
 
 impl Scenario {
     fn wait_at(&mut self, now_ms: u64, session: u64, mode: Mode, priority: i8) -> Effects {
-        self.input(Input::Now(now_ms));
+        self.input(Input::Now(Moment(now_ms)));
         self.input(Input::Acquire { asked: asked(session), want: Want { priority, ..mode.into() }, wait: true })
     }
 
     fn remote_waiter(&mut self, first: i64, unshared: Option<i64>) -> Effects {
         self.input(Input::RemoteWaiter(
             name("n"),
-            Some(RemoteWaiter { ranks: Ranks { first, unshared }, slack_ms: 10, until_ms: 1000 }),
+            Some(RemoteWaiter { ranks: Ranks { first, unshared }, slack: Millis(10), until: Moment(1000) }),
         ))
     }
 }
@@ -28,7 +29,7 @@ fn priorities() {
     for (session, (now_ms, priority)) in (1..).zip([(1, -1), (2, 0), (3, 1), (3, 1), (4, 5), (later_ms, 1)]) {
         assert_eq!(n.wait_at(now_ms, session, Exclusive, priority), [], "the holder keeps the lock");
     }
-    assert_eq!(n.engine.count(None, 9).0.oldest_ms, Some(1));
+    assert_eq!(n.engine.count(None, 9).0.oldest_arrival, Some(Moment(1)));
     for pair in [9, 5, 3, 4, 2, 6, 1].windows(2) {
         n.release(pair[0]);
         assert!(n.done(Outcome::Locked).contains(&granted(pair[1], Exclusive)), "{pair:?}");
@@ -44,7 +45,11 @@ fn a_waiter_advances() {
         n.wait_at(10 * session, session, Exclusive, 0);
     }
     for (session, since_ms) in [(3, 15), (1, 99), (9, 0), (7, 0)] {
-        assert_eq!(n.input(Input::Advance { asked: asked(session), since_ms }), [], "the holder keeps the lock");
+        assert_eq!(
+            n.input(Input::Advance { asked: asked(session), since: Moment(since_ms) }),
+            [],
+            "the holder keeps the lock"
+        );
     }
     for pair in [9, 1, 3, 2].windows(2) {
         n.release(pair[0]);
@@ -57,11 +62,11 @@ fn a_waiter_advances() {
 fn a_newcomer_defers() {
     let mut n = Scenario::new();
     n.wait_at(100, 1, Exclusive, 0);
-    assert_eq!(n.remote_waiter(99, Some(99)), [Effect::Arm(Timer::RemoteWaiter(name("n")), 901)]);
+    assert_eq!(n.remote_waiter(99, Some(99)), [Effect::Arm(Timer::RemoteWaiter(name("n")), Millis(901))]);
     assert_eq!(n.done(Outcome::Locked), [file(FileOp::Unlock)]);
     assert_eq!(n.done(UNLOCKED), []);
     n.unmoved_by(&Timer::RemoteWaiter(name("n")));
-    n.input(Input::Now(1001));
+    n.input(Input::Now(Moment(1001)));
     assert_eq!(n.elapsed(Timer::RemoteWaiter(name("n"))), [file(FileOp::Retry(Exclusive))]);
     assert_eq!(n.done(Outcome::Locked), [granted(1, Exclusive)]);
 }
@@ -98,7 +103,7 @@ fn slack_is_for_short_holds() {
         n.wait_at(came_ms, 2, Exclusive, 0);
         n.remote_waiter(50, Some(50));
         assert_eq!(n.done(Outcome::Locked), [granted(1, Exclusive)]);
-        n.input(Input::Now(came_ms + held_ms));
+        n.input(Input::Now(Moment(came_ms + held_ms)));
         assert_eq!(n.release(1).last(), Some(&file(next)));
     }
 }
@@ -109,11 +114,11 @@ fn calm_names() {
     let mut n = Scenario::with(Config { pace: Pace::NETWORK, tells_heads: true, ..Scenario::new().engine.config });
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);
-    n.input(Input::Now(NETWORK_CALM_MS));
+    n.input(Input::Now(Moment(NETWORK_CALM_MS)));
     n.elapsed(Timer::Retry);
     assert_eq!(
         n.done(Outcome::Refused),
-        [Effect::Arm(Timer::Recheck, NETWORK_RECHECK_MS), Effect::Contended(name("n"))]
+        [Effect::Arm(Timer::Recheck, Millis(NETWORK_RECHECK_MS)), Effect::Contended(name("n"))]
     );
     assert_eq!(n.input(Input::Hint(name("n"))), [file(FileOp::Retry(Exclusive))]);
 }

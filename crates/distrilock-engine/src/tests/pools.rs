@@ -8,6 +8,7 @@ use distrilock_protocol::selector::Selector;
 use super::*;
 use crate::limits::{BLOCK_MEMBERS, MISFIT_GRACE_MS};
 use crate::pool::{Pool, Service, places_of};
+use crate::time::{Millis, Moment};
 
 /// A pool of this daemon, beside what other daemons hold. Its file operations complete at once.
 struct Pooled {
@@ -181,7 +182,7 @@ fn kinds_do_not_block_each_other() {
 #[test]
 fn a_paused_member() {
     let mut pool = Pooled::new(members("a1- a2"));
-    assert_eq!([pool.wait(1, 2, ""), pool.input(Input::Now(1))], ["", ""]);
+    assert_eq!([pool.wait(1, 2, ""), pool.input(Input::Now(Moment(1)))], ["", ""]);
     assert_eq!([pool.wait(2, 1, ""), pool.wait(3, 1, "")], ["2:a2", ""]);
     assert_eq!([pool.set(members("a1 a2")), pool.release(2)], ["", "1:a1,a2"]);
 }
@@ -218,8 +219,8 @@ fn the_whole_name_gets_its_turn() {
 #[test]
 fn the_whole_name_gets_its_turn_at_another_daemon() {
     let mut pool = Pooled::new(members("a1 b1"));
-    assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.input(Input::Now(10))], ["1:a1", "", ""]);
-    let whole = RemoteWaiter { ranks: Ranks { first: 5, unshared: Some(5) }, slack_ms: 0, until_ms: 20 };
+    assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.input(Input::Now(Moment(10)))], ["1:a1", "", ""]);
+    let whole = RemoteWaiter { ranks: Ranks { first: 5, unshared: Some(5) }, slack: Millis(0), until: Moment(20) };
     assert_eq!([pool.input(Input::RemoteWaiter(name("n"), Some(whole))), pool.wait(3, 1, "b")], ["", ""]);
     assert_eq!(pool.input(Input::RemoteWaiter(name("n"), None)), "3:b1");
 }
@@ -235,7 +236,9 @@ fn misfits() {
     assert_eq!([pool.wait(1, 2, ""), pool.wait(2, 1, "a"), pool.wait(3, 2, "")], ["1:a1,b1", "", ""]);
     let refused =
         "2:the pool n has a size and no members, so none has board=a 3:the pool n has a size of 1, and 2 are wanted";
-    let at = |pool: &mut Pooled, ms| pool.input(Input::Now(ms)) + &pool.input(Input::Elapsed(Timer::Misfit(name("n"))));
+    let at = |pool: &mut Pooled, ms| {
+        pool.input(Input::Now(Moment(ms))) + &pool.input(Input::Elapsed(Timer::Misfit(name("n"))))
+    };
     assert_eq!([pool.set(Pool::Size(1)), at(&mut pool, MISFIT_GRACE_MS - 1)], ["", ""]);
     assert_eq!(at(&mut pool, MISFIT_GRACE_MS), refused);
     assert_eq!([pool.wait(4, 1, ""), pool.input(Input::Pools(Arc::default()))], ["", ""]);
@@ -246,7 +249,7 @@ fn misfits() {
 #[test]
 fn a_waiter_outlasts_a_dip() {
     let mut pool = Pooled::new(Pool::Size(3));
-    assert_eq!([pool.wait(1, 1, ""), pool.wait(2, 3, ""), pool.input(Input::Now(1))], ["1:0+1", "", ""]);
+    assert_eq!([pool.wait(1, 1, ""), pool.wait(2, 3, ""), pool.input(Input::Now(Moment(1)))], ["1:0+1", "", ""]);
     assert_eq!([pool.wait(3, 1, ""), pool.wait(4, 1, ""), pool.set(Pool::Size(2))], ["", "", "3:1+1"]);
     assert_eq!([pool.set(Pool::Size(3)), pool.release(1), pool.release(3)], ["", "", "2:0+3"]);
 }
@@ -315,7 +318,7 @@ proptest::proptest! {
         let (mut pool, mut paused) = (Pooled::new(members(&NAMES.join(" "))), "");
         let (mut queue, mut held) = (Vec::<(u64, Selector)>::new(), Vec::<(u64, String)>::new());
         for (now_ms, (session, take, which)) in (1..).zip(steps) {
-            pool.input(Input::Now(now_ms));
+            pool.input(Input::Now(Moment(now_ms)));
             let answers = if which == WHERES.len() {
                 paused = NAMES[usize::try_from(session).unwrap()];
                 pool.set(members(&NAMES.join(" ").replace(paused, &format!("{paused}-"))))
@@ -352,16 +355,16 @@ fn each_member_has_a_queue_between_daemons() {
     let mut pool = Pooled::new(members("a1 b1"));
     let [a, b] = ["a1", "b1"].map(|name| places(name).iter().next().unwrap().start);
     pool.elsewhere = places("a1").with(&places("b1"));
-    pool.input(Input::Now(10));
+    pool.input(Input::Now(Moment(10)));
     assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "b")], ["", ""]);
     let told = |place| pool.effects.iter().any(|it| matches!(it, Effect::MemberHead(_, at, Some(_)) if *at == place));
     assert!(told(a) && told(b));
-    let earlier = |unshared| RemoteWaiter { ranks: Ranks { first: 0, unshared }, slack_ms: 0, until_ms: 20 };
+    let earlier = |unshared| RemoteWaiter { ranks: Ranks { first: 0, unshared }, slack: Millis(0), until: Moment(20) };
     pool.input(Input::RemoteWaiter(name("n"), Some(earlier(None))));
     pool.input(Input::RemoteMembers(name("n"), vec![(a, Some(earlier(Some(0))))]));
     pool.elsewhere = Spans::default();
     assert_eq!(pool.input(Input::Elapsed(Timer::Retry)), "2:b1");
-    pool.input(Input::Now(21));
+    pool.input(Input::Now(Moment(21)));
     assert_eq!(pool.input(Input::Elapsed(Timer::RemoteWaiter(name("n")))), "1:a1");
     assert!(pool.effects.contains(&Effect::MemberHead(name("n"), a, None)));
 }

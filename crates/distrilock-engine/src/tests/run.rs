@@ -10,6 +10,7 @@ use super::{
     Admission, Answer, Asked, Cause, Config, Effect, Engine, Extent, Fault, FileOp, Input, LockName, Mode, Operation,
     Outcome, Pace, Ranks, RemoteWaiter, RequestId, SessionId, Timer, Totals, Want, Withdrawal,
 };
+use crate::time::{Millis, Moment};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const SESSIONS: u8 = 4;
@@ -106,11 +107,11 @@ struct Run {
 pub(super) fn run([linger, evicts]: [bool; 2], steps: impl IntoIterator<Item = [u8; 3]>) {
     let linger_ms = if linger { 2000 } else { 0 };
     let config = Config {
-        linger_ms,
+        linger_time: Millis(linger_ms),
         linger_files_max: 2,
         linger_evicts: evicts,
         // Names become calm within a run.
-        pace: Pace { calm_ms: 50, ..Pace::LOCAL },
+        pace: Pace { calm_after: Millis(50), ..Pace::LOCAL },
         tells_past: false,
         tells_heads: true,
     };
@@ -179,8 +180,8 @@ impl Run {
                     self.input(Input::Stalled { name, fault });
                 }
                 130..160 => self.input(Input::Probe(name)),
-                160..170 => self.input(Input::Silence { reason: "silent", stop_ms: STOP_MS }),
-                170..180 => self.input(Input::Suspect(1000)),
+                160..170 => self.input(Input::Silence { reason: "silent", stop_time: Millis(STOP_MS) }),
+                170..180 => self.input(Input::Suspect(Millis(1000))),
                 180..190 => self.input(Input::Trust),
                 190..210 => self.hand_over(how),
                 210..225 => self.set_admission(name, if how < 220 { Admission::Closed } else { Admission::Open }),
@@ -193,7 +194,7 @@ impl Run {
     fn remote_waiter(&mut self, name: LockName, how: u8) {
         let first = self.now_ms.cast_signed() - i64::from(how);
         let ranks = Ranks { first, unshared: (how & 1 == 0).then_some(first) };
-        let remote_waiter = RemoteWaiter { ranks, slack_ms: 30, until_ms: self.now_ms + STOP_MS };
+        let remote_waiter = RemoteWaiter { ranks, slack: Millis(30), until: Moment(self.now_ms + STOP_MS) };
         self.input(Input::RemoteWaiter(name, (how > 20).then_some(remote_waiter)));
     }
 
@@ -204,7 +205,7 @@ impl Run {
 
     fn time_passes(&mut self, ms: u64) {
         self.now_ms += ms;
-        self.input(Input::Now(self.now_ms));
+        self.input(Input::Now(Moment(self.now_ms)));
     }
 
     fn name(&self, number: u8) -> LockName {
@@ -264,7 +265,7 @@ impl Run {
         {
             outside.enqueue(asker, since_ms, want.priority);
         }
-        self.input(Input::Advance { asked: Asked { name, session, request: asker.1 }, since_ms });
+        self.input(Input::Advance { asked: Asked { name, session, request: asker.1 }, since: Moment(since_ms) });
     }
 
     /// Whatever the session has of the name, confirming it lets nobody in or out.
@@ -451,7 +452,7 @@ impl Run {
         self.timers.clear();
         let handed = self.engine.hand_over();
         self.engine = Engine::new(self.config.clone());
-        self.input(Input::Now(self.now_ms));
+        self.input(Input::Now(Moment(self.now_ms)));
         for handed in handed {
             let mut effects = Vec::new();
             self.engine.take_over(handed, |session| session != dead, &mut effects);
@@ -486,7 +487,7 @@ impl Run {
                         "{name}: {session} holds nothing to doubt"
                     );
                 }
-                Effect::Arm(timer, after_ms) => {
+                Effect::Arm(timer, Millis(after_ms)) => {
                     assert!(after_ms > 0, "{timer:?} would run out at once, again and again");
                     self.timers.insert(timer);
                 }

@@ -1,6 +1,7 @@
 //! Scenarios with slots and fences.
 
 use super::*;
+use crate::time::{Millis, Moment};
 
 const FOUR: Mode = Mode::Slots(4);
 
@@ -62,10 +63,10 @@ fn slots_are_first_come_first_served() {
     let mut n = Scenario::new();
     n.has_slots(1, &[0, 1]);
     assert_eq!(n.asks(2, some(3), true), []);
-    let holder = Claim { slots: [0, 1].into(), ..Claim::new(SessionId(1), some(2), 0) };
+    let holder = Claim { slots: [0, 1].into(), ..Claim::new(SessionId(1), some(2), Moment(0)) };
     assert_eq!(n.asks(3, some(1), false), [says(3, Answer::BusyHere(Some(holder)))]);
     assert_eq!(n.asks(4, some(1), true), []);
-    assert_eq!(n.release(1), [Effect::Arm(turn(), TURN_MS), file(take(3, false))]);
+    assert_eq!(n.release(1), [Effect::Arm(turn(), Millis(TURN_MS)), file(take(3, false))]);
     assert_eq!(n.done(taken(&[0, 1, 2])), [released(1), has(2, &[0, 1, 2], None), file(take(1, true))]);
     assert_eq!(n.done(taken(&[3])), [has(4, &[3], None)]);
 }
@@ -95,11 +96,14 @@ fn silence_while_slots_are_taken() {
     let mut n = Scenario::new();
     n.has_slots(1, &[0]);
     assert_eq!(n.asks(2, some(1), true), [file(take(1, true))]);
-    let silence = n.input(Input::Silence { reason: "silent", stop_ms: 9 });
-    assert!(matches!(silence[..], [Effect::Arm(Timer::Stopped, 9), Effect::Lost { session: SessionId(1), .. }]));
+    let silence = n.input(Input::Silence { reason: "silent", stop_time: Millis(9) });
+    assert!(matches!(
+        silence[..],
+        [Effect::Arm(Timer::Stopped, Millis(9)), Effect::Lost { session: SessionId(1), .. }]
+    ));
     assert_eq!(n.done(taken(&[1])), []);
-    n.input(Input::Now(9));
-    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(turn(), TURN_MS), file(take(1, false))]);
+    n.input(Input::Now(Moment(9)));
+    assert_eq!(n.elapsed(Timer::Stopped), [Effect::Arm(turn(), Millis(TURN_MS)), file(take(1, false))]);
     assert_eq!(n.done(taken(&[0])), [has(2, &[0], None)]);
 }
 
@@ -198,7 +202,7 @@ fn the_turn_with_slots_ends() {
     n.done(taken(&[0]));
     assert_eq!(n.elapsed(turn()), []);
     n.release(2);
-    assert_eq!(n.done(Outcome::Given), [released(2), Effect::Arm(turn(), YIELD_MS)]);
+    assert_eq!(n.done(Outcome::Given), [released(2), Effect::Arm(turn(), Millis(YIELD_MS))]);
     assert_eq!(n.elapsed(turn()), [file(take(2, true))]);
 }
 
@@ -222,7 +226,7 @@ fn slots_are_lost() {
     n.has_slots(1, &[0]);
     n.asks(2, some(1), true);
     let again = file(take(1, false));
-    assert_eq!(n.done(Outcome::Lost("gone")), [lost(1, "gone"), Effect::Arm(turn(), TURN_MS), again]);
+    assert_eq!(n.done(Outcome::Lost("gone")), [lost(1, "gone"), Effect::Arm(turn(), Millis(TURN_MS)), again]);
 }
 
 /// A grant carries the fence that was taken with it. When the storage fails to keep a fence, only
@@ -262,7 +266,7 @@ fn a_fence_after_a_retry() {
     n.done(Outcome::Refused);
     assert_eq!(n.elapsed(Timer::Retry), [file(FileOp::Retry(Exclusive))]);
     let again = file(FileOp::TryFence(Exclusive));
-    assert_eq!(n.done(Outcome::Locked), [Effect::Arm(turn(), TURN_MS), again]);
+    assert_eq!(n.done(Outcome::Locked), [Effect::Arm(turn(), Millis(TURN_MS)), again]);
 }
 
 /// Slots come with a fence.
@@ -333,7 +337,7 @@ fn a_release_is_answered_before_the_next_grant() {
 #[test]
 fn a_waiter_outlasts_a_busy_fence() {
     let timer = || Timer::Fence(name("n"));
-    let armed = || Effect::Arm(timer(), limits::FENCE_RETRY_MS);
+    let armed = || Effect::Arm(timer(), Millis(limits::FENCE_RETRY_MS));
     for cause in [Cause::MarkBusy, Cause::FenceBusy] {
         let busy = || Fault { cause, path: "n".into() };
         let mut n = Scenario::new();

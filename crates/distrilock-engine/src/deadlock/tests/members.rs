@@ -8,6 +8,7 @@ use proptest::collection::vec;
 
 use super::*;
 use crate::pool::{Pool, Service, assign};
+use crate::time::Moment;
 
 fn member(number: u64) -> Member {
     Member::new(number.to_string(), Labels::new())
@@ -24,7 +25,7 @@ fn holder(session: u64, numbers: &[u64]) -> Holder {
     let mut share = Share::wanted(numbers.len().try_into().unwrap(), Labels::new());
     share.members = numbers.iter().copied().map(member).collect();
     let (session, slots) = (SessionId(session), share.take);
-    Holder { session, mode: Mode::POOL, slots, members: Some(HeldMembers::Granted(share.into())), since_ms: 0 }
+    Holder { session, mode: Mode::POOL, slots, members: Some(HeldMembers::Granted(share.into())), since: Moment(0) }
 }
 
 /// Wants one member from each list; any, for an empty one. Without lists, it wants the whole name.
@@ -37,7 +38,16 @@ fn waiter(session: u64, lists: &[Vec<u64>], rank: i64) -> Waiting {
     let (take, labels) = Selector::encode(&Vec::from_iter(lists.iter().map(kind)));
     let wanted = (take > 0).then(|| Share::wanted(take, labels).into());
     let (mode, rank) = if take > 0 { (Mode::POOL, rank) } else { (Mode::Exclusive, 0) };
-    Waiting { session: SessionId(session), request: RequestId(0), mode, take, room: None, wanted, since_ms: 0, rank }
+    Waiting {
+        session: SessionId(session),
+        request: RequestId(0),
+        mode,
+        take,
+        room: None,
+        wanted,
+        since: Moment(0),
+        rank,
+    }
 }
 
 /// Session `n + 10` is within session `n`.

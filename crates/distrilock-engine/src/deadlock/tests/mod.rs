@@ -6,6 +6,7 @@ use distrilock_protocol::ids::RequestId;
 use proptest::prelude::*;
 
 use super::*;
+use crate::time::{Millis, Moment};
 
 static NO_POOLS: Pools = Pools::new();
 
@@ -38,7 +39,7 @@ fn queues(texts: &[&str]) -> Vec<Queue> {
             mode,
             slots: slots.into(),
             members: None,
-            since_ms,
+            since: Moment(since_ms),
         };
         let request = RequestId(0);
         let waiter = |(session, mode, take, since_ms): (_, _, u16, _)| Waiting {
@@ -48,7 +49,7 @@ fn queues(texts: &[&str]) -> Vec<Queue> {
             take: take.into(),
             room: None,
             wanted: None,
-            since_ms,
+            since: Moment(since_ms),
             rank: 0,
         };
         Queue {
@@ -136,7 +137,7 @@ fn what_moves_is_not_stuck() {
     assert_eq!(moving, BTreeSet::from([SessionId(1)]));
     assert!(deadlocks(&after, &NO_POOLS, &Nesting::new(), &moving, 9).is_empty());
     after[1].waiters[0].request = RequestId(0);
-    after[0].holders[0].since_ms += 1;
+    after[0].holders[0].since += Millis(1);
     assert_eq!(changed(&before, &after), BTreeSet::from([SessionId(1)]), "it has released it in between");
 }
 
@@ -196,7 +197,7 @@ fn any_queues() -> impl Strategy<Value = Vec<Queue>> {
                     mode: common,
                     slots: slots.into(),
                     members: None,
-                    since_ms: 0,
+                    since: Moment(0),
                 })
                 .collect();
             let waiters = waiters
@@ -213,7 +214,7 @@ fn any_queues() -> impl Strategy<Value = Vec<Queue>> {
                         take: take.into(),
                         room: None,
                         wanted: None,
-                        since_ms: clock,
+                        since: Moment(clock),
                         rank: 0,
                     }
                 })

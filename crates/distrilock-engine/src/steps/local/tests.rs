@@ -4,6 +4,7 @@ use super::state::RECHECKS_MAX;
 use super::*;
 use crate::fault::{Fault, Operation};
 use crate::message::Outcome;
+use crate::time::Millis;
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::want::Run;
 
@@ -192,7 +193,9 @@ fn every_path_ends() {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let result = &results[usize::try_from(random >> 62).unwrap()];
             let possible = match call {
-                Call::Stamp(run) if *result != results[3] => &CallResult::Stamp(run.map(|run| run.age_ms.into())),
+                Call::Stamp(run) if *result != results[3] => {
+                    &CallResult::Stamp(run.map(|run| Millis(run.age_ms.into())))
+                }
                 Call::Fence(_) if *result != results[3] => &CallResult::Fence(7),
                 Call::LockSlots(..) if *result == CallResult::Yes => &CallResult::Slots([1, 3].into()),
                 Call::LockNumber(_) | Call::Uses if *result == CallResult::Gone => &CallResult::Uses(Mode::Slots(3)),
