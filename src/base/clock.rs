@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use distrilock_engine::time::{Millis, Moment};
 use nix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 /// The present moment.
 #[must_use]
@@ -40,3 +41,14 @@ pub(crate) fn millis(time: Duration) -> u64 {
 pub(crate) fn duration(time: Millis) -> Duration {
     Duration::from_millis(time.0)
 }
+
+/// Makes serde write a [`Moment`] as its number of milliseconds: `#[serde(with = "..")]`. The
+/// engine, which defines the type, does not depend on serde.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Moment", transparent)]
+pub(crate) struct MomentAsNumber(u64);
+
+/// Makes serde write [`Millis`] as their number, as [`MomentAsNumber`] does for a moment.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Millis", transparent)]
+pub(crate) struct MillisAsNumber(u64);

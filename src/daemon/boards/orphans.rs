@@ -7,6 +7,7 @@ use super::content::Board;
 use crate::account::{Claimant, LockView, PoolShare};
 use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
 use crate::daemon::telemetry::description::Description;
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Claim, Extent, Mode, Taken};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Labels, Member, Share};
@@ -31,7 +32,7 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
         None => (orphaned.age_ms, "its daemon died, at this time or later"),
     };
     let since_ms = orphaned.board.now_ms.saturating_sub(holder.since_ms);
-    let mut claim = Claim::new(holder.session.parse().ok()?, holder.lock_mode().into(), since_ms);
+    let mut claim = Claim::new(holder.session.parse().ok()?, holder.lock_mode().into(), Moment(since_ms));
     claim.slots = holder.taken.clone().into();
     if let Some(PoolShare { take, members, .. }) = holder.share.as_deref() {
         let mut share = Share::wanted(*take, Labels::new());

@@ -1,5 +1,6 @@
 //! Converts events to the form in which the lock directory stores them.
 
+use distrilock_engine::time::Moment;
 use sha2::{Digest, Sha256};
 
 use super::record::{Extension, pieces};
@@ -15,7 +16,7 @@ use distrilock_protocol::v1;
 /// Returns the id of a hold or a wait. It is made of what a hand-over keeps and a board
 /// shows, so that a later process arrives at the same number.
 pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -> u64 {
-    let Claim { session, since_ms, .. } = claim;
+    let Claim { session, since: Moment(since_ms), .. } = claim;
     id_of_text(&format!("{node} {name} {session} {since_ms} {is_held}"))
 }
 
@@ -50,7 +51,7 @@ impl Encoder<'_> {
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
         let since_ms = match orphan {
             Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
-            None => self.at(claim.since_ms),
+            None => self.at(claim.since.0),
         };
         let mut stored = v1::HistoryEvent::default();
         (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
@@ -58,7 +59,7 @@ impl Encoder<'_> {
         stored.introduction = event.introduction.as_deref().cloned().unwrap_or_default();
         stored.identity = event.identity.clone();
         (stored.peer, stored.ended) = (event.peer.as_deref().map(str::to_owned), event.ended.clone());
-        stored.asked_at_ms = since_ms.saturating_sub(claim.waited_ms);
+        stored.asked_at_ms = since_ms.saturating_sub(claim.waited.0);
         stored.granted_at_ms = held_ms.map(|_| since_ms);
         stored.ended_at_ms = event.ended.as_ref().map(|_| since_ms.saturating_add(took_ms));
         stored.replaced = event.is_replaced;

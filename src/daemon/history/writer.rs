@@ -202,7 +202,7 @@ impl<'a> Writer<'a> {
         let mut lasting = Lasting::new();
         for (name, mut claim, is_held) in shards.claims().flatten() {
             self.sources.history.marks.of(&name, &claim).correct(&mut claim, is_held);
-            if now_ms.saturating_sub(claim.since_ms).max(claim.waited_ms) < HISTORY_FROM_MS {
+            if now_ms.saturating_sub(claim.since.0).max(claim.waited.0) < HISTORY_FROM_MS {
                 self.changes = None;
             } else if lasting.len() == HISTORY_OPEN_MAX {
                 return Some((lasting, false));
@@ -246,7 +246,7 @@ impl<'a> Writer<'a> {
                     }
                     if let Some(held_ms) = *held_ms
                         && let Some((status, at_ms)) = self.statuses.remove(&(name.clone(), claim.session))
-                        && is_of_hold(status, at_ms, claim.since_ms, held_ms)
+                        && is_of_hold(status, at_ms, claim.since.0, held_ms)
                     {
                         stored.status = Some(status);
                     }

@@ -5,10 +5,11 @@
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::direct::is_direct;
 use crate::base::kept::{Kept, keep};
 use crate::daemon::stop_time::ClientTiming;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::Timing;
 
@@ -86,7 +87,7 @@ impl Default for ConnectionFacts {
     /// Describes a session that has connected just now, and of which nothing else is known yet.
     fn default() -> Self {
         Self {
-            since_ms: AtomicU64::new(now_ms()),
+            since_ms: AtomicU64::new(clock::now().0),
             locks: AtomicU32::new(0),
             dialect: AtomicU8::new(0),
             transport: AtomicU8::new(0),
@@ -117,17 +118,16 @@ impl ConnectionFacts {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
-    /// Sets the monotonic moment at which the session connected, if the previous process has handed
-    /// it over.
-    pub(crate) fn connected_at(&self, since_ms: u64) {
-        self.since_ms.store(since_ms, Ordering::Relaxed);
+    /// Sets the moment at which the session connected, if the previous process has handed it over.
+    pub(crate) fn connected_at(&self, since: Moment) {
+        self.since_ms.store(since.0, Ordering::Relaxed);
     }
 
     /// Returns when the session connected, as a moment on the monotonic clock that all processes
     /// share.
     #[must_use]
-    pub(crate) fn since_ms(&self) -> u64 {
-        self.since_ms.load(Ordering::Relaxed)
+    pub(crate) fn since(&self) -> Moment {
+        Moment(self.since_ms.load(Ordering::Relaxed))
     }
 
     /// Records which dialect of the protocol the client speaks.
@@ -136,11 +136,11 @@ impl ConnectionFacts {
     }
 
     /// Records the session's socket, which has to stay open until the session holds nothing any
-    /// more. `delay_ms` is the lock delay that applies if the daemon dies, until the client sends
+    /// more. `delay` is the lock delay that applies if the daemon dies, until the client sends
     /// `timing`.
-    pub(crate) fn has_socket(&self, socket: RawFd, delay_ms: u64) {
+    pub(crate) fn has_socket(&self, socket: RawFd, delay: Millis) {
         self.socket.store(socket, Ordering::Relaxed);
-        self.set_delay(delay_ms);
+        self.set_delay(delay);
     }
 
     /// Records that the session's socket has another descriptor. The old one must still be open.
@@ -153,8 +153,8 @@ impl ConnectionFacts {
     }
 
     /// Records the times that the client has declared with `timing`. Its lock delay is limited to
-    /// `delay_max_ms`. Returns whether the connection is direct, that is, without a proxy or NAT.
-    pub(crate) fn declare(&self, timing: &Timing, delay_max_ms: u64) -> bool {
+    /// `delay_max`. Returns whether the connection is direct, that is, without a proxy or NAT.
+    pub(crate) fn declare(&self, timing: &Timing, delay_max: Millis) -> bool {
         let socket = self.socket.load(Ordering::Relaxed);
         // If the client names no address, the connection counts as neither direct nor proxied.
         let is_direct = timing.address.as_ref().is_some_and(|address| is_direct(socket, address));
@@ -164,8 +164,8 @@ impl ConnectionFacts {
             stop_ms: timing.stop_ms,
             is_direct,
             is_proxied,
-            heard_ms: now_ms(),
-            delay_max_ms,
+            heard_at: clock::now(),
+            delay_max,
         });
         is_direct
     }
@@ -184,15 +184,14 @@ impl ConnectionFacts {
         self.route.store(route as u8, Ordering::Relaxed);
         // This store publishes the three above to `timing`, so it comes after them and must differ
         // from `NO_TIMING`.
-        self.heard_ms.store(timing.heard_ms.max(NO_TIMING + 1), Ordering::Release);
-        let needed_delay_ms = timing.delay_ms(timing.stop_ms.into());
-        self.set_delay(needed_delay_ms.min(timing.delay_max_ms));
+        self.heard_ms.store(timing.heard_at.0.max(NO_TIMING + 1), Ordering::Release);
+        let needed_delay = timing.delay(timing.stop_time());
+        self.set_delay(needed_delay.min(timing.delay_max));
     }
 
-    /// Sets for how many milliseconds the session's locks stay held if the daemon dies, and tells
-    /// the keeper.
-    pub(crate) fn set_delay(&self, delay_ms: u64) {
-        self.delay_ms.store(u32::try_from(delay_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
+    /// Sets for how long the session's locks stay held if the daemon dies, and tells the keeper.
+    pub(crate) fn set_delay(&self, delay: Millis) {
+        self.delay_ms.store(u32::try_from(delay.0).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }
 
@@ -207,21 +206,21 @@ impl ConnectionFacts {
             stop_ms: self.stop_ms.load(Ordering::Relaxed),
             is_direct: self.has_route(Route::Direct),
             is_proxied: self.has_route(Route::Proxied),
-            heard_ms,
-            delay_max_ms: self.delay_ms(),
+            heard_at: Moment(heard_ms),
+            delay_max: self.delay(),
         })
     }
 
-    /// Returns for how many milliseconds the session's locks stay held if the daemon dies.
-    pub(crate) fn delay_ms(&self) -> u64 {
-        self.delay_ms.load(Ordering::Relaxed).into()
+    /// Returns for how long the session's locks stay held if the daemon dies.
+    pub(crate) fn delay(&self) -> Millis {
+        Millis(self.delay_ms.load(Ordering::Relaxed).into())
     }
 
     /// Records that bytes of the client have just arrived: its deadline is counted from then. This
     /// does nothing for a client that has not sent `timing`.
     pub(crate) fn heard(&self) {
         if self.heard_ms.load(Ordering::Relaxed) != NO_TIMING {
-            self.heard_ms.store(now_ms(), Ordering::Relaxed);
+            self.heard_ms.store(clock::now().0, Ordering::Relaxed);
         }
     }
 

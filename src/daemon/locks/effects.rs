@@ -19,6 +19,7 @@ use crate::base::clock;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::history::recorder::Admitted;
 use crate::limits::EFFECTS_AT_ONCE;
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, Effect, Input, Past, SessionId, Timer};
 use distrilock_protocol::name::LockName;
 
@@ -84,8 +85,8 @@ impl Locks {
                     self.telemetry.log.lost(session, &name, reason);
                     self.post_notice(source, session, Notice::Lost { name, reason }, &mut wakers);
                 }
-                Effect::Doubt { name, session, valid_ms } => {
-                    self.post_notice(source, session, Notice::Doubt { name, valid_ms }, &mut wakers);
+                Effect::Doubt { name, session, valid_for } => {
+                    self.post_notice(source, session, Notice::Doubt { name, valid_for }, &mut wakers);
                 }
                 Effect::Past { name, claim, past } => {
                     if let Some(event) = self.record_past(&name, past, || claim) {
@@ -155,12 +156,12 @@ impl Locks {
                         // The calls that a session's own task makes take microseconds, so the
                         // engine's time is still good then.
                         if matches!(source, Source::Daemon) {
-                            engine.input(Input::Now(clock::now_ms()), effects);
+                            engine.input(Input::Now(clock::now()), effects);
                         }
                         self.feed(engine, done, effects);
                     });
                 }
-                Effect::Arm(timer, after_ms) => self.arm(shard, timer, after_ms),
+                Effect::Arm(timer, delay) => self.arm(shard, timer, delay),
                 Effect::Contended(name) => self.peers.contended(name),
                 Effect::Answer { .. }
                 | Effect::Lost { .. }
@@ -178,17 +179,17 @@ impl Locks {
         }
     }
 
-    /// Starts a timer of the engine on the main thread. After `after_ms` milliseconds, the shard
-    /// gets [`Input::Elapsed`].
-    fn arm(self: &Arc<Self>, shard: ShardIndex, timer: Timer, mut after_ms: u64) {
+    /// Starts a timer of the engine on the main thread. After `delay`, the shard gets
+    /// [`Input::Elapsed`].
+    fn arm(self: &Arc<Self>, shard: ShardIndex, timer: Timer, mut delay: Millis) {
         if let Timer::Delete(_) = timer {
             // Several daemons may have left the file behind at the same moment, because they were
             // in each other's way. A random delay keeps them from colliding again.
-            after_ms += rand::random_range(0..after_ms);
+            delay += Millis(rand::random_range(0..delay.0));
         }
         let locks = Arc::clone(self);
         self.timers.spawn(async move {
-            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            tokio::time::sleep(clock::duration(delay)).await;
             locks.submit_to_shard(shard, Input::Elapsed(timer), Source::Daemon);
         });
     }

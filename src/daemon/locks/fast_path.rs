@@ -9,9 +9,10 @@ use super::mailbox::Mailbox;
 use super::shards::{Shard, ShardIndex};
 use super::storage_threads::Task;
 use super::{Locks, Source};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::OpenFile;
 use crate::daemon::storage::roster;
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
 
@@ -30,8 +31,8 @@ impl Locks {
         if self.has_remote_waiter(name) {
             return None;
         }
-        let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            engine.grant_at_once(name, session, now_ms, |file| {
+        let granted = self.decide_at_once(shard, name, session, |engine, now| {
+            engine.grant_at_once(name, session, now, |file| {
                 // An unread notice may say that the session has lost this lock, and has to reach
                 // the client before a new grant. None can arrive after this check: notices about a
                 // name are posted only under its shard's mutex, which is held here.
@@ -39,8 +40,8 @@ impl Locks {
                     return None;
                 }
                 let locked = if wants_fence {
-                    Locked { fence: Some(file.lock_with_fence_at_once(now_ms)?) }
-                } else if file.lock_at_once(now_ms) {
+                    Locked { fence: Some(file.lock_with_fence_at_once(now.0)?) }
+                } else if file.lock_at_once(now.0) {
                     Locked { fence: None }
                 } else {
                     return None;
@@ -81,7 +82,7 @@ impl Locks {
         // (I4) while the file is created without the shard's mutex.
         let op = self.shards.lock(shard).begin_new(name)?;
         let (mut file, outcome) = self.storage.files.perform(name, op, None);
-        let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
+        let granted = self.decide_at_once(shard, name, session, |engine, now| {
             if outcome != Outcome::Locked {
                 return None;
             }
@@ -91,7 +92,7 @@ impl Locks {
             if !is_still_allowed {
                 return None;
             }
-            let past = engine.grant_new(name, session, now_ms, &mut file)?;
+            let past = engine.grant_new(name, session, now, &mut file)?;
             Some((past, Locked { fence: None }))
         });
         if granted.is_none() {
@@ -108,9 +109,9 @@ impl Locks {
     /// nothing was released: the caller then has to take the slow path.
     pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
-        let released = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, checks_file);
-            let past = engine.release_at_once(name, session, now_ms, unlock)?;
+        let released = self.decide_at_once(shard, name, session, |engine, now| {
+            let unlock = |file: &mut OpenFile| file.unlock_at_once(now.0, checks_file);
+            let past = engine.release_at_once(name, session, now, unlock)?;
             Some((past, ()))
         });
         if released.is_some() {
@@ -129,7 +130,7 @@ impl Locks {
     /// Returns false if the session is not the name's only user.
     #[inline(never)]
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
-        let begun = self.shards.lock(shard).begin_release(name, session, now_ms());
+        let begun = self.shards.lock(shard).begin_release(name, session, clock::now());
         let Some((past, holder, op, file)) = begun else { return false };
         self.record_and_log(name, past, || holder);
         // The file is unlocked before this returns, and so before the release is answered (I9).
@@ -166,15 +167,15 @@ impl Locks {
         shard: ShardIndex,
         name: &LockName,
         session: SessionId,
-        decide: impl FnOnce(&mut Shard, u64) -> Option<(Past, T)>,
+        decide: impl FnOnce(&mut Shard, Moment) -> Option<(Past, T)>,
     ) -> Option<T> {
         let mut engine = self.shards.lock(shard);
-        let now_ms = now_ms();
-        let decided = decide(&mut engine, now_ms);
+        let now = clock::now();
+        let decided = decide(&mut engine, now);
         drop(engine);
         self.shards.changed(shard);
         let (past, result) = decided?;
-        self.record_and_log(name, past, || exclusive_claim(session, past, now_ms));
+        self.record_and_log(name, past, || exclusive_claim(session, past, now));
         Some(result)
     }
 
@@ -188,13 +189,13 @@ impl Locks {
     }
 }
 
-/// Builds the history's description of an exclusive hold that has begun or ended at `now_ms`. On
-/// the fast path the engine returns only the event, from which the start of the hold follows.
-fn exclusive_claim(session: SessionId, past: Past, now_ms: u64) -> Claim {
-    let mut claim = Claim::new(session, Mode::Exclusive.into(), now_ms);
-    if let Past::Ended { held_ms, waited_ms, .. } = past {
-        claim.since_ms = now_ms.saturating_sub(held_ms);
-        claim.waited_ms = waited_ms;
+/// Builds the history's description of an exclusive hold that has begun or ended at `now`. On the
+/// fast path the engine returns only the event, from which the start of the hold follows.
+fn exclusive_claim(session: SessionId, past: Past, now: Moment) -> Claim {
+    let mut claim = Claim::new(session, Mode::Exclusive.into(), now);
+    if let Past::Ended { held_for, waited, .. } = past {
+        claim.since = now - held_for;
+        claim.waited = waited;
     }
     claim
 }

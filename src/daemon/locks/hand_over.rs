@@ -24,7 +24,7 @@ impl Locks {
         }
         let shard = self.shards.index_of(&lock.name);
         self.run_effects(shard, Source::Daemon, |engine, effects| {
-            engine.input(Input::Now(clock::now_ms()), effects);
+            engine.input(Input::Now(clock::now()), effects);
             let name = lock.name.clone();
             engine.take_over(lock, |session| self.mailboxes.is_open(session), effects);
             // This comes second, because the engine ignores the admission of a name that it has no

@@ -5,15 +5,17 @@
 use std::io;
 use std::sync::Arc;
 
+use distrilock_engine::time::Millis;
+
 use super::Locks;
 use crate::daemon::storage::keeper_file::KeeperFile;
 use crate::daemon::telemetry::problem::Problem;
 
 impl Locks {
-    /// Creates the keeper file when the daemon starts. `delay_ms` is the lock delay that holders
-    /// need by default. A failure is reported as a problem, and the daemon starts nevertheless.
-    pub(crate) fn create_keeper_file(&self, delay_ms: u64) {
-        let own = Arc::new(KeeperFile::new(&self.storage.files, delay_ms));
+    /// Creates the keeper file when the daemon starts. `delay` is the lock delay that holders need
+    /// by default. A failure is reported as a problem, and the daemon starts nevertheless.
+    pub(crate) fn create_keeper_file(&self, delay: Millis) {
+        let own = Arc::new(KeeperFile::new(&self.storage.files, delay.0));
         let created = own.create(&self.storage.files);
         // Other threads get the file only after its creation. Otherwise it would lack a revision of
         // the settings that is confirmed while it is being created.

@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use distrilock_engine::time::{Millis, Moment};
 use tokio::sync::Notify;
 
 use super::connection_facts::ConnectionFacts;
 use super::stop_keys::StopKeys;
 use crate::access::Identity;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::stop_time::{ClientTiming, Delay, Revocation};
 use crate::daemon::telemetry::description::{Aliases, Description};
@@ -44,8 +45,8 @@ pub(crate) enum Notice {
     Doubt {
         /// Which.
         name: LockName,
-        /// For how many milliseconds it is certain to be held; `None`: the doubt is over.
-        valid_ms: Option<u64>,
+        /// For how much longer it is certain to be held; `None`: the doubt is over.
+        valid_for: Option<Millis>,
     },
     /// The wait for the disk that has this ticket is over.
     Ready(Ticket),
@@ -58,8 +59,8 @@ pub(crate) enum Notice {
     /// A newer request replaces one of the session.
     Replaced(Box<Replacement>),
     /// A request of the session inherits the queue place of a replaced one, which arrived at this
-    /// monotonic moment.
-    Inherited(RequestId, u64),
+    /// moment.
+    Inherited(RequestId, Moment),
     /// What the lock directory says about a request of the session.
     Checked(RequestId, Box<Verdict>),
     /// The session has never sent a request, and has to make room for new ones.
@@ -125,8 +126,8 @@ struct Inbox {
     identity: Option<Arc<Identity>>,
     revocation: Option<Arc<Revocation>>,
     aliases: Option<Arc<Aliases>>,
-    /// The monotonic moment at which the session connected, until it sends its first request.
-    silent_since_ms: Option<u64>,
+    /// The moment at which the session connected, until it sends its first request.
+    silent_since: Option<Moment>,
 }
 
 impl Mailbox {
@@ -199,15 +200,15 @@ impl Mailbox {
         self.is_silent_since(None);
     }
 
-    /// Returns the monotonic moment at which the session connected, if it has never sent a request.
-    pub(crate) fn silent_since_ms(&self) -> Option<u64> {
-        self.inbox().silent_since_ms
+    /// Returns the moment at which the session connected, if it has never sent a request.
+    pub(crate) fn silent_since(&self) -> Option<Moment> {
+        self.inbox().silent_since
     }
 
-    /// Sets the monotonic moment since which the session has been connected without any request, as
-    /// the previous process knew it. `None` means that it has sent one.
-    pub(crate) fn is_silent_since(&self, since_ms: Option<u64>) {
-        self.inbox().silent_since_ms = since_ms;
+    /// Sets the moment since which the session has been connected without any request, as the
+    /// previous process knew it. `None` means that it has sent one.
+    pub(crate) fn is_silent_since(&self, since: Option<Moment>) {
+        self.inbox().silent_since = since;
     }
 
     /// Returns the session's verified identity, or the default one if it has none.
@@ -277,7 +278,7 @@ pub(crate) struct Mailboxes {
     emptied: Notify,
     stopping: AtomicBool,
     handing_over: AtomicBool,
-    /// The monotonic moment at which the session limit last caused a search for unused sessions.
+    /// The moment at which the session limit last caused a search for unused sessions.
     made_room_ms: AtomicU64,
 }
 
@@ -327,7 +328,7 @@ impl Mailboxes {
         }
         let id = SessionId(self.next.fetch_add(1, Ordering::Relaxed));
         let mailbox: Arc<Mailbox> = Arc::default();
-        mailbox.inbox().silent_since_ms = Some(now_ms());
+        mailbox.inbox().silent_since = Some(clock::now());
         self.shard(id).insert(id.0, Arc::clone(&mailbox));
         // The flags are read after the insertion, and set before their notices are posted. So this
         // session either sees a flag here, or is found by the thread that has set it.
@@ -381,11 +382,11 @@ impl Mailboxes {
     /// have never sent a request, to make room for the next clients. Finding those takes some
     /// milliseconds, so that happens at most every [`MAKE_ROOM_EVERY_MS`].
     fn refuse_and_make_room(&self) -> TooManySessionsError {
-        let now_ms = now_ms();
+        let now = clock::now();
         let last_ms = self.made_room_ms.load(Ordering::Relaxed);
-        let is_due = now_ms.saturating_sub(last_ms) >= MAKE_ROOM_EVERY_MS;
+        let is_due = now.since(Moment(last_ms)) >= Millis(MAKE_ROOM_EVERY_MS);
         // If several threads find it due, only the one that updates the time searches.
-        if is_due && self.made_room_ms.compare_exchange(last_ms, now_ms, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+        if is_due && self.made_room_ms.compare_exchange(last_ms, now.0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.close_unused();
         }
         TooManySessionsError { sessions_max: self.open_max }
@@ -430,18 +431,18 @@ impl Mailboxes {
     /// without sending a request: the oldest first, and at most [`UNUSED_AT_ONCE`]. Returns whether
     /// there were any.
     pub(crate) fn close_unused(&self) -> bool {
-        let connected_by_ms = now_ms().saturating_sub(UNUSED_AFTER_MS);
+        let connected_by = clock::now() - Millis(UNUSED_AFTER_MS);
         let mut unused = Vec::new();
         for shard in &self.shards {
             for mailbox in locked(shard).values() {
-                if let Some(since_ms) = mailbox.silent_since_ms()
-                    && since_ms <= connected_by_ms
+                if let Some(since) = mailbox.silent_since()
+                    && since <= connected_by
                 {
-                    unused.push((since_ms, Arc::clone(mailbox)));
+                    unused.push((since, Arc::clone(mailbox)));
                 }
             }
         }
-        unused.sort_unstable_by_key(|(since_ms, _)| *since_ms);
+        unused.sort_unstable_by_key(|(since, _)| *since);
         for (_, mailbox) in unused.iter().take(UNUSED_AT_ONCE) {
             // This keeps the next search from picking the same session again.
             mailbox.has_spoken();
@@ -520,21 +521,22 @@ impl Mailboxes {
         self.find(session)?.facts.timing()
     }
 
-    /// Returns in how many milliseconds the last of the revoked holders loses its locks, or `None`
-    /// if no revoked holder has time left.
-    pub(crate) fn longest_delay_left_ms(&self) -> Option<u64> {
-        let mut until_ms = 0;
+    /// Returns after how long the last of the revoked holders loses its locks, or `None` if no
+    /// revoked holder has time left.
+    pub(crate) fn longest_delay_left(&self) -> Option<Millis> {
+        let mut until = Moment::BOOT;
         for shard in &self.shards {
             let mailboxes: Vec<_> = locked(shard).values().cloned().collect();
             for mailbox in mailboxes {
                 if mailbox.facts.locks() > 0
                     && let Some(delay) = mailbox.delay()
                 {
-                    until_ms = until_ms.max(delay.until_ms);
+                    until = until.max(delay.until);
                 }
             }
         }
-        until_ms.checked_sub(now_ms())
+        let now = clock::now();
+        if until < now { None } else { Some(until.since(now)) }
     }
 
     /// Returns whether one of a session's waits has a time limit, and so ends by itself.

@@ -4,18 +4,18 @@
 //! Their sessions only get a notice from here. Each decides for itself whether its request still
 //! waits or holds, and no lock passes on before its holder has released it or was ended.
 //!
-//! All moments are in milliseconds on the monotonic clock of [`now_ms`]. A waiter's place in its
-//! queue is such a moment too: the one at which it counts as having arrived.
+//! A waiter's place in its queue is a moment: the one at which it counts as having arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
+use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::mailbox::{Notice, Replacement};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::limits::{NEWER_BY_BYTES_MAX, NEWER_KEPT_MAX, NEWER_KEPT_MS, PLACE_PASSED_ON_MS};
 use distrilock_engine::{RequestId, SessionId};
@@ -26,8 +26,9 @@ use distrilock_protocol::name::LockName;
 pub(crate) struct Supersede {
     /// A hash of its lock and its identity, which is the same on every host and in every release.
     pub(crate) key: u64,
-    /// The monotonic moment at which it arrived.
-    pub(crate) since_ms: u64,
+    /// The moment at which it arrived.
+    #[serde(rename = "since_ms", with = "clock::MomentAsNumber")]
+    pub(crate) since: Moment,
     /// Whether it replaces holders as well as waiters.
     pub(crate) all: bool,
     /// Who has sent it, in at most [`NEWER_BY_BYTES_MAX`] bytes.
@@ -45,7 +46,7 @@ impl Supersede {
         lock: &LockName,
         identity: &str,
         sequence: Option<u64>,
-        since_ms: u64,
+        since: Moment,
         all: bool,
         by: &str,
     ) -> Self {
@@ -53,18 +54,18 @@ impl Supersede {
         let sequence_mark = if sequence.is_some() { "#" } else { "" };
         let hash = Sha256::digest(format!("{lock}{sequence_mark} {identity}"));
         let key = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
-        Self { key, since_ms, all, by: one_line(by), sequence }
+        Self { key, since, all, by: one_line(by), sequence }
     }
 
     /// Returns where this request of `session` sorts among the replaceable ones.
     fn order(&self, session: SessionId) -> Order {
-        Order { key: self.key, sequence: self.sequence, since_ms: self.since_ms, session }
+        Order { key: self.key, sequence: self.sequence, since: self.since, session }
     }
 
     /// Returns whether this request replaces everything that `other` does, so that other daemons
     /// need not hear of `other`.
     fn covers(&self, other: &Self) -> bool {
-        let is_at_least_as_new = other.since_ms <= self.since_ms && other.sequence <= self.sequence;
+        let is_at_least_as_new = other.since <= self.since && other.sequence <= self.sequence;
         let only_other_replaces_holders = other.all && !self.all;
         other.key == self.key && is_at_least_as_new && !only_other_replaces_holders
     }
@@ -90,9 +91,9 @@ pub(crate) struct Vacated {
     pub(crate) key: u64,
     /// When the newer request arrived. The place is for it, or for a later one that replaces it in
     /// turn.
-    pub(crate) heir_ms: u64,
+    pub(crate) heir_since: Moment,
     /// When the replaced waiter counted as having arrived.
-    pub(crate) place_ms: u64,
+    pub(crate) place: Moment,
 }
 
 /// A session's request that newer ones may replace.
@@ -101,7 +102,7 @@ pub(crate) struct Consenting {
     pub(crate) lock: LockName,
     pub(crate) request: RequestId,
     /// When it counts as having arrived, or `None` if it does not wait.
-    pub(crate) place_ms: Option<u64>,
+    pub(crate) place: Option<Moment>,
 }
 
 /// Whether a request still waits when it replaces older ones.
@@ -126,7 +127,7 @@ pub(super) struct Replaced {
     /// The notices for the sessions whose requests are replaced.
     pub(super) notices: Notices,
     /// The earliest queue place that a replaced waiter had.
-    pub(super) place_ms: Option<u64>,
+    pub(super) place: Option<Moment>,
 }
 
 /// Sorts requests by their key, and those of one key from the oldest to the newest.
@@ -134,22 +135,22 @@ pub(super) struct Replaced {
 struct Order {
     key: u64,
     sequence: Option<u64>,
-    since_ms: u64,
+    since: Moment,
     session: SessionId,
 }
 
 impl Order {
     /// Returns the range of a key's requests that have a lower sequence number than `sequence`, or
-    /// have the same one and arrived no later than `since_ms`.
-    fn up_to(key: u64, sequence: Option<u64>, since_ms: u64) -> RangeInclusive<Self> {
-        let first = Self { key, sequence: None, since_ms: 0, session: SessionId(0) };
-        let last = Self { key, sequence, since_ms, session: SessionId(u64::MAX) };
+    /// have the same one and arrived no later than `since`.
+    fn up_to(key: u64, sequence: Option<u64>, since: Moment) -> RangeInclusive<Self> {
+        let first = Self { key, sequence: None, since: Moment::BOOT, session: SessionId(0) };
+        let last = Self { key, sequence, since, session: SessionId(u64::MAX) };
         first..=last
     }
 
     /// Returns the range of all requests with this key.
     fn all_of(key: u64) -> RangeInclusive<Self> {
-        Self::up_to(key, Some(u64::MAX), u64::MAX)
+        Self::up_to(key, Some(u64::MAX), Moment::NEVER)
     }
 }
 
@@ -190,12 +191,12 @@ fn replaced_notice(lock: LockName, request: RequestId, newer: &Supersede) -> Not
 /// Removes the requests that `newer` replaces from `requests`, and returns them.
 fn remove_older(requests: &mut Requests, newer: &Supersede, origin: Origin) -> Requests {
     let mut orders = Vec::new();
-    for (order, _) in requests.range(Order::up_to(newer.key, newer.sequence, newer.since_ms)) {
+    for (order, _) in requests.range(Order::up_to(newer.key, newer.sequence, newer.since)) {
         let is_replaced = match origin {
             Origin::ThisDaemon => true,
             // Another daemon's request replaces only what arrived strictly before it, even among
             // lower sequence numbers.
-            Origin::OtherDaemon => order.since_ms < newer.since_ms,
+            Origin::OtherDaemon => order.since < newer.since,
         };
         if is_replaced {
             orders.push(*order);
@@ -205,10 +206,10 @@ fn remove_older(requests: &mut Requests, newer: &Supersede, origin: Origin) -> R
 }
 
 /// Returns the earlier of two queue places, either of which may be missing.
-fn earlier_place(one_ms: Option<u64>, other_ms: Option<u64>) -> Option<u64> {
-    match (one_ms, other_ms) {
-        (Some(one_ms), Some(other_ms)) => Some(one_ms.min(other_ms)),
-        (Some(place_ms), None) | (None, Some(place_ms)) => Some(place_ms),
+fn earlier_place(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (Some(place), None) | (None, Some(place)) => Some(place),
         (None, None) => None,
     }
 }
@@ -221,7 +222,7 @@ impl Known {
             return;
         }
         self.recent.retain(|old| !newer.covers(old));
-        let index = self.recent.partition_point(|other| other.since_ms > newer.since_ms);
+        let index = self.recent.partition_point(|other| other.since > newer.since);
         self.recent.insert(index, newer.clone());
         self.recent.truncate(NEWER_KEPT_MAX);
     }
@@ -234,7 +235,7 @@ impl Known {
         let candidates = [newest_unreplaced, newest_holding];
         let (_, request) = candidates.into_iter().flatten().max_by_key(|(order, _)| **order)?;
         let newest = &request.supersede;
-        let is_newer = (newest.sequence, newest.since_ms) > (older.sequence, older.since_ms);
+        let is_newer = (newest.sequence, newest.since) > (older.sequence, older.since);
         if is_newer { Some(newest) } else { None }
     }
 
@@ -242,7 +243,7 @@ impl Known {
     /// sessions, and the earliest queue place among them.
     fn mark_older_replaced(&mut self, newer: &Supersede, origin: Origin) -> Replaced {
         let mut older = remove_older(&mut self.unreplaced, newer, origin);
-        let place_ms = older.values().filter_map(|request| request.consenting.place_ms).min();
+        let place = older.values().filter_map(|request| request.consenting.place).min();
         if newer.all {
             older.extend(remove_older(&mut self.holding, newer, origin));
         } else {
@@ -256,7 +257,7 @@ impl Known {
         for (order, Request { consenting, .. }) in older.into_iter().rev() {
             notices.push((order.session, replaced_notice(consenting.lock, consenting.request, newer)));
         }
-        Replaced { notices, place_ms }
+        Replaced { notices, place }
     }
 }
 
@@ -265,16 +266,16 @@ impl Replacements {
     /// read: the newest first, and even those that have ended. One is left out if a later one
     /// replaces everything that it does.
     pub(crate) fn recent(&self) -> Vec<Supersede> {
-        let from_ms = now_ms().saturating_sub(NEWER_KEPT_MS);
-        locked(&self.0).recent.iter().take_while(|newer| newer.since_ms >= from_ms).cloned().collect()
+        let from = clock::now() - Millis(NEWER_KEPT_MS);
+        locked(&self.0).recent.iter().take_while(|newer| newer.since >= from).cloned().collect()
     }
 
     /// Returns the queue places of the waiters here that requests at other daemons have replaced,
     /// for those daemons to read. A place is listed for [`NEWER_KEPT_MS`] after its heir has
     /// arrived.
     pub(crate) fn vacated(&self) -> Vec<Vacated> {
-        let from_ms = now_ms().saturating_sub(NEWER_KEPT_MS);
-        locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_ms >= from_ms).copied().collect()
+        let from = clock::now() - Millis(NEWER_KEPT_MS);
+        locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_since >= from).copied().collect()
     }
 
     /// Returns whether this daemon has no request that can be replaced.
@@ -285,8 +286,8 @@ impl Replacements {
 
     /// Returns whether any session here has a replaceable request with exactly this key, sequence
     /// number and arrival. That is how a daemon recognises its own request on a page of the queue.
-    pub(crate) fn has(&self, key: u64, sequence: Option<u64>, since_ms: u64) -> bool {
-        let first = Order { key, sequence, since_ms, session: SessionId(0) };
+    pub(crate) fn has(&self, key: u64, sequence: Option<u64>, since: Moment) -> bool {
+        let first = Order { key, sequence, since, session: SessionId(0) };
         let last = Order { session: SessionId(u64::MAX), ..first };
         let known = locked(&self.0);
         known.unreplaced.range(first..=last).next().is_some() || known.holding.range(first..=last).next().is_some()
@@ -303,7 +304,7 @@ impl Replacements {
     /// Records that a request has been granted, so that it has no queue place to pass on any more.
     pub(crate) fn granted(&self, session: SessionId, newer: &Supersede) {
         if let Some(request) = locked(&self.0).unreplaced.get_mut(&newer.order(session)) {
-            request.consenting.place_ms = None;
+            request.consenting.place = None;
         }
     }
 
@@ -338,26 +339,26 @@ impl Replacements {
         }
 
         let is_newest = notices.is_empty();
-        let mut inherited_ms = None;
+        let mut inherited = None;
         if is_newest {
             for (_, own) in locks.clone() {
                 let replaced = known.mark_older_replaced(own, Origin::ThisDaemon);
                 notices.extend(replaced.notices);
-                inherited_ms = earlier_place(inherited_ms, replaced.place_ms);
+                inherited = earlier_place(inherited, replaced.place);
                 known.announce(own);
             }
         }
 
         // The request is registered last, so that it does not replace itself.
         for (lock, own) in locks {
-            let place_ms = match state {
-                RequestState::Waiting => earlier_place(Some(own.since_ms), inherited_ms),
+            let place = match state {
+                RequestState::Waiting => earlier_place(Some(own.since), inherited),
                 RequestState::Granted => None,
             };
-            let consenting = Consenting { lock: lock.clone(), request, place_ms };
+            let consenting = Consenting { lock: lock.clone(), request, place };
             known.unreplaced.insert(own.order(session), Request { consenting, supersede: own.clone() });
         }
-        Replaced { notices, place_ms: inherited_ms }
+        Replaced { notices, place: inherited }
     }
 
     /// Lets a request at another daemon replace the requests here that arrived before it and have
@@ -371,13 +372,13 @@ impl Replacements {
             && own.sequence > newer.sequence
         {
             let sequence = own.sequence.and_then(|number| number.checked_sub(1));
-            let answer = Supersede { sequence, since_ms: newer.since_ms + 1, ..own.clone() };
+            let answer = Supersede { sequence, since: newer.since + Millis(1), ..own.clone() };
             known.announce(&answer);
         }
-        let Replaced { notices, place_ms } = known.mark_older_replaced(newer, Origin::OtherDaemon);
+        let Replaced { notices, place } = known.mark_older_replaced(newer, Origin::OtherDaemon);
         // The other daemon's request inherits the place once that daemon has read of it.
-        if let Some(place_ms) = place_ms {
-            known.vacated.push_front(Vacated { key: newer.key, heir_ms: newer.since_ms, place_ms });
+        if let Some(place) = place {
+            known.vacated.push_front(Vacated { key: newer.key, heir_since: newer.since, place });
             known.vacated.truncate(NEWER_KEPT_MAX);
         }
         notices
@@ -387,7 +388,7 @@ impl Replacements {
     /// here with the same key. Returns the notice for its session, or nothing if no request here
     /// inherits the place.
     pub(super) fn inherit(&self, vacated: Vacated) -> Notices {
-        let Vacated { key, heir_ms, place_ms } = vacated;
+        let Vacated { key, heir_since, place } = vacated;
         let mut known = locked(&self.0);
         let Some((order, request)) = known.unreplaced.range_mut(Order::all_of(key)).next_back() else {
             return Vec::new();
@@ -395,13 +396,13 @@ impl Replacements {
         let heir = &mut request.consenting;
         // The request that replaced the waiter may itself have been replaced before it learned of
         // the place, so one that arrived shortly after it counts too.
-        let is_heir = (heir_ms..=heir_ms.saturating_add(PLACE_PASSED_ON_MS)).contains(&order.since_ms);
-        let waits_further_back = heir.place_ms.is_some_and(|own_place_ms| own_place_ms > place_ms);
+        let is_heir = (heir_since..=heir_since + Millis(PLACE_PASSED_ON_MS)).contains(&order.since);
+        let waits_further_back = heir.place.is_some_and(|own_place| own_place > place);
         if !is_heir || !waits_further_back {
             return Vec::new();
         }
-        heir.place_ms = Some(place_ms);
-        vec![(order.session, Notice::Inherited(heir.request, place_ms))]
+        heir.place = Some(place);
+        vec![(order.session, Notice::Inherited(heir.request, place))]
     }
 }
 
@@ -417,19 +418,19 @@ mod tests {
     /// Daemons of other releases compute the same key.
     #[test]
     fn the_key_is_stable() {
-        assert_eq!(Supersede::new(&lock(), "anyone", None, 0, false, "").key, 0xb8e8_171b_ffb9_f780);
+        assert_eq!(Supersede::new(&lock(), "anyone", None, Moment(0), false, "").key, 0xb8e8_171b_ffb9_f780);
     }
 
     /// A place is for the request that has replaced its waiter, and not for one that comes much
     /// later.
     #[test]
     fn a_vacated_place_is_passed_on_only_briefly() {
-        for (since_ms, inherits) in [(999, false), (1000, true), (1500, true), (1001 + PLACE_PASSED_ON_MS, false)] {
+        for (since, inherits) in [(999, false), (1000, true), (1500, true), (1001 + PLACE_PASSED_ON_MS, false)] {
             let daemon = Replacements::default();
-            let own = Supersede::new(&lock(), "anyone", None, since_ms, false, "");
+            let own = Supersede::new(&lock(), "anyone", None, Moment(since), false, "");
             daemon.replace_by(SessionId(1), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter());
-            let notices = daemon.inherit(Vacated { key: own.key, heir_ms: 1000, place_ms: 10 });
-            assert_eq!(!notices.is_empty(), inherits, "{since_ms}");
+            let notices = daemon.inherit(Vacated { key: own.key, heir_since: Moment(1000), place: Moment(10) });
+            assert_eq!(!notices.is_empty(), inherits, "{since}");
         }
     }
 
@@ -439,10 +440,11 @@ mod tests {
     async fn requests_of_other_daemons() {
         let directory = tempfile::tempdir().unwrap();
         let locks = Locks::of_directory(directory.path(), &tokio::runtime::Handle::current());
-        let (session, own) = (locks.mailboxes.open().unwrap(), Supersede::new(&lock(), "anyone", None, 50, true, "me"));
+        let (session, own) =
+            (locks.mailboxes.open().unwrap(), Supersede::new(&lock(), "anyone", None, Moment(50), true, "me"));
         locks.replace_by((session.id, RequestId(0)), None, [(&lock(), &own)].into_iter());
         let by = format!("\n{}", "\u{e4}".repeat(100));
-        for (key, since_ms, all, count) in [
+        for (key, since, all, count) in [
             (own.key, 0, true, 0),
             (own.key, 50, true, 0),
             (own.key + 1, 51, true, 0),
@@ -451,10 +453,10 @@ mod tests {
             (own.key, 51, true, 1),
         ] {
             assert!(!locks.replacements.is_empty());
-            locks.replace_older(&Supersede { key, since_ms, all, by: by.clone(), sequence: None });
+            locks.replace_older(&Supersede { key, since: Moment(since), all, by: by.clone(), sequence: None });
             let mut notices = Vec::new();
             session.mailbox.drain_into(&mut notices, 9);
-            assert_eq!(notices.len(), count, "{since_ms} {all}");
+            assert_eq!(notices.len(), count, "{since} {all}");
             let shown = format!(" {}", "\u{e4}".repeat(47));
             assert!(notices.iter().all(|it| matches!(it, Notice::Replaced(it) if *it.by == shown && it.all == all)));
         }
@@ -466,12 +468,12 @@ mod tests {
     /// the first one.
     #[test]
     fn the_highest_number_is_left() {
-        let start_ms = now_ms();
+        let start = clock::now();
         for case in 0..27 * 8_u64 {
             let (daemons, mut left) = ([(); 2].map(|()| Replacements::default()), BTreeMap::new());
             let numbers = [case % 3, case / 3 % 3, case / 9 % 3];
             for (session, number) in (0..).zip(numbers) {
-                let own = Supersede::new(&lock(), "anyone", Some(number), start_ms + 10 * session, false, "");
+                let own = Supersede::new(&lock(), "anyone", Some(number), start + Millis(10 * session), false, "");
                 let daemon = &daemons[usize::from((case / 27) >> session & 1 == 1)];
                 let mut notices = daemon
                     .replace_by(SessionId(session), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter())
@@ -490,28 +492,29 @@ mod tests {
             let newest = (0..).zip(numbers).max_by_key(|(_, number)| *number).unwrap().0;
             assert_eq!(left.keys().collect::<Vec<_>>(), [&SessionId(newest)], "{case}");
             let known = locked(&left[&SessionId(newest)].0.0);
-            assert_eq!(known.unreplaced.values().next().unwrap().consenting.place_ms, Some(start_ms), "{case}");
+            assert_eq!(known.unreplaced.values().next().unwrap().consenting.place, Some(start), "{case}");
         }
     }
 
     /// Recent requests outlive their sessions, but not their time, and their number is bounded.
     #[test]
     fn recent_requests() {
-        let (replacements, later_ms) = (Replacements::default(), now_ms() + 3_600_000);
-        let add = |key, since_ms, all| {
-            let newer = Supersede { key, since_ms, all, by: String::new(), sequence: None };
+        let (replacements, later) = (Replacements::default(), clock::now() + Millis(3_600_000));
+        let add = |key, since, all| {
+            let newer = Supersede { key, since, all, by: String::new(), sequence: None };
             replacements.take_over(
                 SessionId(1),
-                Consenting { lock: lock(), request: RequestId(0), place_ms: None },
+                Consenting { lock: lock(), request: RequestId(0), place: None },
                 &newer,
             );
             replacements.remove(SessionId(1), &newer);
             newer
         };
-        let (all, _covered, last) = (add(1, later_ms, true), add(1, later_ms + 1, false), add(1, later_ms + 2, false));
-        add(2, now_ms() - NEWER_KEPT_MS - 1, true);
+        let (all, _covered, last) =
+            (add(1, later, true), add(1, later + Millis(1), false), add(1, later + Millis(2), false));
+        add(2, clock::now() - Millis(NEWER_KEPT_MS + 1), true);
         assert_eq!(replacements.recent(), [last, all]);
-        (0..=NEWER_KEPT_MAX as u64).for_each(|key| drop(add(key, later_ms, true)));
+        (0..=NEWER_KEPT_MAX as u64).for_each(|key| drop(add(key, later, true)));
         assert!(replacements.recent().len() == NEWER_KEPT_MAX && replacements.is_empty());
     }
 }

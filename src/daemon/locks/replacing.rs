@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::replacements::{Consenting, Notices, Replaced, RequestState, Supersede, Vacated};
 use super::{Locks, Source};
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Asked, Input, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
@@ -13,28 +14,28 @@ impl Locks {
     /// those at the other daemons. `waiting` is the request as it waits in the engine, or `None` if
     /// it has been granted.
     ///
-    /// Returns the place in the queue that the request inherits: the monotonic moment at which the
-    /// earliest replaced waiter counted as having arrived.
+    /// Returns the place in the queue that the request inherits: the moment at which the earliest
+    /// replaced waiter counted as having arrived.
     pub(crate) fn replace_by<'a>(
         self: &Arc<Self>,
         (session, request): (SessionId, RequestId),
         waiting: Option<Asked>,
         locks: impl Iterator<Item = (&'a LockName, &'a Supersede)> + Clone,
-    ) -> Option<u64> {
+    ) -> Option<Moment> {
         let state = if waiting.is_some() { RequestState::Waiting } else { RequestState::Granted };
-        let Replaced { notices, place_ms } = self.replacements.replace_by(session, request, state, locks);
+        let Replaced { notices, place } = self.replacements.replace_by(session, request, state, locks);
         // The request moves up before the older ones are told to leave, so that no other waiter
         // gets in between.
         if let Some(asked) = waiting
-            && let Some(since_ms) = place_ms
+            && let Some(since) = place
         {
             self.telemetry.history.marks.inherits(&asked.name, session);
             let name = asked.name.clone();
-            self.submit(&name, Input::Advance { asked, since_ms }, Source::Daemon);
+            self.submit(&name, Input::Advance { asked, since }, Source::Daemon);
         }
         self.post_all(notices);
         self.peers.replacements_changed();
-        place_ms
+        place
     }
 
     /// Registers a request that the previous process has handed over, so that newer requests can

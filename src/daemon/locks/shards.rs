@@ -16,6 +16,7 @@ use crate::limits::{COUNTED_AT_ONCE, HISTORY_OPEN_MAX, NAMES_AT_ONCE, QUEUE_ENTR
 use distrilock_engine::deadlock::{Holder, Queue};
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::pool::Pool;
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Claim, Config, Engine, SessionId, Totals, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
@@ -105,15 +106,13 @@ impl Shards {
         self.lock(self.index_of(name))
     }
 
-    /// Returns the holds that began before the monotonic moment `before_ms`, each as its name, its
-    /// session and the moment of its grant. They come in batches, and no shard is locked in
-    /// between.
-    pub(crate) fn held_before(&self, before_ms: u64) -> impl Iterator<Item = Vec<(LockName, SessionId, u64)>> {
+    /// Returns the holds that began before the moment `before`, each as its name, its session and
+    /// the moment of its grant. They come in batches, and no shard is locked in between.
+    pub(crate) fn held_before(&self, before: Moment) -> impl Iterator<Item = Vec<(LockName, SessionId, Moment)>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let CountFrom { shard, after } = next.take()?;
-            let (held, last_name) =
-                self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before_ms);
+            let (held, last_name) = self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before);
             next = CountFrom::after(shard, last_name);
             Some(held)
         })
@@ -371,13 +370,14 @@ impl Shards {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::time::Millis;
     use distrilock_engine::{Asked, Input, Mode, Pace, RequestId};
 
     /// Names of all shards come in their order, whatever page is asked for.
     #[test]
     fn names_in_order() {
         let shards = Shards::new(&Config {
-            linger_ms: 0,
+            linger_time: Millis::ZERO,
             linger_files_max: 0,
             linger_evicts: false,
             pace: Pace::LOCAL,

@@ -9,6 +9,7 @@ use crate::base::clock::millis;
 use crate::limits::STORAGE_CHECK_MS;
 use distrilock_engine::Input;
 use distrilock_engine::fault::{Cause, Fault};
+use distrilock_engine::time::Millis;
 
 impl Locks {
     /// Starts a task that checks for stalled calls on a local file system, unless one is running.
@@ -38,7 +39,7 @@ impl Locks {
     /// The operation itself stays in flight until its call returns.
     pub(super) fn refuse_stalled(self: &Arc<Self>) {
         let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
-        for StalledCall { name, is_new } in self.storage.threads.stalled(millis(self.storage.timeout)) {
+        for StalledCall { name, is_new } in self.storage.threads.stalled(Millis(millis(self.storage.timeout))) {
             let path = self.storage.files.path(name.as_str()).to_string_lossy().into();
             let fault = Fault { cause, path };
             // Requests are refused for as long as the call hangs, but the failure is logged once.

@@ -3,14 +3,15 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use super::storage_threads::StorageThreads;
-use crate::base::clock::{millis, now_ms};
+use super::storage_threads::{PendingCalls, StorageThreads};
+use crate::base::clock::{self, millis};
 use crate::daemon::storage::Files;
 use crate::daemon::storage::network::Network;
 use crate::daemon::storage::network::lease::Lease;
 use crate::daemon::storage::network::timing::Timing;
 use crate::settings::{OnSilence, Settings};
 use distrilock_engine::FileOp;
+use distrilock_engine::time::Millis;
 
 /// What is known of a file server that grants leases, as HTTP shows it. All times are durations in
 /// milliseconds.
@@ -73,35 +74,35 @@ impl Storage {
         self.kind
     }
 
-    /// Returns how many milliseconds a holder may take to stop once its lock is lost, or `None` if
-    /// the storage has no lease that could expire.
+    /// Returns how long a holder may take to stop once its lock is lost, or `None` if the storage
+    /// has no lease that could expire.
     #[must_use]
-    pub(crate) fn stop_ms(&self) -> Option<u64> {
-        self.timing.map(|timing| millis(timing.stop))
+    pub(crate) fn stop_time(&self) -> Option<Millis> {
+        self.timing.map(|timing| Millis(millis(timing.stop)))
     }
 
-    /// Returns the lowest value that [`valid_ms`](Self::valid_ms) has while the file server
+    /// Returns the lowest value that [`valid_for`](Self::valid_for) has while the file server
     /// answers. Clients choose their heartbeat by it. Returns `None` if the server's silence loses
     /// no locks.
     #[must_use]
-    pub(crate) fn valid_ms_min(&self) -> Option<u64> {
+    pub(crate) fn valid_for_min(&self) -> Option<Millis> {
         let timing = self.timing()?;
         if self.on_silence != OnSilence::Fence {
             return None;
         }
-        Some(millis(timing.valid_min()))
+        Some(Millis(millis(timing.valid_min())))
     }
 
-    /// Returns for how many milliseconds from now all locks are certain to be held, unless a
-    /// session is told otherwise. `None` means that either locks last as long as the daemon lives,
-    /// or nothing is known.
+    /// Returns for how much longer all locks are certain to be held, unless a session is told
+    /// otherwise. `None` means that either locks last as long as the daemon lives, or nothing is
+    /// known.
     #[must_use]
-    pub(crate) fn valid_ms(&self) -> Option<u64> {
+    pub(crate) fn valid_for(&self) -> Option<Millis> {
         let lease = self.lease()?;
         if self.on_silence != OnSilence::Fence {
             return None;
         }
-        Some(lease.valid_ms(now_ms()))
+        Some(Millis(lease.valid_ms(clock::now().0)))
     }
 
     /// Returns what is known of the file server, if the directory is on one that grants leases.
@@ -109,19 +110,19 @@ impl Storage {
     pub(crate) fn server(&self) -> Option<Server> {
         let lease = self.lease()?;
         let timing = self.timing()?;
-        let now_ms = now_ms();
+        let now = clock::now();
         Some(Server {
             minor: self.files.network().and_then(Network::minor),
-            silent_ms: lease.silent_ms(now_ms),
-            margin_ms: lease.valid_ms(now_ms),
+            silent_ms: lease.silent_ms(now.0),
+            margin_ms: lease.valid_ms(now.0),
             lease_ms: millis(timing.lease),
         })
     }
 
     /// Returns how many file operations that may block are running or queued, and the age of the
-    /// oldest one in milliseconds.
+    /// oldest one.
     #[must_use]
-    pub(crate) fn pending(&self) -> (usize, u64) {
+    pub(crate) fn pending(&self) -> PendingCalls {
         self.threads.pending()
     }
 

@@ -15,11 +15,12 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::shards::ShardIndex;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::OpenFile;
 use crate::limits::{RETIRING_THREADS_MAX, STORAGE_THREADS_MAX};
 use distrilock_engine::FileOp;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 thread_local! {
@@ -45,6 +46,14 @@ pub(super) struct StalledCall {
     pub(super) is_new: bool,
 }
 
+/// The file operations that may block, and are running or queued.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingCalls {
+    pub(crate) count: usize,
+    /// The age of the oldest one, or zero if there is none.
+    pub(crate) oldest_age: Millis,
+}
+
 /// The storage threads, their queue, and the operations that they have not completed yet.
 #[derive(Debug, Default)]
 pub(super) struct StorageThreads {
@@ -67,8 +76,8 @@ struct InFlight {
 /// A file operation that is under way or in the queue.
 #[derive(Debug)]
 struct Call {
-    /// The monotonic moment at which it was queued or started.
-    since_ms: u64,
+    /// The moment at which it was queued or started.
+    since: Moment,
     /// Whether it has already been reported as stalled.
     is_stalled: bool,
 }
@@ -176,7 +185,7 @@ impl StorageThreads {
     /// Records that an operation on a name has been queued or started, so that it is found if it
     /// stalls.
     pub(super) fn started(&self, name: &LockName) {
-        let call = Call { since_ms: now_ms(), is_stalled: false };
+        let call = Call { since: clock::now(), is_stalled: false };
         locked(&self.under_way).calls.insert(name.clone(), call);
     }
 
@@ -205,23 +214,22 @@ impl StorageThreads {
         under_way.is_watched
     }
 
-    /// Returns how many operations are running or queued, and the age of the oldest one in
-    /// milliseconds. The age is 0 if there is none.
-    pub(super) fn pending(&self) -> (usize, u64) {
-        let now_ms = now_ms();
+    /// Returns how many operations are running or queued, and the age of the oldest one.
+    pub(super) fn pending(&self) -> PendingCalls {
+        let now = clock::now();
         let under_way = locked(&self.under_way);
-        let oldest_age_ms = under_way.calls.values().map(|call| now_ms.saturating_sub(call.since_ms)).max();
-        (under_way.calls.len(), oldest_age_ms.unwrap_or(0))
+        let oldest_age = under_way.calls.values().map(|call| now.since(call.since)).max();
+        PendingCalls { count: under_way.calls.len(), oldest_age: oldest_age.unwrap_or(Millis::ZERO) }
     }
 
-    /// Returns the operations that have been running or queued for `timeout_ms` or longer, and
-    /// marks them as reported.
-    pub(super) fn stalled(&self, timeout_ms: u64) -> Vec<StalledCall> {
-        let now_ms = now_ms();
+    /// Returns the operations that have been running or queued for `timeout` or longer, and marks
+    /// them as reported.
+    pub(super) fn stalled(&self, timeout: Millis) -> Vec<StalledCall> {
+        let now = clock::now();
         let mut under_way = locked(&self.under_way);
         let mut stalled = Vec::new();
         for (name, call) in &mut under_way.calls {
-            if now_ms.saturating_sub(call.since_ms) >= timeout_ms {
+            if now.since(call.since) >= timeout {
                 stalled.push(StalledCall { name: name.clone(), is_new: !call.is_stalled });
                 call.is_stalled = true;
             }
@@ -296,10 +304,10 @@ mod tests {
         let (threads, name) = (StorageThreads::default(), LockName::parse(b"n").unwrap());
         for _ in 0..2 {
             threads.started(&name);
-            let found = [(); 3].map(|()| threads.stalled(0));
+            let found = [(); 3].map(|()| threads.stalled(Millis::ZERO));
             assert_eq!(found, [true, false, false].map(|is_new| vec![StalledCall { name: name.clone(), is_new }]));
             threads.completed(&name);
-            assert!(threads.stalled(0).is_empty());
+            assert!(threads.stalled(Millis::ZERO).is_empty());
         }
     }
 }

@@ -3,12 +3,12 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
+use distrilock_engine::time::{Millis, Moment};
 use tokio::time::sleep;
 
 use crate::access::Access;
-use crate::base::clock::{millis, now_ms, until_next_second};
+use crate::base::clock::{self, millis, until_next_second};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Cause, Revocation};
@@ -34,12 +34,12 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
         // A session may hold many locks. The first one that is found over the limit revokes it.
         let mut done_sessions = HashSet::new();
         // A hold that is younger than the shortest limit of all cannot exceed any.
-        let granted_before_ms = now_ms().saturating_sub(millis(shortest_limit));
-        for holds in locks.shards.held_before(granted_before_ms) {
+        let granted_before = clock::now() - Millis(millis(shortest_limit));
+        for holds in locks.shards.held_before(granted_before) {
             let mut slice = TimeSlice::begin();
-            for (name, session, since_ms) in holds {
+            for (name, session, since) in holds {
                 if !done_sessions.contains(&session) {
-                    let finding = enforce_limit(&locks, &access, &name, session, since_ms);
+                    let finding = enforce_limit(&locks, &access, &name, session, since);
                     if finding == Finding::SessionDone {
                         done_sessions.insert(session);
                     }
@@ -53,22 +53,23 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
     }
 }
 
-/// Revokes a session if its hold of `name`, which began at the monotonic moment `since_ms`, has
+/// Revokes a session if its hold of `name`, which began at the monotonic moment `since`, has
 /// exceeded the `hold_max` of its identity. The holder keeps its locks until it has had time to
 /// stop.
-fn enforce_limit(locks: &Arc<Locks>, access: &Access, name: &LockName, session: SessionId, since_ms: u64) -> Finding {
+fn enforce_limit(locks: &Arc<Locks>, access: &Access, name: &LockName, session: SessionId, since: Moment) -> Finding {
     let description = locks.mailboxes.description(session);
     let identity = description.identity.unwrap_or_default();
     let Some(hold_max) = access.hold_max(&identity) else { return Finding::SessionDone };
     if description.revocation.is_some() {
         return Finding::SessionDone;
     }
-    let held = Duration::from_millis(now_ms().saturating_sub(since_ms));
+    let held = clock::duration(clock::now().since(since));
     if held <= hold_max {
         return Finding::WithinLimit;
     }
     let reason = format!("it has held {name} for longer than {} s", hold_max.as_secs_f64());
-    let revocation = Revocation::new(Cause::Order, "the access rules (hold_max)".into(), reason, KICK_AFTER_MS.into());
+    let revocation =
+        Revocation::new(Cause::Order, "the access rules (hold_max)".into(), reason, Millis(KICK_AFTER_MS.into()));
     locks.revoke(vec![session], revocation);
     Finding::SessionDone
 }

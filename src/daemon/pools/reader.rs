@@ -4,6 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use distrilock_engine::time::Moment;
+
 use super::edit::EndedByAuthor;
 use super::ended::EndedPauses;
 use super::listing::{Listing, Pieces, pieces};
@@ -77,7 +79,7 @@ impl Reader {
         self.follow_clock(locks, &table);
         let is_on_network = files.network().is_some();
         if polled.is_ok() && is_on_network {
-            locks.settings_checked(begun_ms);
+            locks.settings_checked(Moment(begun_ms));
         }
         locks.keeper_file.get().inspect(|file| file.confirm_settings(table.revision));
         self.revision_lock.as_ref().inspect(|lock| lock.confirm(table.revision));

@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use distrilock_engine::time::{Millis, Moment};
 use nix::errno::Errno;
 use nix::libc::POLLRDHUP;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -20,7 +21,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{Shutdown, UnixAddr, getsockname, getsockopt, shutdown, sockopt};
 use nix::unistd::alarm;
 
-use crate::base::clock::{now_ms, until_next_second};
+use crate::base::clock::{self, until_next_second};
 use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
@@ -153,23 +154,24 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// Returns what dead daemons have left behind, for the caller to clean up.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let files = &shared.locks.storage.files;
-    let delay_max_ms = shared.settings.inherited_delay_ms_max();
+    let delay_max = Millis(shared.settings.inherited_delay_ms_max());
     // Joining comes first: the search relies on the roster only if this daemon is in it.
-    roster::join(files, shared.settings.default_delay_ms(), delay_max_ms);
+    roster::join(files, shared.settings.default_delay_ms(), delay_max.0);
     let crashed = Crashed::find(files);
     if let Some(crashed) = &crashed {
-        let delay_ms = crashed.unlisted_ms.min(delay_max_ms);
-        if delay_ms > 0 {
-            crashed.withhold(files, delay_ms);
+        let delay = Millis(crashed.unlisted_ms).min(delay_max);
+        if delay > Millis::ZERO {
+            crashed.withhold(files, delay.0);
             tracing::warn!(
                 MESSAGE_ID = ids::LOCKS_WITHHELD,
-                DELAY_MS = delay_ms,
+                DELAY_MS = delay.0,
                 "a daemon of this directory was killed together with its keeper: names that it may have held are not \
-                 granted for {delay_ms} ms, until its holders have stopped"
+                 granted for {} ms, until its holders have stopped",
+                delay.0
             );
         }
     }
-    shared.locks.create_keeper_file(shared.settings.default_delay_ms());
+    shared.locks.create_keeper_file(Millis(shared.settings.default_delay_ms()));
     crashed
 }
 
@@ -202,7 +204,7 @@ fn overwrite_arguments() -> Option<()> {
 struct OrphanedHolder {
     socket: OwnedFd,
     /// The moment by which its work has stopped at the latest.
-    until_ms: u64,
+    until: Moment,
     /// Its work has stopped if it closes the connection.
     is_direct: bool,
 }
@@ -227,18 +229,18 @@ struct Descriptors {
 /// The keeper's whole work, once the daemon has died. It tells the holders that their locks are
 /// lost, keeps the lock files locked until the holders have stopped, and then cleans up.
 fn keep_locks(Inherited { tagged, untagged }: Inherited) {
-    let died_ms = now_ms();
-    let Descriptors { holders, mut lock_files, keeper_file, boards, roster } = sort_and_notify(tagged, died_ms);
-    let delay_ms = holders.iter().map(|holder| holder.until_ms - died_ms).max().unwrap_or(0);
+    let died_at = clock::now();
+    let Descriptors { holders, mut lock_files, keeper_file, boards, roster } = sort_and_notify(tagged, died_at);
+    let delay = holders.iter().map(|holder| holder.until.since(died_at)).max().unwrap_or(Millis::ZERO);
     // The alarm is set before files are closed or written, which may wait for a file server.
-    set_alarm_after(delay_ms);
+    set_alarm_after(delay);
     drop(untagged);
     for board in boards {
         daemon_dir::note_death(board);
     }
 
     let in_roster = roster.is_some();
-    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, died_ms + delay_ms, in_roster));
+    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, (died_at + delay).0, in_roster));
     if let Some(kept_file) = &mut kept_file {
         kept_file.announce(&lock_files);
     }
@@ -246,9 +248,10 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
         // The daemon's log has died with it. Nobody could be told if this fails.
         let _ = writeln!(
             io::stderr(),
-            "lock-keeper: the daemon is gone; keeping {} locks until {} holders have stopped, for {delay_ms} ms at most",
+            "lock-keeper: the daemon is gone; keeping {} locks until {} holders have stopped, for {} ms at most",
             lock_files.len(),
-            holders.len()
+            holders.len(),
+            delay.0
         );
     }
 
@@ -270,9 +273,9 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     }
 }
 
-/// Sorts the descriptors of a daemon that died at the moment `died_ms` by their tags. On the way,
+/// Sorts the descriptors of a daemon that died at the moment `died_at` by their tags. On the way,
 /// it tells each holder that its locks are lost, so that it begins to stop.
-fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_ms: u64) -> Descriptors {
+fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_at: Moment) -> Descriptors {
     let mut sorted = Descriptors::default();
     for (descriptor, tag) in tagged {
         match Kept::of_tag(tag) {
@@ -280,8 +283,8 @@ fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_ms: u64) -> Descriptors {
                 // The client takes the end of the stream for the loss of its locks. If this fails,
                 // the client gives up at its own deadline, which its delay includes.
                 let _ = shutdown(descriptor.as_raw_fd(), Shutdown::Write);
-                let until_ms = died_ms + u64::from(delay_ms);
-                sorted.holders.push(OrphanedHolder { socket: descriptor, until_ms, is_direct });
+                let until = died_at + Millis(delay_ms.into());
+                sorted.holders.push(OrphanedHolder { socket: descriptor, until, is_direct });
             }
             Some(Kept::LockFile) => sorted.lock_files.push(KeptLock::new(descriptor)),
             Some(Kept::KeeperFile) => sorted.keeper_file = Some(descriptor),
@@ -295,11 +298,11 @@ fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_ms: u64) -> Descriptors {
     sorted
 }
 
-/// Has SIGALRM kill the keeper shortly after the duration `delay_ms`, so that a call which hangs
-/// cannot keep the locks forever.
-fn set_alarm_after(delay_ms: u64) {
+/// Has SIGALRM kill the keeper shortly after `delay`, so that a call which hangs cannot keep the
+/// locks forever.
+fn set_alarm_after(delay: Millis) {
     // A holder's delay is a day at most, so it always fits.
-    let delay_s = u32::try_from(delay_ms.div_ceil(1000)).unwrap_or(0);
+    let delay_s = u32::try_from(delay.0.div_ceil(1000)).unwrap_or(0);
     alarm::set(delay_s + ALARM_LATER_S);
     // The keeper starts with all signals blocked. Without the alarm, locks are only kept longer.
     let _ = SigSet::from(Signal::SIGALRM).thread_unblock();
@@ -315,12 +318,13 @@ fn stderr_has_room() -> bool {
 /// Calls `idle` whenever nothing has happened for [`KICK_POLL_MS`].
 fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     // The keeper does not know whose lock is which, so it waits for the last holder.
-    while let Some(last_ms) = holders.iter().map(|holder| holder.until_ms).max() {
-        let left_ms = last_ms.saturating_sub(now_ms());
-        if left_ms == 0 {
+    while let Some(last_until) = holders.iter().map(|holder| holder.until).max() {
+        let time_left = last_until.since(clock::now());
+        if time_left == Millis::ZERO {
             return;
         }
-        let mut direct_ends = poll_direct_connections(&holders, left_ms.min(KICK_POLL_MS), &mut idle).into_iter();
+        let mut direct_ends =
+            poll_direct_connections(&holders, time_left.min(Millis(KICK_POLL_MS)), &mut idle).into_iter();
         holders.retain_mut(|holder| {
             if !holder.is_direct {
                 return true;
@@ -337,15 +341,15 @@ fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     }
 }
 
-/// Waits for up to the duration `wait_ms` until a direct connection ends, and calls `idle` if none
-/// does. Returns for each direct holder, in order, whether its connection has ended.
-fn poll_direct_connections(holders: &[OrphanedHolder], wait_ms: u64, idle: &mut impl FnMut()) -> Vec<bool> {
+/// Waits for up to `timeout` until a direct connection ends, and calls `idle` if none does. Returns
+/// for each direct holder, in order, whether its connection has ended.
+fn poll_direct_connections(holders: &[OrphanedHolder], timeout: Millis, idle: &mut impl FnMut()) -> Vec<bool> {
     // nix has no name for POLLRDHUP. It reports FIN even behind bytes that nobody reads (poll(2)).
     let peer_has_closed = PollFlags::from_bits_retain(POLLRDHUP);
     let direct = holders.iter().filter(|holder| holder.is_direct);
     let mut sockets: Vec<PollFd<'_>> =
         direct.map(|holder| PollFd::new(holder.socket.as_fd(), peer_has_closed)).collect();
-    match poll(&mut sockets, PollTimeout::try_from(wait_ms).unwrap_or(PollTimeout::MAX)) {
+    match poll(&mut sockets, PollTimeout::try_from(timeout.0).unwrap_or(PollTimeout::MAX)) {
         Ok(0) => idle(),
         Ok(_) => {}
         Err(_) => std::thread::sleep(PAUSE_AFTER_ERROR),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use distrilock_engine::time::Millis;
 use tokio::signal::unix::Signal;
 use tokio::time::timeout;
 
@@ -220,9 +221,9 @@ impl Daemon {
         mailboxes.stop_all();
         // A session releases its locks before it says farewell, which may take a while. Twice the
         // longest farewell is enough for all sessions.
-        let wait_ms = self.shared.settings.lock_delay_ms() + 2 * FAREWELL_MS_MAX;
+        let wait_max = Millis(self.shared.settings.lock_delay_ms()) + Millis(FAREWELL_MS_MAX).times(2);
         // The wait is cut into seconds, so that systemd keeps hearing that the stop is going on.
-        for second in 0..wait_ms.div_ceil(1000) {
+        for second in 0..wait_max.0.div_ceil(1000) {
             if timeout(Duration::from_secs(1), mailboxes.emptied()).await.is_ok() {
                 return Exit::Clean;
             }
@@ -234,8 +235,8 @@ impl Daemon {
             }
             self.notifier.still_stopping();
         }
-        if let Some(left_ms) = mailboxes.longest_delay_left_ms() {
-            let seconds = left_ms.div_ceil(1000);
+        if let Some(time_left) = mailboxes.longest_delay_left() {
+            let seconds = time_left.0.div_ceil(1000);
             tracing::warn!("a holder has been promised {seconds} s more; the process lock-keeper waits for it");
             return Exit::LeavingHolders;
         }

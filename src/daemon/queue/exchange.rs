@@ -402,6 +402,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 mod tests {
     use std::cell::Cell;
 
+    use distrilock_engine::time::Moment;
+
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
     use crate::daemon::storage::Files;
@@ -450,7 +452,7 @@ mod tests {
     }
 
     fn round_with_waiter(rank: i64) -> Round {
-        let head = QueueHead { ranks: Ranks { first: rank, unshared: Some(rank) }, shares: false, since_ms: 0 };
+        let head = QueueHead { ranks: Ranks { first: rank, unshared: Some(rank) }, shares: false, since: Moment(0) };
         Round { heads: vec![(7, Some(head))], is_asked: true, freed: HashSet::new() }
     }
 

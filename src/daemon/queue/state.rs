@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use distrilock_engine::time::{Millis, Moment};
 use sha2::{Digest, Sha256};
 
 use crate::limits::{
@@ -114,7 +115,7 @@ impl State {
     /// all others. A request that has just come does not wait so long: its lock may be free.
     pub(super) fn reading_awaited_until_ms(&self, now_ms: u64) -> u64 {
         let is_first = now_ms > self.read_ms + QUEUE_FRESH_MS + QUEUE_LATE_MS_MAX;
-        let has_waited = |(_, head): &(LockName, QueueHead)| head.since_ms + WAITER_FROM_MS <= now_ms;
+        let has_waited = |(_, head): &(LockName, QueueHead)| head.since.0 + WAITER_FROM_MS <= now_ms;
         if is_first && self.heads.values().any(has_waited) {
             return self.expected_ms() + QUEUE_LATE_MS_MAX;
         }
@@ -137,7 +138,7 @@ impl State {
     pub(super) fn set_head(&mut self, name: LockName, head: Option<QueueHead>, now_ms: u64) {
         let key = self.keys.remove(&name).unwrap_or_else(|| key_of(&name));
         let has_queue = self.shown.contains(&key) || head.is_some() && self.remote_waiters.contains_key(&key);
-        let shown_ms = head.map(|head| (head.since_ms + self.config.shown_after_ms).max(now_ms));
+        let shown_ms = head.map(|head| (head.since.0 + self.config.shown_after_ms).max(now_ms));
         self.heads.remove(&key);
         self.changed.remove(&key);
         self.ask_ms.remove(&name);
@@ -176,7 +177,7 @@ impl State {
         let due_ms = self.ask_ms.entry(name.clone()).or_insert(now_ms + least_ms);
         let is_due = now_ms >= *due_ms;
         if is_due {
-            *due_ms = now_ms + (4 * now_ms.saturating_sub(head.since_ms)).clamp(least_ms, most_ms);
+            *due_ms = now_ms + (4 * now_ms.saturating_sub(head.since.0)).clamp(least_ms, most_ms);
         }
         is_due
     }
@@ -200,7 +201,7 @@ impl State {
         }
         self.announced.insert(key, name.clone());
         let until_ms = self.until_ms.max(self.expected_ms() + QUEUE_LATE_MS_MAX);
-        Some(RemoteWaiter { ranks, slack_ms: self.config.slack_ms, until_ms })
+        Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(until_ms) })
     }
 
     /// This daemon has released a name, wholly or in part.
@@ -259,7 +260,8 @@ impl State {
             let name = self.announced.remove(&key).or_else(|| ranks.and_then(|_| self.name_of(key)));
             names.extend(name.map(|name| (key, name)));
         }
-        let (slack_ms, until_ms) = (self.config.slack_ms, self.until_ms);
+        let slack = Millis(self.config.slack_ms.into());
+        let until = Moment(self.until_ms);
         let learned = |(key, name): (u64, LockName)| {
             // Where nobody is first here, the engine gets no further news. It must therefore forget
             // what it knows, and ask again before its next grant. A request for members can defer
@@ -271,7 +273,7 @@ impl State {
             if ranks.is_some() {
                 self.announced.insert(key, name.clone());
             }
-            (name, ranks.map(|ranks| RemoteWaiter { ranks, slack_ms, until_ms }))
+            (name, ranks.map(|ranks| RemoteWaiter { ranks, slack, until }))
         };
         names.into_iter().map(learned).collect()
     }
@@ -298,7 +300,7 @@ mod tests {
     #[test]
     fn waiters_outwait_a_slow_first_reading() {
         let mut state = State::default();
-        let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since_ms: 60_000 };
+        let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since: Moment(60_000) };
         state.set_head(LockName::parse(b"a").unwrap(), Some(head), 60_000);
         state.ask(60_000);
         assert_eq!(state.reading_awaited_until_ms(60_000), 60_500);

@@ -4,6 +4,8 @@
 //! Times on a page are on the clock that the daemons have in common, which is `ahead_ms`
 //! milliseconds ahead of this host's monotonic clock.
 
+use distrilock_engine::time::Moment;
+
 use super::backoff::KEEP_UP_MS;
 use super::page::{News, QueuePage, WrittenSupersede};
 use crate::daemon::locks::Locks;
@@ -16,14 +18,14 @@ const ENTRIES_PER_PAGE: usize = 10;
 /// is the monotonic time, and the page's clock is `ahead_ms` ahead of that.
 pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64, ahead_ms: i64) -> Vec<News> {
     let mut news = Vec::with_capacity(newer.len() + vacated.len());
-    for Supersede { key, since_ms, all, by, sequence } in newer {
+    for Supersede { key, since: Moment(since_ms), all, by, sequence } in newer {
         let request: WrittenSupersede = (key, to_page_clock(since_ms, ahead_ms), all, by, since_ms);
         match sequence {
             Some(sequence) => news.push(News::Numbered(request, sequence)),
             None => news.push(News::Newer(request)),
         }
     }
-    for Vacated { key, heir_ms, place_ms } in vacated {
+    for Vacated { key, heir_since: Moment(heir_ms), place: Moment(place_ms) } in vacated {
         news.push(News::Vacated((key, to_page_clock(heir_ms, ahead_ms), to_page_clock(place_ms, ahead_ms))));
     }
     rotate_onto_page(&mut news, now_ms);
@@ -50,7 +52,7 @@ pub(super) fn hear(locks: &Locks, page: &QueuePage, now_ms: u64, ahead_ms: i64) 
     for &(key, heir_ms, place_ms) in &page.vacated {
         let heir_ms = to_own_clock(heir_ms, ahead_ms);
         let place_ms = to_own_clock(place_ms, ahead_ms);
-        locks.inherit(Vacated { key, heir_ms, place_ms });
+        locks.inherit(Vacated { key, heir_since: Moment(heir_ms), place: Moment(place_ms) });
     }
     for request in &page.newer {
         hear_request(locks, request, None, now_ms, ahead_ms);
@@ -66,7 +68,7 @@ fn hear_request(locks: &Locks, request: &WrittenSupersede, sequence: Option<u64>
     let (key, on_page_clock_ms, all, by, on_writer_clock_ms) = request.clone();
     // The page may be that of this daemon's previous process, whose estimate of the common clock
     // was slightly different. A request that it has handed over could then replace itself.
-    if locks.replacements.has(key, sequence, on_writer_clock_ms) {
+    if locks.replacements.has(key, sequence, Moment(on_writer_clock_ms)) {
         return;
     }
     // A request from the future would replace newer requests too.
@@ -74,7 +76,7 @@ fn hear_request(locks: &Locks, request: &WrittenSupersede, sequence: Option<u64>
     if since_ms > now_ms + KEEP_UP_MS {
         return;
     }
-    locks.replace_older(&Supersede { key, since_ms, all, by, sequence });
+    locks.replace_older(&Supersede { key, since: Moment(since_ms), all, by, sequence });
 }
 
 /// Converts a moment on this host's monotonic clock to the clock of the pages, which is `ahead_ms`
@@ -103,10 +105,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let locks = Locks::of_directory(directory.path(), &tokio::runtime::Handle::current());
         let lock = LockName::parse(b"deploy").unwrap();
-        let at = |since_ms| Supersede::new(&lock, "anyone", None, since_ms, true, "ci");
+        let at = |since_ms| Supersede::new(&lock, "anyone", None, Moment(since_ms), true, "ci");
         locks.replacements.take_over(
             SessionId(1),
-            Consenting { lock: lock.clone(), request: RequestId(1), place_ms: None },
+            Consenting { lock: lock.clone(), request: RequestId(1), place: None },
             &at(50),
         );
         for (since_ms, replaces) in [(50, false), (40, false), (now_ms() + 3_600_000, false), (60, true)] {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
+use distrilock_engine::time::Millis;
 use nix::sys::socket::{AddressFamily, SockaddrLike, SockaddrStorage, getsockname};
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use serde::{Deserialize, Serialize};
@@ -208,7 +209,7 @@ impl HandedConnection {
         if let Some(identity) = self.tls.or(self.identity) {
             mailbox.identify(identity.into());
         }
-        mailbox.facts.has_socket(socket.as_raw_fd(), shared.settings.default_delay_ms());
+        mailbox.facts.has_socket(socket.as_raw_fd(), Millis(shared.settings.default_delay_ms()));
         let session = Session::taken_over(self.session, Arc::clone(shared), Arc::clone(&mailbox));
         Frozen { session, mailbox, socket, is_tls, input, output }
     }

@@ -16,12 +16,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use distrilock_engine::time::{Millis, Moment};
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::work::Work;
 use super::{End, ReplyTo, RequestKind, Session};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::omit::is_omitted;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::{Promise, Source};
@@ -45,11 +46,10 @@ pub(super) struct Revoked {
     pub(super) is_keeping: bool,
     /// The client has sent `stopping` while none of its releases was under way.
     is_stopping: bool,
-    /// The session's lock delay before it was revoked, in milliseconds.
-    usual_delay_ms: u64,
-    /// The monotonic moment until which the client relies on its locks, if that is beyond its stop
-    /// time.
-    promised_until_ms: Option<u64>,
+    /// The session's lock delay before it was revoked.
+    usual_delay: Millis,
+    /// The moment until which the client relies on its locks, if that is beyond its stop time.
+    promised_until: Option<Moment>,
     /// Lasts as long as other daemons have to wait longer than usual if this one is killed.
     _promise: Option<Promise>,
 }
@@ -77,11 +77,13 @@ impl Session {
         if settings.transparent_proxy && is_network_address {
             timing.address = None;
         }
-        let is_direct = self.mailbox.facts.declare(&timing, settings.lock_delay_ms());
-        self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
+        let is_direct = self.mailbox.facts.declare(&timing, Millis(settings.lock_delay_ms()));
+        self.shared.locks.needs_delay(self.mailbox.facts.delay());
         let stop_key = self.shared.locks.mailboxes.stop_keys.key_of(self.id);
         let storage = &self.shared.locks.storage;
-        let fits = timing.fits(millis(settings.dead_after), storage.stop_ms().zip(storage.valid_ms_min()));
+        let storage_times = storage.stop_time().zip(storage.valid_for_min());
+        let storage_times_ms = storage_times.map(|(stop_time, valid_for_min)| (stop_time.0, valid_for_min.0));
+        let fits = timing.fits(millis(settings.dead_after), storage_times_ms);
         self.agreement = self.agreement.after_timing(fits);
         let mut reply = KeyedTimingReply::new(is_direct, stop_key);
         reply.agreed = self.agreement == Agreement::Agreed;
@@ -92,14 +94,15 @@ impl Session {
     /// to that process's `--dead-after`, so a shorter one here must not cut them short.
     pub(super) fn inherit_timing(&mut self, mut timing: ClientTiming) {
         let settings = &self.shared.settings;
-        let mut promised_ms = timing.delay_max_ms;
-        if promised_ms == 0 {
+        let mut promised = timing.delay_max;
+        if promised == Millis::ZERO {
             // Releases up to 0.5 do not say what they have promised.
-            promised_ms = timing.delay_ms(timing.stop_ms.into()).min(CRASH_DELAY_MS_MAX);
+            promised = timing.delay(timing.stop_time()).min(Millis(CRASH_DELAY_MS_MAX));
         }
-        timing.delay_max_ms = promised_ms.max(settings.lock_delay_ms()).min(settings.inherited_delay_ms_max());
+        timing.delay_max =
+            promised.max(Millis(settings.lock_delay_ms())).min(Millis(settings.inherited_delay_ms_max()));
         self.mailbox.facts.set_timing(timing);
-        self.shared.locks.needs_delay(self.mailbox.facts.delay_ms());
+        self.shared.locks.needs_delay(self.mailbox.facts.delay());
     }
 
     /// Handles `stopping`: the client has received `revoke`, so its stop time has started. If it
@@ -128,7 +131,7 @@ impl Session {
     /// has declared that it needs, and the session keeps its locks until that time is over.
     pub(super) fn revoke(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         let timing = self.timing_unless_omitted("kick");
-        let fitted = revocation.fitted(timing, self.shared.settings.lock_delay_ms());
+        let fitted = revocation.fitted(timing, Millis(self.shared.settings.lock_delay_ms()));
         self.revoke_as(fitted, out);
     }
 
@@ -163,7 +166,7 @@ impl Session {
             return self.keep_locks();
         }
         let event = Event::Revoke {
-            after_ms: revocation.left_ms(),
+            after_ms: revocation.time_left().0,
             reason: Some(revocation.reason.as_str().into()),
             by: Some(revocation.by.as_str().into()),
             replaced: revocation.replaced,
@@ -187,31 +190,31 @@ impl Session {
         Some(self.set_revocation(new))
     }
 
-    /// Returns the monotonic moment until which the client will rely on its locks, if a revocation
-    /// tells it more than its stop time. That needs a promise, because the usual lock delay after a
-    /// crash of the daemon covers only the stop time.
-    fn promised_until_ms(&self, revocation: &Revocation, usual_delay_ms: u64) -> Option<u64> {
+    /// Returns the moment until which the client will rely on its locks, if a revocation tells it
+    /// more than its stop time. That needs a promise, because the usual lock delay after a crash of
+    /// the daemon covers only the stop time.
+    fn promised_until(&self, revocation: &Revocation, usual_delay: Millis) -> Option<Moment> {
         let can_be_told = self.codec.dialect() == Dialect::JsonV1 && revocation.cause != Cause::Connection;
-        let covered_ms = self.stop_ms().min(usual_delay_ms);
-        if !can_be_told || self.held.is_empty() || revocation.left_ms() <= covered_ms {
+        let covered = self.stop_time().min(usual_delay);
+        if !can_be_told || self.held.is_empty() || revocation.time_left() <= covered {
             return None;
         }
         if revocation.cause == Cause::Replacement {
             // The client has named this time itself, and all locks of a dead daemon would wait.
-            return Some(revocation.until_ms().min(now_ms() + self.shared.settings.lock_delay_ms()));
+            return Some(revocation.until().min(clock::now() + Millis(self.shared.settings.lock_delay_ms())));
         }
-        Some(revocation.until_ms())
+        Some(revocation.until())
     }
 
     /// Updates the lock delay that the keeper applies if the daemon dies. That delay counts from
     /// the death, so it is what is left of the promised time, and at least the usual delay.
     pub(super) fn renew_promise(&self) {
         let Some(revoked) = &self.revoked else { return };
-        let left_ms = match revoked.promised_until_ms {
-            Some(until_ms) => until_ms.saturating_sub(now_ms()),
-            None => 0,
+        let time_left = match revoked.promised_until {
+            Some(until) => until.since(clock::now()),
+            None => Millis::ZERO,
         };
-        self.mailbox.facts.set_delay(revoked.usual_delay_ms.max(left_ms));
+        self.mailbox.facts.set_delay(revoked.usual_delay.max(time_left));
     }
 
     /// Puts a revocation in force in place of any earlier one, and makes sure that its time holds
@@ -220,24 +223,24 @@ impl Session {
         let why = Arc::new(revocation);
         let mut is_keeping = false;
         let mut is_stopping = false;
-        let mut usual_delay_ms = self.mailbox.facts.delay_ms();
+        let mut usual_delay = self.mailbox.facts.delay();
         if let Some(earlier) = &self.revoked {
             is_keeping = earlier.is_keeping;
             is_stopping = earlier.is_stopping;
             // The current delay may include the earlier promise.
-            usual_delay_ms = earlier.usual_delay_ms;
+            usual_delay = earlier.usual_delay;
         }
         // The other daemons and the keeper have to know of a promise before the client does.
-        let promised_until_ms = self.promised_until_ms(&why, usual_delay_ms);
-        let promise = promised_until_ms.and_then(|until_ms| self.shared.locks.promise_until(until_ms));
+        let promised_until = self.promised_until(&why, usual_delay);
+        let promise = promised_until.and_then(|until| self.shared.locks.promise_until(until));
         self.mailbox.revoke(Arc::clone(&why));
         let revoked = Revoked {
             why: Arc::clone(&why),
             until: why.deadline(),
             is_keeping,
             is_stopping,
-            usual_delay_ms,
-            promised_until_ms,
+            usual_delay,
+            promised_until,
             _promise: promise,
         };
         // This drops the earlier promise, and only after the new one has been made.
@@ -254,15 +257,14 @@ impl Session {
             self.revoked = None;
             return self.finish(End::Stop, CloseCode::Away, STOPS, out);
         }
-        self.revoke(&Revocation::of_daemon(Cause::Stop, STOPS, self.stop_ms()), out);
+        self.revoke(&Revocation::of_daemon(Cause::Stop, STOPS, self.stop_time()), out);
     }
 
-    /// Returns how many milliseconds the client gets to stop its work when the daemon ends the
-    /// session.
-    fn stop_ms(&self) -> u64 {
+    /// Returns how long the client gets to stop its work when the daemon ends the session.
+    fn stop_time(&self) -> Millis {
         match self.mailbox.facts.timing() {
-            Some(timing) => u64::from(timing.stop_ms).min(timing.delay_max_ms),
-            None => self.shared.settings.default_delay_ms(),
+            Some(timing) => timing.stop_time().min(timing.delay_max),
+            None => Millis(self.shared.settings.default_delay_ms()),
         }
     }
 
@@ -272,9 +274,9 @@ impl Session {
     /// Returns true if it keeps its other locks until its work has stopped. In that case it has
     /// given up the hung names and all its requests, and can be handed over after all.
     pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
-        let delay_max_ms = self.shared.settings.lock_delay_ms();
+        let delay_max = Millis(self.shared.settings.lock_delay_ms());
         // Ask before `finish` ends the session. After a goodbye, the work is known to be over.
-        let may_work = self.is_open_or_keeping() && self.bye.is_none() && delay_max_ms > 0;
+        let may_work = self.is_open_or_keeping() && self.bye.is_none() && delay_max > Millis::ZERO;
         self.finish(End::Stop, CloseCode::Away, reason, out);
         let kept: Vec<LockName> = self.held.iter().filter(|name| !hung.contains(*name)).cloned().collect();
         if !may_work || kept.is_empty() {
@@ -288,8 +290,8 @@ impl Session {
             let input = Input::Leave { name: name.clone(), session: self.id };
             self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
         }
-        let revocation = Revocation::of_daemon(Cause::Stop, reason, self.stop_ms());
-        self.try_revocation(revocation.fitted(self.mailbox.facts.timing(), delay_max_ms));
+        let revocation = Revocation::of_daemon(Cause::Stop, reason, self.stop_time());
+        self.try_revocation(revocation.fitted(self.mailbox.facts.timing(), delay_max));
         self.keep_locks();
         true
     }
@@ -357,16 +359,16 @@ impl Session {
             // not be taken for the client's close.
             self.mailbox.facts.is_no_longer_direct();
         }
-        let stopped_at_ms = timing.stopped_at_ms(timing.stop_ms.into());
-        let left_ms = stopped_at_ms.saturating_sub(now_ms()).min(timing.delay_max_ms);
-        let mut revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", left_ms);
+        let stopped_at = timing.stopped_at(timing.stop_time());
+        let time_left = stopped_at.since(clock::now()).min(timing.delay_max);
+        let mut revocation = Revocation::of_daemon(Cause::Connection, "its connection broke", time_left);
         let description = self.mailbox.description();
         revocation.proxy = match &description.peer {
             Some(peer) if timing.is_proxied => without_port(peer),
             _ => None,
         };
         if let Some(revocation) = self.try_revocation(revocation)
-            && left_ms > 0
+            && time_left > Millis::ZERO
         {
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
         }

@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use distrilock_engine::time::Millis;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::acquire::machine::Input as AcquireInput;
@@ -72,13 +73,13 @@ impl Session {
         match notice {
             Notice::Answer { name, request, answer } => self.on_answer(&name, request, answer, out),
             Notice::Lost { name, reason } => self.on_lost(&name, reason, out),
-            Notice::Doubt { name, valid_ms } => self.on_doubt(&name, valid_ms, out),
+            Notice::Doubt { name, valid_for } => self.on_doubt(&name, valid_for, out),
             Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
             Notice::SettingsChanged(request) => self.drive(request, AcquireInput::SettingsChanged, out),
             Notice::NewSnapshot => self.on_new_snapshot(),
             Notice::Revoked(revocation) => self.revoke(&revocation, out),
             Notice::Replaced(replacement) => self.on_replaced(*replacement, out),
-            Notice::Inherited(request, place_ms) => self.drive(request, AcquireInput::Inherited(place_ms), out),
+            Notice::Inherited(request, place) => self.drive(request, AcquireInput::Inherited(place), out),
             Notice::Checked(request, verdict) => self.on_verdict(request, *verdict, out),
             // The session has sent its first request since the notice was posted.
             Notice::Unused if self.rights.has_place => {}
@@ -115,15 +116,15 @@ impl Session {
         }
     }
 
-    /// Tells the client that a lock is only certain for another `valid_ms`, or with `None` that the
-    /// doubt is over. Version 0.1 has no message for either.
-    fn on_doubt(&mut self, name: &LockName, valid_ms: Option<u64>, out: &mut Vec<u8>) {
+    /// Tells the client that a lock is only certain for another `valid_for`, or with `None` that
+    /// the doubt is over. Version 0.1 has no message for either.
+    fn on_doubt(&mut self, name: &LockName, valid_for: Option<Millis>, out: &mut Vec<u8>) {
         if self.codec.dialect() != Dialect::JsonV1 {
             return;
         }
         let lock = name.as_str().into();
-        let event = match valid_ms {
-            Some(valid_ms) => Event::Suspect { lock, valid_ms },
+        let event = match valid_for {
+            Some(valid_for) => Event::Suspect { lock, valid_ms: valid_for.0 },
             None => Event::Held { lock },
         };
         self.codec.send_v1(&event, out);

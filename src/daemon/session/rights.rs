@@ -2,6 +2,7 @@
 //! when the access rules are reloaded. A session that may no longer hold one of its locks is
 //! revoked.
 
+use distrilock_engine::time::Millis;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::caller::{Caller, Rights};
@@ -144,7 +145,8 @@ impl Session {
             let Some(lock) = self.held.next(last_checked.as_ref()) else { return };
             if !self.may_keep(&allowed, lock) {
                 let reason = format!("{identity} may not lock {lock} any more");
-                let revocation = Revocation::new(Cause::Order, "the access rules".into(), reason, KICK_AFTER_MS.into());
+                let revocation =
+                    Revocation::new(Cause::Order, "the access rules".into(), reason, Millis(KICK_AFTER_MS.into()));
                 return self.revoke(&revocation, out);
             }
             last_checked = Some(lock.clone());

@@ -2,12 +2,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
+use distrilock_engine::time::Millis;
 use proptest::prelude::*;
 
 use super::questions::question::Question;
 use super::work::{NextWork, Outbox};
 use super::*;
 use crate::access::{Identity, Rules};
+use crate::base::clock;
 use crate::daemon::locks::CountFrom;
 use crate::daemon::locks::mailbox::Notice;
 use crate::daemon::locks::mailbox::Ticket;
@@ -109,7 +111,7 @@ fn an_older_notice_comes_before_a_newer_one() {
     assert_eq!(holder.ask(r#"{"op":"acquire","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
     assert_eq!(waiter.ask(r#"{"op":"acquire","locks":["a","b"],"wait_ms":null}"#), [""; 0]);
     assert_eq!(holder.ask(r#"{"op":"release","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
-    table.shared.locks.submit(&name("x"), Input::Suspect(20_000), Source::Daemon);
+    table.shared.locks.submit(&name("x"), Input::Suspect(Millis(20_000)), Source::Daemon);
     let read = waiter.read();
     let of_x = read.iter().position(|line| line == r#"{"event":"suspect","lock":"x","valid_ms":20000}"#);
     let granted = read.iter().position(|line| line == r#"{"ok":true,"locks":[{"lock":"a"},{"lock":"b"}]}"#);
@@ -125,7 +127,7 @@ fn a_lost_part_is_not_granted() {
     assert_eq!(holder.ask(r#"{"op":"acquire","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
     assert_eq!(waiter.ask(r#"{"op":"acquire","locks":["a","b"],"wait_ms":null}"#), [""; 0]);
     assert_eq!(holder.ask(r#"{"op":"release","lock":"a"}"#), [r#"{"ok":true,"lock":"a"}"#]);
-    table.shared.locks.submit(&name("a"), Input::Silence { reason: "gone", stop_ms: 0 }, Source::Daemon);
+    table.shared.locks.submit(&name("a"), Input::Silence { reason: "gone", stop_time: Millis::ZERO }, Source::Daemon);
     let refusal = r#"{"ok":false,"error":"lost","message":"the lock a is lost: gone","lock":"a"}"#;
     assert_eq!(waiter.read(), [refusal]);
     assert_eq!(holder.ask(r#"{"op":"acquire","lock":"b"}"#), [r#"{"ok":true,"lock":"b"}"#], "it was released");
@@ -829,12 +831,12 @@ fn a_replaced_holder_that_still_stops_keeps_its_lock() {
         old.ask(r#"{"op":"stopping"}"#);
         if is_kicked {
             use crate::daemon::stop_time::{Cause, Revocation};
-            let kick = Revocation::of_daemon(Cause::NamedTime, "a test", 60_000);
+            let kick = Revocation::of_daemon(Cause::NamedTime, "a test", Millis(60_000));
             old.0.revoke(&kick, &mut Vec::new());
         }
         old.ask(r#"{"op":"stopping"}"#);
-        let end_ms = old.0.revoked.as_ref().unwrap().why.end_ms();
-        let left_ms = end_ms.saturating_sub(crate::base::clock::now_ms());
+        let end = old.0.revoked.as_ref().unwrap().why.end();
+        let left_ms = end.since(clock::now()).0;
         assert_eq!(left_ms > 10_000, !is_kicked, "{left_ms}");
     }
 }
@@ -861,7 +863,7 @@ fn consents_end() {
         assert!(is_empty(), "{locks}");
     }
     client.ask_checked(&replacing("a", "all"));
-    table.shared.locks.submit(&name("a"), Input::Silence { reason: "gone", stop_ms: 0 }, Source::Daemon);
+    table.shared.locks.submit(&name("a"), Input::Silence { reason: "gone", stop_time: Millis::ZERO }, Source::Daemon);
     assert!(client.read().len() == 1 && is_empty());
 }
 
@@ -900,7 +902,11 @@ fn a_grant_that_is_held_back() {
         let mut read = client.ask(&format!(r#"{{"id":1,"op":"acquire",{locks},"wait_ms":null,"sequence":1}}"#));
         assert!(read.is_empty() && !client.0.is_at_rest(), "{read:?}");
         if meanwhile.is_empty() {
-            table.shared.locks.submit(&name("b"), Input::Silence { reason: "gone", stop_ms: 0 }, Source::Daemon);
+            table.shared.locks.submit(
+                &name("b"),
+                Input::Silence { reason: "gone", stop_time: Millis::ZERO },
+                Source::Daemon,
+            );
             read.extend(client.read());
         } else {
             read.extend(client.ask(meanwhile));

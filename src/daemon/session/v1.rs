@@ -114,7 +114,7 @@ impl Session {
             Op::CheckHost(lock) => self.reply(id.as_ref(), peek::check_host(self.caller(), &self.shared, &lock), out),
             Op::Health => self.health(id, out),
             Op::Ping => {
-                let valid_ms = self.shared.locks.storage.valid_ms();
+                let valid_ms = self.shared.locks.storage.valid_for().map(|valid_for| valid_for.0);
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Pong { valid_ms }), out);
             }
             Op::Bye => {
@@ -283,7 +283,8 @@ impl Session {
                 let grant = Grant { fence, ..Grant::of(name) }.with_slots(&slots);
                 self.codec.send_v1(&Reply::yes(id, grant), out);
             }
-            Answer::Stamped(age_ms) => {
+            Answer::Stamped(age) => {
+                let age_ms = age.map(|age| age.0);
                 self.codec.send_v1(&Reply::yes(id, Stamped { lock: name.as_str().into(), age_ms }), out);
             }
             Answer::Peeked(view) => {

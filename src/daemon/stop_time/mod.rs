@@ -1,14 +1,15 @@
 //! Computes for how long a holder keeps its locks once it has to stop, so that the next holder
 //! starts only afterwards. [`Revocation`] says why a session has to end, and when.
 //!
-//! Moments are in milliseconds on the monotonic clock that all processes of the host share.
+//! Moments are on the monotonic clock that all processes of the host share.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 
 /// The times that a client has declared in order to get a lock delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,30 +27,37 @@ pub(crate) struct ClientTiming {
     pub is_proxied: bool,
     /// The moment at which its last bytes arrived. The client counts the silence from a request
     /// that it sent no later than that.
-    pub heard_ms: u64,
-    /// The longest lock delay that it has been granted, in milliseconds. It is 0 in a hand-over
-    /// from a release up to 0.5.
-    #[serde(default)]
-    pub delay_max_ms: u64,
+    #[serde(rename = "heard_ms", with = "clock::MomentAsNumber")]
+    pub heard_at: Moment,
+    /// The longest lock delay that it has been granted. It is zero in a hand-over from a release up
+    /// to 0.5.
+    #[serde(default, rename = "delay_max_ms", with = "clock::MillisAsNumber")]
+    pub delay_max: Millis,
 }
 
 impl ClientTiming {
-    /// Returns for how many milliseconds the client's work may go on after the daemon last heard
-    /// from it: the silence that it tolerates, plus `stop_ms` to stop.
+    /// Returns how long the client's program takes to stop.
     #[must_use]
-    pub(crate) fn delay_ms(&self, stop_ms: u64) -> u64 {
-        let on_client_clock_ms = u64::from(self.silence_ms) + stop_ms;
+    pub(crate) fn stop_time(&self) -> Millis {
+        Millis(self.stop_ms.into())
+    }
+
+    /// Returns for how long the client's work may go on after the daemon last heard from it: the
+    /// silence that it tolerates, plus `stop_time` to stop.
+    #[must_use]
+    pub(crate) fn delay(&self, stop_time: Millis) -> Millis {
+        let on_client_clock = Millis(self.silence_ms.into()) + stop_time;
         // The rate of each of the two clocks may be off by 0.1 %, which makes one part in 500
         // (docs/internals/mechanisms.md, "Timing").
-        let clock_error_ms = on_client_clock_ms.div_ceil(500);
-        on_client_clock_ms + clock_error_ms
+        let clock_error = Millis(on_client_clock.0.div_ceil(500));
+        on_client_clock + clock_error
     }
 
     /// Returns the moment by which the client's work has stopped if no message reaches it any more,
-    /// and it takes `stop_ms` milliseconds to stop.
+    /// and it takes `stop_time` to stop.
     #[must_use]
-    pub(crate) fn stopped_at_ms(&self, stop_ms: u64) -> u64 {
-        self.heard_ms + self.delay_ms(stop_ms)
+    pub(crate) fn stopped_at(&self, stop_time: Millis) -> Moment {
+        self.heard_at + self.delay(stop_time)
     }
 }
 
@@ -80,7 +88,8 @@ pub(crate) struct Revocation {
     /// Why.
     pub reason: String,
     /// The moment at which the session ends, as its client is told.
-    until_ms: u64,
+    #[serde(rename = "until_ms", with = "clock::MomentAsNumber")]
+    until: Moment,
     /// Whether a newer request replaces one of the session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaced: bool,
@@ -91,13 +100,13 @@ pub(crate) struct Revocation {
     /// extended any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_final: bool,
-    /// How many milliseconds the client may take to stop, from when it learns of the revocation.
-    #[serde(default)]
-    stop_ms: u64,
+    /// How long the client may take to stop, from when it learns of the revocation.
+    #[serde(default, rename = "stop_ms", with = "clock::MillisAsNumber")]
+    stop_time: Millis,
     /// The moment by which the client has stopped even if it never learns of the revocation. It is
-    /// 0 if nobody waits for that.
-    #[serde(default)]
-    stopped_ms: u64,
+    /// [`Moment::BOOT`] if nobody waits for that.
+    #[serde(default, rename = "stopped_ms", with = "clock::MomentAsNumber")]
+    stopped_at: Moment,
     /// The proxy or NAT that the broken connection came through.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
@@ -108,21 +117,21 @@ pub(crate) struct Revocation {
 }
 
 impl Revocation {
-    /// Creates a revocation that ends a session `after_ms` milliseconds from now. `by` names who
-    /// has ordered it.
+    /// Creates a revocation that ends a session once `stop_time` has passed. `by` names who has
+    /// ordered it.
     #[must_use]
-    pub(crate) fn new(cause: Cause, by: String, reason: String, after_ms: u64) -> Self {
-        let until_ms = now_ms().saturating_add(after_ms);
+    pub(crate) fn new(cause: Cause, by: String, reason: String, stop_time: Millis) -> Self {
+        let until = clock::now() + stop_time;
         let replaced = cause == Cause::Replacement;
         Self {
             by,
             reason,
-            until_ms,
+            until,
             replaced,
             cause,
             is_final: false,
-            stop_ms: after_ms,
-            stopped_ms: 0,
+            stop_time,
+            stopped_at: Moment::BOOT,
             proxy: None,
             overrules: false,
         }
@@ -140,40 +149,40 @@ impl Revocation {
     /// automatic shortens that.
     #[must_use]
     pub(crate) fn replaces(&self, earlier: &Self) -> bool {
-        self.overrules && self.end_ms() < earlier.end_ms()
+        self.overrules && self.end() < earlier.end()
     }
 
-    /// Creates a revocation that the daemon has decided on itself, and that ends a session
-    /// `after_ms` milliseconds from now.
+    /// Creates a revocation that the daemon has decided on itself, and that ends a session once
+    /// `stop_time` has passed.
     #[must_use]
-    pub(crate) fn of_daemon(cause: Cause, reason: &str, after_ms: u64) -> Self {
-        Self::new(cause, "the daemon".into(), reason.into(), after_ms)
+    pub(crate) fn of_daemon(cause: Cause, reason: &str, stop_time: Millis) -> Self {
+        Self::new(cause, "the daemon".into(), reason.into(), stop_time)
     }
 
     /// Returns this revocation with its times extended to what a client has declared in its
     /// `timing`. The revocation may never reach the client, which then works until its own
     /// deadline.
     ///
-    /// The daemon waits for that no longer than `delay_max_ms`, or the lock delay that the client
-    /// has been granted if that is longer.
+    /// The daemon waits for that no longer than `delay_max`, or the lock delay that the client has
+    /// been granted if that is longer.
     #[must_use]
-    pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max_ms: u64) -> Self {
+    pub(crate) fn fitted(&self, timing: Option<ClientTiming>, delay_max: Millis) -> Self {
         let mut fitted = self.clone();
         let Some(timing) = timing else { return fitted };
         // A time that somebody has named applies whatever the holder needs.
         if self.cause == Cause::NamedTime {
             return fitted;
         }
-        let delay_max_ms = delay_max_ms.max(timing.delay_max_ms);
+        let delay_max = delay_max.max(timing.delay_max);
         if self.cause == Cause::Order {
             // The holder gets the stop time that it has declared, if that is longer than the
             // order's.
-            let declared_stop_ms = u64::from(timing.stop_ms).min(delay_max_ms);
-            fitted.stop_ms = self.stop_ms.max(declared_stop_ms);
-            fitted.until_ms += fitted.stop_ms - self.stop_ms;
+            let declared_stop_time = timing.stop_time().min(delay_max);
+            fitted.stop_time = self.stop_time.max(declared_stop_time);
+            fitted.until += fitted.stop_time.saturating_sub(self.stop_time);
         }
-        let latest_ms = now_ms() + delay_max_ms;
-        fitted.stopped_ms = timing.stopped_at_ms(fitted.stop_ms).min(latest_ms);
+        let latest = clock::now() + delay_max;
+        fitted.stopped_at = timing.stopped_at(fitted.stop_time).min(latest);
         fitted
     }
 
@@ -182,20 +191,20 @@ impl Revocation {
     /// stop time from now.
     #[must_use]
     pub(crate) fn acknowledged(&self) -> Self {
-        Self { stopped_ms: self.stopped_ms.min(now_ms() + self.stop_ms), ..self.clone() }
+        Self { stopped_at: self.stopped_at.min(clock::now() + self.stop_time), ..self.clone() }
     }
 
     /// Returns the moment at which the session ends, as its client is told. The real end,
-    /// [`Revocation::end_ms`], may be later.
+    /// [`Revocation::end`], may be later.
     #[must_use]
-    pub(crate) fn until_ms(&self) -> u64 {
-        self.until_ms
+    pub(crate) fn until(&self) -> Moment {
+        self.until
     }
 
-    /// Returns how many milliseconds the client is told that it still has.
+    /// Returns how much time the client is told that it still has.
     #[must_use]
-    pub(crate) fn left_ms(&self) -> u64 {
-        self.until_ms.saturating_sub(now_ms())
+    pub(crate) fn time_left(&self) -> Millis {
+        self.until.since(clock::now())
     }
 
     /// Returns whether the holder may postpone the end. Only a replacement allows that: nobody has
@@ -212,11 +221,11 @@ impl Revocation {
     pub(crate) fn extended(&self, timing: Option<ClientTiming>) -> Self {
         let mut extended = self.clone();
         if self.may_be_extended() {
-            let more_ms = match timing {
-                Some(timing) => timing.delay_ms(self.stop_ms),
-                None => self.stop_ms,
+            let more_time = match timing {
+                Some(timing) => timing.delay(self.stop_time),
+                None => self.stop_time,
             };
-            extended.stopped_ms = now_ms() + more_ms;
+            extended.stopped_at = clock::now() + more_time;
         }
         extended
     }
@@ -227,25 +236,24 @@ impl Revocation {
         Self { is_final: true, ..self.clone() }
     }
 
-    /// Returns how many milliseconds the client may take to stop, from when it learns of the
-    /// revocation.
+    /// Returns how long the client may take to stop, from when it learns of the revocation.
     #[must_use]
-    pub(crate) fn stop_ms(&self) -> u64 {
-        self.stop_ms
+    pub(crate) fn stop_time(&self) -> Millis {
+        self.stop_time
     }
 
     /// Returns the moment at which the session really ends: the later of the time that its client
     /// is told, and the time by which the client has stopped even if it was never reached.
     #[must_use]
-    pub(crate) fn end_ms(&self) -> u64 {
-        self.until_ms.max(self.stopped_ms)
+    pub(crate) fn end(&self) -> Moment {
+        self.until.max(self.stopped_at)
     }
 
-    /// Returns [`Revocation::end_ms`] as an `Instant`, for timers. The results of two calls may
-    /// differ by up to a millisecond.
+    /// Returns [`Revocation::end`] as an `Instant`, for timers. The results of two calls may differ
+    /// by up to a millisecond.
     #[must_use]
     pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + Duration::from_millis(self.end_ms().saturating_sub(now_ms()))
+        Instant::now() + clock::duration(self.end().since(clock::now()))
     }
 }
 
@@ -262,7 +270,7 @@ pub(crate) struct Delay {
     /// Why.
     pub cause: DelayCause,
     /// The moment at which the session ends at the latest.
-    pub until_ms: u64,
+    pub until: Moment,
     /// The proxy or NAT that the broken connection came through.
     pub proxy: Option<String>,
 }
@@ -280,7 +288,7 @@ impl From<&Revocation> for Delay {
     /// Describes the lock delay that a revocation causes.
     fn from(revocation: &Revocation) -> Self {
         let cause = if revocation.cause == Cause::Connection { DelayCause::Connection } else { DelayCause::Revoked };
-        Self { cause, until_ms: revocation.end_ms(), proxy: revocation.proxy.clone() }
+        Self { cause, until: revocation.end(), proxy: revocation.proxy.clone() }
     }
 }
 
@@ -290,7 +298,7 @@ mod tests {
 
     /// Within how many seconds from now the session ends.
     fn seconds(revocation: &Revocation) -> u64 {
-        revocation.end_ms().saturating_sub(revocation.until_ms - revocation.stop_ms).div_ceil(10_000) * 10
+        revocation.end().since(revocation.until - revocation.stop_time).0.div_ceil(10_000) * 10
     }
 
     /// A holder that may be unreachable has until its own deadline, unless somebody has named a
@@ -302,16 +310,17 @@ mod tests {
             stop_ms: 45_000,
             is_direct: false,
             is_proxied: false,
-            heard_ms: now_ms(),
-            delay_max_ms: 0,
+            heard_at: clock::now(),
+            delay_max: Millis::ZERO,
         };
-        let fitted = |cause, max_ms| Revocation::of_daemon(cause, "", 5_000).fitted(Some(timing), max_ms);
+        let fitted =
+            |cause, max_ms| Revocation::of_daemon(cause, "", Millis(5_000)).fitted(Some(timing), Millis(max_ms));
         assert_eq!(seconds(&fitted(Cause::NamedTime, 900_000)), 10);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000)), 250);
         assert_eq!(seconds(&fitted(Cause::Order, 900_000).acknowledged()), 50);
         assert_eq!(seconds(&fitted(Cause::Order, 95_000)), 100);
         assert_eq!(seconds(&fitted(Cause::Order, 0)), 10);
         assert_eq!(seconds(&fitted(Cause::Replacement, 900_000)), 210);
-        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", 5_000).fitted(None, 900_000)), 10);
+        assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", Millis(5_000)).fitted(None, Millis(900_000))), 10);
     }
 }

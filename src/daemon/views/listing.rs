@@ -70,13 +70,13 @@ pub(super) fn own_lock<'a>(
 ) -> LockView {
     // `collect` would make room for four, and most locks have one.
     let mut holders = Vec::with_capacity(view.holders.len().min(1));
-    holders.extend(shown.into_iter().map(|claim| claimant(locks, name, claim, time(claim.since_ms))));
+    holders.extend(shown.into_iter().map(|claim| claimant(locks, name, claim, time(claim.since.0))));
     LockView {
         mode: view.holders.first().map(|holder| ModeWord::from(holder.mode())),
         holders_total: (view.holders_total > holders.len()).then_some(view.holders_total),
         waiters_total: (view.waiters_total > view.waiters.len()).then_some(view.waiters_total),
         holders,
-        waiters: view.waiters.iter().map(|claim| waiter(locks, claim, time(claim.since_ms))).collect(),
+        waiters: view.waiters.iter().map(|claim| waiter(locks, claim, time(claim.since.0))).collect(),
         contender: view.contender,
         alias_of: alias_of(locks, name, view),
         pool: total_use(view.pool.as_deref()),
@@ -153,12 +153,12 @@ pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool)
 
 /// Of the delays of a lock's holders, the one that ends last, with the moment at which it does.
 pub(super) fn last_delay(delays: impl Iterator<Item = Delay>) -> Option<LockDelay> {
-    let Delay { cause, until_ms, proxy } = delays.max_by_key(|delay| delay.until_ms)?;
+    let Delay { cause, until, proxy } = delays.max_by_key(|delay| delay.until)?;
     let cause = match cause {
         DelayCause::Connection => DelayWord::Connection,
         DelayCause::Revoked => DelayWord::Revoked,
     };
-    let mut delay = LockDelay::new(cause, until_ms);
+    let mut delay = LockDelay::new(cause, until.0);
     delay.proxy = proxy;
     Some(delay)
 }

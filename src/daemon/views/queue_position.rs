@@ -19,7 +19,7 @@ pub(crate) struct Part {
 impl Part {
     /// This daemon's part.
     pub(crate) fn of_view(view: &View) -> Self {
-        let ranks = view.waiters.iter().map(|waiter| rank(waiter.since_ms, waiter.priority)).collect();
+        let ranks = view.waiters.iter().map(|waiter| rank(waiter.since.0, waiter.priority)).collect();
         Self { ranks, total: view.waiters_total }
     }
 

@@ -126,7 +126,7 @@ fn shown_name<L>(
     until_ms: u64,
     shown: &mut ShownShard<L>,
 ) -> Option<LockView> {
-    let old_enough = |claim: &&Claim| claim.since_ms <= until_ms;
+    let old_enough = |claim: &&Claim| claim.since.0 <= until_ms;
     let claims = || view.holders.iter().chain(&view.waiters);
     shown.is_young |= !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved);
     claims().find(old_enough)?;

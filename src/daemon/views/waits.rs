@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use distrilock_engine::time::Moment;
 use serde::{Deserialize, Serialize};
 
 use crate::base::clock::now_ms;
@@ -87,7 +88,7 @@ pub(crate) struct RemoteWaits {
 impl Hold {
     pub(crate) fn holder(&self, session: SessionId) -> Holder {
         let members = Some(HeldMembers::Places(self.places.clone()));
-        Holder { session, mode: self.mode, slots: self.slots, members, since_ms: self.since_ms }
+        Holder { session, mode: self.mode, slots: self.slots, members, since: Moment(self.since_ms) }
     }
 }
 
@@ -134,7 +135,7 @@ impl Waits {
                         take: waiter.take,
                         room: waiter.room,
                         labels: waiter.labels().cloned(),
-                        since_ms: waiter.since_ms,
+                        since_ms: waiter.since.0,
                         request: waiter.request,
                         rank: waiter.rank,
                         tie_break: page.map(|page| (page, turn)),
@@ -150,7 +151,7 @@ impl Waits {
                 mode: holder.mode,
                 slots: holder.slots,
                 places: holder.places(),
-                since_ms: holder.since_ms,
+                since_ms: holder.since.0,
             };
             parties.entry(holder.session).or_default().0.push(hold);
         }

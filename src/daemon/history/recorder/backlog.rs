@@ -11,6 +11,7 @@ use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::telemetry::description::Description;
 use crate::limits::{HISTORY_BACKLOG_MAX, HISTORY_CHANGES_MAX, HISTORY_SKIP_EVERY_MS, HISTORY_SKIPS_MAX};
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Claim, SessionId, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{self, NameSettings};
@@ -73,7 +74,8 @@ impl Backlog {
         skips.retain(|_, at_ms| is_recent(at_ms));
         if skips.len() < HISTORY_SKIPS_MAX {
             skips.insert(key, now_ms);
-            let event = HistoryEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, now_ms), false, who);
+            let event =
+                HistoryEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, Moment(now_ms)), false, who);
             let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
             self.add(|| Arc::new(HistoryEvent { ended, is_alias: false, ..event }));
         }

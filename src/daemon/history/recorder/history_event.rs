@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::clock::now_ms;
 use crate::daemon::stop_time::{Cause, Revocation};
 use crate::daemon::telemetry::description::Description;
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, HoldEnd, Mode, Past, WaitEnd};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Introduction;
@@ -54,7 +55,7 @@ impl HistoryEvent {
             introduction: who.introduction,
             peer: who.peer,
             at_ms: now_ms(),
-            waited_ms: Some(claim.waited_ms),
+            waited_ms: Some(claim.waited.0),
             held_ms: is_held.then_some(0),
             ended: None,
             is_replaced: false,
@@ -67,12 +68,14 @@ impl HistoryEvent {
     /// Creates the event of a grant or an end that the engine reports.
     pub(super) fn of_past(name: LockName, claim: Claim, past: Past, who: Description, is_replaced: bool) -> Self {
         let (waited_ms, held_ms, ended) = match past {
-            Past::Granted { waited_ms } => (waited_ms, Some(0), None),
-            Past::Ended { held_ms, waited_ms, end } => {
+            Past::Granted { waited: Millis(waited_ms) } => (waited_ms, Some(0), None),
+            Past::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end } => {
                 (waited_ms, Some(held_ms), Some(hold_end_text(end, who.revocation.as_deref())))
             }
-            Past::GaveUp { waited_ms, .. } if is_replaced => (waited_ms, None, Some("replaced".to_owned())),
-            Past::GaveUp { waited_ms, why } => (waited_ms, None, Some(wait_end_text(why).to_owned())),
+            Past::GaveUp { waited: Millis(waited_ms), .. } if is_replaced => {
+                (waited_ms, None, Some("replaced".to_owned()))
+            }
+            Past::GaveUp { waited: Millis(waited_ms), why } => (waited_ms, None, Some(wait_end_text(why).to_owned())),
         };
         let is_replaced = is_replaced || who.revocation.as_ref().is_some_and(|it| it.cause == Cause::Replacement);
         Self { waited_ms: Some(waited_ms), held_ms, ended, is_replaced, ..Self::ongoing(name, claim, false, who) }
@@ -93,7 +96,7 @@ fn hold_end_text(end: HoldEnd, revocation: Option<&Revocation>) -> String {
     match (end, revocation) {
         (HoldEnd::Lost(reason), _) => format!("lost: {reason}"),
         (_, Some(revocation)) if revocation.cause != Cause::Connection => revocation.to_string(),
-        (HoldEnd::SessionEnded, Some(revocation)) if revocation.stop_ms() > 0 => {
+        (HoldEnd::SessionEnded, Some(revocation)) if revocation.stop_time() > Millis::ZERO => {
             "its connection broke; freed after a lock delay".to_owned()
         }
         (HoldEnd::Released, _) => "released".to_owned(),

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::limits::HISTORY_OPEN_MAX;
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, SessionId};
 use distrilock_protocol::name::LockName;
 
@@ -29,16 +30,16 @@ impl Mark {
     pub(crate) fn correct(&self, claim: &mut Claim, is_held: bool) -> u64 {
         let inherited_ms = self.asked_ms.unwrap_or(0).saturating_sub(began_ms(claim));
         if is_held {
-            claim.waited_ms = claim.waited_ms.saturating_sub(inherited_ms);
+            claim.waited = claim.waited.saturating_sub(Millis(inherited_ms));
         } else {
-            claim.since_ms += inherited_ms;
+            claim.since += Millis(inherited_ms);
         }
         inherited_ms
     }
 }
 
 fn began_ms(claim: &Claim) -> u64 {
-    claim.since_ms.saturating_sub(claim.waited_ms)
+    (claim.since - claim.waited).0
 }
 
 #[derive(Debug, Default)]

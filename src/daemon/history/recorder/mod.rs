@@ -28,6 +28,7 @@ use crate::settings::Audit;
 use crate::systemd::ids;
 use crate::systemd::journal::HISTORY_TARGET;
 use backlog::Backlog;
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, HoldEnd, Past, SessionId};
 use distrilock_protocol::name::LockName;
 use history_event::HistoryEvent;
@@ -116,8 +117,8 @@ impl History {
         let is_grant = matches!(past, Past::Granted { .. });
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
         let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
-        let (Past::Granted { waited_ms } | Past::Ended { waited_ms, .. } | Past::GaveUp { waited_ms, .. }) = &mut past;
-        *waited_ms = waited_ms.saturating_sub(inherited_ms);
+        let (Past::Granted { waited } | Past::Ended { waited, .. } | Past::GaveUp { waited, .. }) = &mut past;
+        *waited = waited.saturating_sub(Millis(inherited_ms));
         self.distribute(name, past, mark, || claim, describe)
     }
 
@@ -232,7 +233,7 @@ impl History {
         gap(missed);
         let (holder, peer, identity) = session_fields(description);
         let Revocation { by, reason, .. } = revocation;
-        let after_ms = revocation.left_ms();
+        let after_ms = revocation.time_left().0;
         tracing::warn!(
             target: HISTORY_TARGET,
             MESSAGE_ID = ids::SESSION_KICKED, SESSION = %session, HOLDER = %holder, PEER = peer, IDENTITY = %identity,
@@ -258,9 +259,9 @@ impl History {
 #[inline]
 fn reaches(past: &Past, from_ms: u64) -> bool {
     match *past {
-        Past::Granted { waited_ms } | Past::GaveUp { waited_ms, .. } => waited_ms >= from_ms,
+        Past::Granted { waited } | Past::GaveUp { waited, .. } => waited.0 >= from_ms,
         Past::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
-        Past::Ended { held_ms, waited_ms, .. } => held_ms.max(waited_ms) >= from_ms,
+        Past::Ended { held_for, waited, .. } => held_for.max(waited).0 >= from_ms,
     }
 }
 
@@ -312,6 +313,7 @@ fn session_fields(who: &Description) -> (String, &str, String) {
 mod tests {
     use super::*;
     use crate::limits::HISTORY_BACKLOG_MAX;
+    use distrilock_engine::time::Moment;
     use distrilock_engine::{WaitEnd, Want};
 
     fn name() -> LockName {
@@ -319,17 +321,22 @@ mod tests {
     }
 
     fn record(history: &History, past: Past) -> Option<Admitted> {
-        history.record(&name(), past, || Claim::new(SessionId(1), Want::PLAIN, 0), |_| Description::default())
+        history.record(
+            &name(),
+            past,
+            || Claim::new(SessionId(1), Want::PLAIN, Moment::BOOT),
+            |_| Description::default(),
+        )
     }
 
     /// A grant, a short hold and a long one: `--audit` selects for the journal and the memory, and
     /// the lock directory gets the long hold in any case.
     #[test]
     fn each_sink_gets_its_events() {
-        let released = |held_ms| Past::Ended { held_ms, waited_ms: 0, end: HoldEnd::Released };
+        let released = |held_ms| Past::Ended { held_for: Millis(held_ms), waited: Millis(0), end: HoldEnd::Released };
         for (audit, logged, remembered) in [(Audit::Off, 0, 0), (Audit::Locks, 2, 1), (Audit::All, 3, 2)] {
             let history = History::new(audit);
-            let pasts = [Past::Granted { waited_ms: 1000 }, released(1), released(1000)];
+            let pasts = [Past::Granted { waited: Millis(1000) }, released(1), released(1000)];
             let events = Vec::from_iter(pasts.into_iter().filter_map(|past| record(&history, past)));
             assert_eq!(events.len(), logged);
             assert!(!history.log(events));
@@ -341,7 +348,7 @@ mod tests {
     #[test]
     fn short_failures_are_limited() {
         let (history, past) =
-            (History::new(Audit::Off), Past::Ended { held_ms: 1, waited_ms: 0, end: HoldEnd::Released });
+            (History::new(Audit::Off), Past::Ended { held_for: Millis(1), waited: Millis(0), end: HoldEnd::Released });
         for _ in 0..=HISTORY_SHORT_PER_MINUTE_MAX {
             history.marks.failed(&name(), SessionId(1));
             assert!(record(&history, past).is_none() && !history.marks.may_have(&name()));
@@ -353,7 +360,7 @@ mod tests {
     /// In a flood, an event that no sink has room for is counted, but not created.
     #[test]
     fn dropped_events_are_not_created() {
-        let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited_ms: 1000, why: WaitEnd::TimedOut });
+        let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited: Millis(1000), why: WaitEnd::TimedOut });
         assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
         assert!(history.record(&name(), past, || unreachable!(), |_| unreachable!()).is_none());
         assert_eq!(history.backlog.take().missed, 1);
@@ -363,11 +370,11 @@ mod tests {
     /// and a wait without a grant. What is short is not, except a loss.
     #[test]
     fn what_is_told() {
-        let ended = |held_ms, waited_ms, end| Past::Ended { held_ms, waited_ms, end };
+        let ended = |held_ms, waited_ms, end| Past::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end };
         let released = |held_ms, waited_ms| ended(held_ms, waited_ms, HoldEnd::Released);
-        let gave_up = |waited_ms| Past::GaveUp { waited_ms, why: WaitEnd::TimedOut };
-        let long = [Past::Granted { waited_ms: 1000 }, released(1000, 0), released(0, 1000), gave_up(1000)];
-        let short = [Past::Granted { waited_ms: 999 }, released(999, 999), gave_up(999)];
+        let gave_up = |waited_ms| Past::GaveUp { waited: Millis(waited_ms), why: WaitEnd::TimedOut };
+        let long = [Past::Granted { waited: Millis(1000) }, released(1000, 0), released(0, 1000), gave_up(1000)];
+        let short = [Past::Granted { waited: Millis(999) }, released(999, 999), gave_up(999)];
         let lost = ended(0, 0, HoldEnd::Lost("silent"));
         let told = |audit: Audit| {
             let history = History::new(audit);
@@ -384,7 +391,7 @@ mod tests {
     #[test]
     fn many_events_are_kept() {
         let history = History::new(Audit::All);
-        let past = Past::Granted { waited_ms: 1000 };
+        let past = Past::Granted { waited: Millis(1000) };
         let events = |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, past)).collect() };
         assert!(!history.log(events(AT_ONCE)));
         assert!(history.log(events(AT_ONCE + 1)));

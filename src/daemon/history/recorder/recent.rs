@@ -73,10 +73,11 @@ impl Recent {
 mod tests {
     use super::*;
     use crate::daemon::telemetry::description::Description;
+    use distrilock_engine::time::Moment;
     use distrilock_engine::{Claim, SessionId, Want};
 
     fn end(name: LockName, at_ms: u64) -> HistoryEvent {
-        let claim = Claim::new(SessionId(1), Want::PLAIN, 0);
+        let claim = Claim::new(SessionId(1), Want::PLAIN, Moment::BOOT);
         HistoryEvent { at_ms, ..HistoryEvent::ongoing(name, claim, true, Description::default()) }
     }
 

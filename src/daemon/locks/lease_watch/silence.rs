@@ -9,9 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use distrilock_engine::time::{Millis, Moment};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::daemon::locks::Locks;
 use crate::daemon::storage::network::timing::Timing;
 use crate::limits::STORAGE_CHECK_MS;
@@ -45,18 +46,17 @@ enum Confidence {
 /// Checks several times a second whether the server is silent, and refuses the requests that wait
 /// for a file call that hangs. It also follows changes of an NFS server. It never returns.
 pub(crate) async fn check_silence(locks: Arc<Locks>) {
-    // A monotonic moment.
-    let mut next_reading_at_ms = 0;
+    let mut next_reading_at = Moment::BOOT;
     let mut confidence = Confidence::Trusted;
     let mut ticks = interval(Duration::from_millis(STORAGE_CHECK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if now_ms() >= next_reading_at_ms {
+        if clock::now() >= next_reading_at {
             if let Some(network) = locks.storage.files.network() {
                 network.follow_nfs_server();
             }
-            next_reading_at_ms = now_ms() + millis(READ_LEASE_EVERY);
+            next_reading_at = clock::now() + Millis(millis(READ_LEASE_EVERY));
         }
         // Without a timing there is no lease, and silence loses no locks.
         if let Some(timing) = locks.storage.timing() {
@@ -75,11 +75,11 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();
     let is_in_doubt = network.is_in_doubt();
-    let valid_ms = lease.valid_ms(now_ms());
+    let valid_for = Millis(lease.valid_ms(clock::now().0));
 
-    let current = if valid_ms == 0 && locks.storage.on_silence == OnSilence::Fence {
+    let current = if valid_for == Millis::ZERO && locks.storage.on_silence == OnSilence::Fence {
         Confidence::Lost
-    } else if valid_ms <= millis(timing.silence) / 2 {
+    } else if valid_for <= Millis(millis(timing.silence) / 2) {
         Confidence::Suspect
     } else {
         Confidence::Trusted
@@ -98,9 +98,10 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
         Confidence::Suspect => {
             tracing::warn!(
                 MESSAGE_ID = ids::STORAGE_SILENT,
-                "the file server does not answer; locks are surely held for {valid_ms} ms more"
+                "the file server does not answer; locks are surely held for {} ms more",
+                valid_for.0
             );
-            locks.submit_to_all(|| Input::Suspect(valid_ms));
+            locks.submit_to_all(|| Input::Suspect(valid_for));
         }
         Confidence::Lost => {
             // A doubt has another cause than silence, which was logged when the doubt began.
@@ -118,8 +119,8 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
                 SILENT
             };
             // The server may have kept the locks, so the files stay locked while the holders stop.
-            let stop_ms = millis(timing.stopped_after());
-            locks.submit_to_all(|| Input::Silence { reason, stop_ms });
+            let stop_time = Millis(millis(timing.stopped_after()));
+            locks.submit_to_all(|| Input::Silence { reason, stop_time });
         }
     }
     current

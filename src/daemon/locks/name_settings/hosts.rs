@@ -8,6 +8,7 @@ use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use crate::daemon::locks::{Locks, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::daemon::stop_time::{Cause, Revocation};
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Asked, Input, SessionId, Withdrawal};
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
@@ -42,7 +43,7 @@ impl Locks {
     /// the holder keeps its locks until it has had time to stop.
     fn revoke_holders_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
         let mut revoked = BTreeSet::new();
-        for (name, session, _since_ms) in self.shards.held_before(u64::MAX).flatten() {
+        for (name, session, _since) in self.shards.held_before(Moment::NEVER).flatten() {
             let Some(reason) = self.wrong_host(table, &name, session) else { continue };
             if self.mailboxes.description(session).revocation.is_some() {
                 continue;
@@ -52,7 +53,7 @@ impl Locks {
             let is_first_lock = revoked.insert(session);
             if is_first_lock {
                 let by = "a change to the list of hosts".into();
-                self.revoke(vec![session], Revocation::new(Cause::Order, by, reason, KICK_AFTER_MS.into()));
+                self.revoke(vec![session], Revocation::new(Cause::Order, by, reason, Millis(KICK_AFTER_MS.into())));
             }
         }
     }

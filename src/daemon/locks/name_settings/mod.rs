@@ -16,6 +16,7 @@ use super::mailbox::Notice;
 use super::{Locks, ShardIndex, Shards, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::limits::SWEPT_AT_ONCE;
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Admission, Input};
 use distrilock_protocol::name::LockName;
 
@@ -52,11 +53,11 @@ impl Locks {
         }
     }
 
-    /// Records that a call to the file server, which began at the monotonic moment `begun_ms`, has
-    /// shown the settings to be current. If names were closed because the settings were stale, they
-    /// are opened again.
-    pub(crate) fn settings_checked(self: &Arc<Self>, begun_ms: u64) {
-        let were_names_closed = self.name_settings.checked(begun_ms);
+    /// Records that a call to the file server, which began at the moment `begun_at`, has shown the
+    /// settings to be current. If names were closed because the settings were stale, they are
+    /// opened again.
+    pub(crate) fn settings_checked(self: &Arc<Self>, begun_at: Moment) {
+        let were_names_closed = self.name_settings.checked(begun_at.0);
         if were_names_closed {
             self.update_admissions();
         }

@@ -8,6 +8,7 @@ use crate::limits::{CYCLE_SHOWN_MAX, DEADLOCKS_PER_SWEEP_MAX};
 use distrilock_engine::SessionId;
 use distrilock_engine::deadlock::{Deadlock, Edge, Nesting, Queue, deadlocks};
 use distrilock_engine::pool::Pools;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::v1::JOB_WAITS_FOR_ITSELF;
 
 /// The sessions that enclose each waiting session.
@@ -32,7 +33,7 @@ pub(super) fn victims(
     let is_stranger = |session| enclosed.get(&session).is_some_and(|all| all.iter().any(|it| !it.is_same_identity));
     if found.is_empty() && enclosed.keys().copied().any(is_stranger) {
         let waiters = queues.iter_mut().flat_map(|queue| &mut queue.waiters);
-        waiters.filter(|waiter| is_stranger(waiter.session)).for_each(|waiter| waiter.since_ms = u64::MAX);
+        waiters.filter(|waiter| is_stranger(waiter.session)).for_each(|waiter| waiter.since = Moment::NEVER);
         found = deadlocks(&queues, pools, &nesting(enclosed, |_| true), moving, DEADLOCKS_PER_SWEEP_MAX);
         found.retain(|deadlock| is_stranger(deadlock.victim.session));
     }

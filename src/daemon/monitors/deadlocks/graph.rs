@@ -10,6 +10,7 @@ use crate::daemon::views::waits::{Party, RemoteWaits, Waits};
 use crate::limits::ORDER_DOUBT_MS;
 use distrilock_engine::deadlock::{Deadlock, Holder, Queue, Waiting};
 use distrilock_engine::pool::Pools;
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
@@ -93,7 +94,7 @@ impl<'a> Graph<'a> {
         for (session, Node { party, board, .. }) in self.nodes() {
             // Daemons would not agree on which request is the youngest. Only those with an
             // entangled session look for cycles, so one of these is refused.
-            let since_ms = u64::from(party.is_entangled());
+            let since = Moment(u64::from(party.is_entangled()));
             for wait in &party.waits {
                 let rank = wait.rank.saturating_add(board.map_or(0, |board| board.behind_ms));
                 let waiter = Waiting {
@@ -103,7 +104,7 @@ impl<'a> Graph<'a> {
                     take: wait.take,
                     room: wait.room,
                     wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
-                    since_ms,
+                    since,
                     rank,
                 };
                 let new = || Queue { name: wait.lock.clone(), holders: Vec::new(), waiters: Vec::new() };

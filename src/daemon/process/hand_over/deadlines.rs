@@ -1,23 +1,27 @@
 //! [`Deadlines`]: how long a hand-over waits for the next process, and when its locks may be freed
 //! if none takes it over. The field names are a format: a daemon of another release reads them.
 
+use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::millis;
+use crate::base::clock::{self, millis};
 use crate::daemon::stop_time::ClientTiming;
 use crate::settings::Settings;
 
 /// When a hand-over is given up, and when its locks are free. Moments are on this host's monotonic
-/// clock (`now_ms`), which all its processes share.
+/// clock (`base::clock`), which all its processes share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deadlines {
     /// The moment until which the sessions wait for a process that can start.
-    pub(super) hang_up_at_ms: u64,
+    #[serde(rename = "hang_up_at_ms", with = "clock::MomentAsNumber")]
+    pub(super) hang_up_at: Moment,
     /// The moment by which all holders that have a deadline of their own have stopped, even if they
     /// hear nothing.
-    stopped_at_ms: u64,
+    #[serde(rename = "stopped_at_ms", with = "clock::MomentAsNumber")]
+    stopped_at: Moment,
     /// The duration that the other holders have to stop, once their connections have ended.
-    stop_ms: u64,
+    #[serde(rename = "stop_ms", with = "clock::MillisAsNumber")]
+    stop_time: Millis,
 }
 
 /// What is known of how a holder stops.
@@ -28,52 +32,52 @@ pub(super) enum Holder {
     /// It has not named a deadline, and may work until its connection ends.
     Untimed,
     /// Its session is ending, and keeps its locks until this moment.
-    Ending { until_ms: u64 },
+    Ending { until: Moment },
 }
 
 impl Deadlines {
     /// Computes the deadlines for `holders` that hear nothing from the daemon from the moment
-    /// `silent_from_ms` on. The slowest holder sets each deadline for all.
-    pub(super) fn new(settings: &Settings, silent_from_ms: u64, holders: impl IntoIterator<Item = Holder>) -> Self {
+    /// `silent_from` on. The slowest holder sets each deadline for all.
+    pub(super) fn new(settings: &Settings, silent_from: Moment, holders: impl IntoIterator<Item = Holder>) -> Self {
         let mut all = Self::default();
         for holder in holders {
-            let Self { hang_up_at_ms, stopped_at_ms, stop_ms } = Self::of_holder(settings, silent_from_ms, holder);
-            all.hang_up_at_ms = all.hang_up_at_ms.max(hang_up_at_ms);
-            all.stopped_at_ms = all.stopped_at_ms.max(stopped_at_ms);
-            all.stop_ms = all.stop_ms.max(stop_ms);
+            let Self { hang_up_at, stopped_at, stop_time } = Self::of_holder(settings, silent_from, holder);
+            all.hang_up_at = all.hang_up_at.max(hang_up_at);
+            all.stopped_at = all.stopped_at.max(stopped_at);
+            all.stop_time = all.stop_time.max(stop_time);
         }
         all
     }
 
     /// Computes the deadlines that one holder needs if it hears nothing from the moment
-    /// `silent_from_ms` on. A field that does not apply to it is 0.
-    fn of_holder(settings: &Settings, silent_from_ms: u64, holder: Holder) -> Self {
-        let dead_at_ms = silent_from_ms.saturating_add(millis(settings.dead_after));
+    /// `silent_from` on. A field that does not apply to it has its lowest value.
+    fn of_holder(settings: &Settings, silent_from: Moment, holder: Holder) -> Self {
+        let dead_at = silent_from + Millis(millis(settings.dead_after));
         match holder {
             Holder::Timed(timing) => {
-                let lock_delay_ends_ms = silent_from_ms.saturating_add(timing.delay_max_ms);
-                let stopped_at_ms = timing.stopped_at_ms(timing.stop_ms.into()).min(lock_delay_ends_ms);
+                let lock_delay_ends = silent_from + timing.delay_max;
+                let stopped_at = timing.stopped_at(timing.stop_time()).min(lock_delay_ends);
                 // The session waits until the holder's own deadline, when it begins to stop. A
                 // shorter lock delay does not cut the time for the restart short.
-                let hang_up_at_ms = timing.stopped_at_ms(0).min(dead_at_ms);
-                Self { hang_up_at_ms, stopped_at_ms, stop_ms: 0 }
+                let hang_up_at = timing.stopped_at(Millis::ZERO).min(dead_at);
+                Self { hang_up_at, stopped_at, stop_time: Millis::ZERO }
             }
             Holder::Untimed => {
-                Self { hang_up_at_ms: dead_at_ms, stopped_at_ms: 0, stop_ms: settings.default_delay_ms() }
+                Self { hang_up_at: dead_at, stopped_at: Moment::BOOT, stop_time: Millis(settings.default_delay_ms()) }
             }
-            Holder::Ending { until_ms } => Self { hang_up_at_ms: until_ms, stopped_at_ms: until_ms, stop_ms: 0 },
+            Holder::Ending { until } => Self { hang_up_at: until, stopped_at: until, stop_time: Millis::ZERO },
         }
     }
 
     /// Returns the moment at which all holders have had their time to stop, if their connections
-    /// end at the moment `hung_up_ms`.
-    pub(super) fn free_at_ms(self, hung_up_ms: u64) -> u64 {
-        self.stopped_at_ms.max(hung_up_ms.saturating_add(self.stop_ms))
+    /// end at the moment `hung_up_at`.
+    pub(super) fn free_at(self, hung_up_at: Moment) -> Moment {
+        self.stopped_at.max(hung_up_at + self.stop_time)
     }
 
     /// Returns the moment at which the locks are free if no process manages to start.
-    pub(super) fn latest_ms(self) -> u64 {
-        self.free_at_ms(self.hang_up_at_ms)
+    pub(super) fn latest(self) -> Moment {
+        self.free_at(self.hang_up_at)
     }
 }
 
@@ -86,26 +90,32 @@ mod tests {
     /// others get their stop time after that end. `--lock-delay` bounds both.
     #[test]
     fn when_locks_are_free() {
-        let timed_up_to = |delay_max_ms| {
+        let timed_up_to = |delay_max| {
             Holder::Timed(ClientTiming {
                 silence_ms: 20_000,
                 stop_ms: 7000,
                 is_direct: true,
                 is_proxied: false,
-                heard_ms: 1000,
-                delay_max_ms,
+                heard_at: Moment(1000),
+                delay_max: Millis(delay_max),
             })
         };
         let timed = timed_up_to(45_000);
         let times = |delay: &str, holders: &[Holder]| {
             let settings = Settings::parse_from(["distrilockd", "--lock-delay", delay]);
-            let deadlines = Deadlines::new(&settings, 1000, holders.iter().copied());
-            [deadlines.hang_up_at_ms, deadlines.latest_ms(), deadlines.free_at_ms(2000), deadlines.free_at_ms(90_000)]
+            let deadlines = Deadlines::new(&settings, Moment(1000), holders.iter().copied());
+            [
+                deadlines.hang_up_at,
+                deadlines.latest(),
+                deadlines.free_at(Moment(2000)),
+                deadlines.free_at(Moment(90_000)),
+            ]
+            .map(|moment| moment.0)
         };
         assert_eq!(times("45", &[timed]), [21_040, 28_054, 28_054, 90_000]);
         assert_eq!(times("45", &[Holder::Untimed]), [46_000, 56_000, 12_000, 100_000]);
         assert_eq!(times("45", &[timed, Holder::Untimed]), [46_000, 56_000, 28_054, 100_000]);
-        assert_eq!(times("45", &[timed, Holder::Ending { until_ms: 30_000 }]), [30_000, 30_000, 30_000, 90_000]);
+        assert_eq!(times("45", &[timed, Holder::Ending { until: Moment(30_000) }]), [30_000, 30_000, 30_000, 90_000]);
         assert_eq!(times("5", &[timed_up_to(5000)]), [21_040, 21_040, 6000, 90_000]);
         assert_eq!(times("0", &[Holder::Untimed]), [46_000, 46_000, 2000, 90_000]);
     }

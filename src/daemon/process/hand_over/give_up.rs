@@ -9,11 +9,10 @@
 //! starts a service that fails again and again, and passes it the store each time.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::deadlines::{Deadlines, Holder};
 use super::state::State;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
 use crate::daemon::server::HandedClient;
 use crate::daemon::telemetry::Telemetry;
@@ -22,6 +21,7 @@ use crate::settings::Settings;
 use crate::systemd::ids;
 use crate::systemd::store::{Contents, Store};
 use distrilock_engine::Handed;
+use distrilock_engine::time::{Millis, Moment};
 
 /// A hand-over in the store, as far as this process can read it.
 struct PendingHandOver {
@@ -32,9 +32,9 @@ struct PendingHandOver {
 }
 
 impl PendingHandOver {
-    /// Reads the `bytes` that the previous process wrote `age_ms` ago. This never fails: whatever
-    /// is unknown is assumed in favour of the holders.
-    fn read(settings: &Settings, bytes: &[u8], age_ms: u64) -> Self {
+    /// Reads the `bytes` that the previous process wrote `age` ago. This never fails: whatever is
+    /// unknown is assumed in favour of the holders.
+    fn read(settings: &Settings, bytes: &[u8], age: Millis) -> Self {
         let state: Option<State> = match State::split(bytes) {
             Some(parts) => serde_json::from_slice(parts.json).ok(),
             None => None,
@@ -45,8 +45,8 @@ impl PendingHandOver {
             // A state that cannot be read may have locks, and earlier releases write no deadlines.
             // Assume a holder that works until its connection ends.
             _ => {
-                let written_at_ms = now_ms().saturating_sub(age_ms);
-                Some(Deadlines::new(settings, written_at_ms, [Holder::Untimed]))
+                let written_at = clock::now() - age;
+                Some(Deadlines::new(settings, written_at, [Holder::Untimed]))
             }
         };
         Self { state, deadlines }
@@ -56,20 +56,20 @@ impl PendingHandOver {
     /// can start. One without locks keeps nobody waiting, and never becomes overdue.
     fn is_overdue(&self) -> bool {
         let Some(deadlines) = self.deadlines else { return false };
-        now_ms() >= deadlines.hang_up_at_ms
+        clock::now() >= deadlines.hang_up_at
     }
 
     /// Ends the sessions by shutting down their sockets, and records their holds in the history.
     /// The locks stay in the store. Returns the moment at which they may be freed.
-    fn hang_up(self, store: &Store, telemetry: &Telemetry) -> u64 {
-        let free_at_ms = self.deadlines.unwrap_or_default().free_at_ms(now_ms());
-        if let Err(error) = store.hang_up(free_at_ms) {
+    fn hang_up(self, store: &Store, telemetry: &Telemetry) -> Moment {
+        let free_at = self.deadlines.unwrap_or_default().free_at(clock::now());
+        if let Err(error) = store.hang_up(free_at.0) {
             tracing::warn!("cannot end all sessions of the previous process before their locks are free: {error}");
         }
         if let Some(state) = self.state {
             record_ended_holds(telemetry, state);
         }
-        free_at_ms
+        free_at
     }
 }
 
@@ -87,29 +87,29 @@ pub(in crate::daemon::process) fn record_start(store: &Store, settings: &Setting
 /// waited long enough, and frees the locks once their holders have had their time to stop. It never
 /// waits, since the next process may be one that can start.
 pub(in crate::daemon::process) fn after_failed_start(store: &Store, settings: &Settings) {
-    let free_at_ms = match store.contents() {
+    let free_at = match store.contents() {
         Ok(Contents::Nothing) => return,
-        Ok(Contents::HungUp { free_at_ms }) => free_at_ms,
+        Ok(Contents::HungUp { free_at_ms }) => Moment(free_at_ms),
         Ok(Contents::Left { bytes, age_ms }) => {
-            let pending = PendingHandOver::read(settings, &bytes, age_ms);
+            let pending = PendingHandOver::read(settings, &bytes, Millis(age_ms));
             if !pending.is_overdue() {
                 return;
             }
-            let free_at_ms = pending.hang_up(store, &Telemetry::new(settings));
+            let free_at = pending.hang_up(store, &Telemetry::new(settings));
             tracing::error!(
                 MESSAGE_ID = ids::HAND_OVER_FAILED,
                 "the sessions of the previous process have ended, since no process has started in time; their locks \
                  are free in {} s",
-                seconds_until(free_at_ms)
+                seconds_until(free_at)
             );
-            free_at_ms
+            free_at
         }
         Err(error) => {
             tracing::warn!("the locks of the previous process may stay closed: {error}");
             return;
         }
     };
-    if now_ms() >= free_at_ms {
+    if clock::now() >= free_at {
         free_locks(store);
     }
 }
@@ -123,16 +123,16 @@ pub(super) fn end_sessions_and_wait(
     telemetry: &Telemetry,
     why: &dyn std::fmt::Display,
 ) {
-    let free_at_ms = match store.contents() {
+    let free_at = match store.contents() {
         Ok(Contents::Left { bytes, age_ms }) => {
-            PendingHandOver::read(settings, &bytes, age_ms).hang_up(store, telemetry)
+            PendingHandOver::read(settings, &bytes, Millis(age_ms)).hang_up(store, telemetry)
         }
-        Ok(Contents::HungUp { free_at_ms }) => free_at_ms,
-        Ok(Contents::Nothing) => 0,
+        Ok(Contents::HungUp { free_at_ms }) => Moment(free_at_ms),
+        Ok(Contents::Nothing) => Moment::BOOT,
         // A store that cannot be read may have locks, so it counts as an unreadable state.
-        Err(_) => PendingHandOver::read(settings, &[], 0).hang_up(store, telemetry),
+        Err(_) => PendingHandOver::read(settings, &[], Millis::ZERO).hang_up(store, telemetry),
     };
-    let free = match seconds_until(free_at_ms) {
+    let free = match seconds_until(free_at) {
         0 => "are free".to_owned(),
         seconds => format!("are free in {seconds} s, when this process goes on"),
     };
@@ -141,7 +141,7 @@ pub(super) fn end_sessions_and_wait(
         "the sessions of the previous process have ended, and their locks {free}: what it left cannot be used: {why}"
     );
     // Emptying the store closes the lock files, so the holders must have stopped by then.
-    std::thread::sleep(Duration::from_millis(free_at_ms.saturating_sub(now_ms())));
+    std::thread::sleep(clock::duration(free_at.since(clock::now())));
     store.clear();
 }
 
@@ -155,9 +155,9 @@ fn free_locks(store: &Store) {
     );
 }
 
-/// Returns the seconds until the moment `at_ms`, rounded up, or 0 if it has passed.
-fn seconds_until(at_ms: u64) -> u64 {
-    at_ms.saturating_sub(now_ms()).div_ceil(1000)
+/// Returns the seconds until a moment, rounded up, or 0 if it has passed.
+fn seconds_until(moment: Moment) -> u64 {
+    moment.since(clock::now()).0.div_ceil(1000)
 }
 
 /// Records in the history that the holds in `state` have ended, because their hand-over has just
@@ -174,7 +174,7 @@ pub(super) fn record_ended_holds(telemetry: &Telemetry, state: State) {
             telemetry.history.record_orphan(HistoryEvent {
                 introduction: Some(introduction.into()),
                 identity,
-                held_ms: Some(now_ms().saturating_sub(holder.since_ms)),
+                held_ms: Some(clock::now().since(holder.since).0),
                 ended: Some("the restart of its daemon failed".to_owned()),
                 orphan: Some(Orphan { node: None, ago_ms: 0 }),
                 ..HistoryEvent::ongoing(name.clone(), holder, true, Description::default())

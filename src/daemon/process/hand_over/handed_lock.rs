@@ -1,6 +1,7 @@
 //! How a lock is written for the next process of the daemon. The text is a format: a daemon of
 //! another version reads it.
 
+use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
 use distrilock_engine::{Claim, Extent, Handed, HandedWaiter, Mode, RequestId, SessionId, Taken};
@@ -84,12 +85,12 @@ impl<F> From<HandedLock<F>> for Handed<F> {
 impl From<Claim> for WrittenClaim {
     /// Converts a claim to its written form, which has the extent as two fields: `mode` and `take`.
     fn from(claim: Claim) -> Self {
-        let Claim { session, extent, since_ms, waited_ms, slots, fence, priority, reserved } = claim;
+        let Claim { session, extent, since, waited, slots, fence, priority, reserved } = claim;
         Self {
             session,
             mode: extent.mode(),
-            since_ms,
-            waited_ms,
+            since_ms: since.0,
+            waited_ms: waited.0,
             take: extent.slots(),
             slots,
             fence,
@@ -103,7 +104,16 @@ impl From<WrittenClaim> for Claim {
     /// Converts a written claim back to the engine's form, joining `mode` and `take` to an extent.
     fn from(written: WrittenClaim) -> Self {
         let WrittenClaim { session, mode, since_ms, waited_ms, take, slots, fence, priority, reserved } = written;
-        Self { session, extent: Extent::new(mode, take), since_ms, waited_ms, slots, fence, priority, reserved }
+        Self {
+            session,
+            extent: Extent::new(mode, take),
+            since: Moment(since_ms),
+            waited: Millis(waited_ms),
+            slots,
+            fence,
+            priority,
+            reserved,
+        }
     }
 }
 
@@ -137,15 +147,15 @@ mod tests {
         let holder = Claim {
             session: SessionId(0x7f4a),
             extent,
-            since_ms: 50,
-            waited_ms: 8,
+            since: Moment(50),
+            waited: Millis(8),
             slots,
             fence: Some(91),
             priority: 0,
             reserved: false,
         };
         let waiter = |mode: Mode, waits, fence| {
-            let claim = Claim::new(SessionId(2), Want::from(mode), 60);
+            let claim = Claim::new(SessionId(2), Want::from(mode), Moment(60));
             HandedWaiter { claim, request: RequestId(7), waits, fence }
         };
         let name = || LockName::parse(b"gpu").unwrap();

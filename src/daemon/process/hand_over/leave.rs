@@ -12,7 +12,7 @@ use super::give_up;
 use super::handed_lock::HandedLock;
 use super::settle::{Settled, Waits, await_frozen, settle};
 use super::state::{State, version_for};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::patience::stretched;
 use crate::daemon::boards::board_file::remove_board;
 use crate::daemon::process::STORAGE_WAIT;
@@ -71,9 +71,9 @@ pub(in crate::daemon::process) async fn hand_over(
     let Settled { sessions: going, ended } = settle(shared, frozen, waits).await;
     let sessions = going.len();
 
-    let deadlines = Deadlines::new(&shared.settings, now_ms(), going.iter().filter_map(as_holder));
+    let deadlines = Deadlines::new(&shared.settings, clock::now(), going.iter().filter_map(as_holder));
     // The board is written before `pack` takes the locks out of the engine.
-    let board = shared.boards.hand_over(deadlines.latest_ms()).await;
+    let board = shared.boards.hand_over(deadlines.latest().0).await;
     let Packed { mut state, connection_bytes, descriptors } = pack(shared, going, directory);
     state.deadlines = Some(deadlines);
     state.board = board.as_ref().map(|board| board.name().to_owned());
@@ -121,7 +121,7 @@ fn as_holder(frozen: &Frozen) -> Option<Holder> {
         return None;
     }
     let holder = match (mailbox.delay(), mailbox.facts.timing()) {
-        (Some(delay), _) => Holder::Ending { until_ms: delay.until_ms },
+        (Some(delay), _) => Holder::Ending { until: delay.until },
         (None, Some(timing)) => Holder::Timed(timing),
         (None, None) => Holder::Untimed,
     };

@@ -14,6 +14,7 @@ use super::server::{File, Server};
 use crate::daemon::queue::wake::message::WakeUp;
 use crate::daemon::server_clock::{Clock, ServerClock};
 use crate::limits::QUEUE_FRESH_MS;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{
     Answer, Config, Effect, Engine, FileOp, Input, Mode, Outcome, Pace, QueueHead, Ranks, SessionId, Timer,
 };
@@ -105,7 +106,7 @@ impl Daemon {
         let pace = if server.borrow().is_local { Pace::LOCAL } else { Pace::NETWORK };
         let linger_files_max = usize::MAX;
         let engine = Config {
-            linger_ms: 1 << 30,
+            linger_time: Millis(1 << 30),
             linger_files_max,
             linger_evicts: true,
             pace,
@@ -164,7 +165,7 @@ impl Daemon {
         let (inside, mut effects) = (Rc::clone(&self.inside), Vec::new());
         let now_ms = inside.now_ms();
         inside.inputs.borrow_mut().extend(input);
-        self.engine.input(Input::Now(now_ms), &mut effects);
+        self.engine.input(Input::Now(Moment(now_ms)), &mut effects);
         loop {
             let Some(input) = inside.inputs.borrow_mut().pop_front() else { return };
             if let Input::Done { name, .. } = &input
@@ -185,7 +186,9 @@ impl Daemon {
                     Effect::Answer { session, answer: Answer::Granted { .. }, .. } => {
                         inside.outputs.borrow_mut().push(Output::Granted(session));
                     }
-                    Effect::Arm(timer, after_ms) => inside.outputs.borrow_mut().push(Output::Arm(timer, after_ms)),
+                    Effect::Arm(timer, Millis(after_ms)) => {
+                        inside.outputs.borrow_mut().push(Output::Arm(timer, after_ms))
+                    }
                     Effect::QueueHead(name, head) => inside.state.borrow_mut().set_head(name, head, now_ms),
                     Effect::Contended(name) => inside.state.borrow_mut().contended(&name, now_ms),
                     _ => {}
@@ -225,7 +228,7 @@ impl Daemon {
 fn a_killed_daemon_stops_counting_with_nobody_behind_it() {
     let (server, name) = (Rc::new(RefCell::new(Server::new(1, false, 0))), LockName::parse(b"n").unwrap());
     let [mut killed, mut other] = [0, 1].map(|number| Daemon::new(number, &server, QueueConfig::NETWORK));
-    let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since_ms: 0 };
+    let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since: Moment(0) };
     killed.inside.state.borrow_mut().set_head(name.clone(), Some(head), killed.inside.now_ms());
     killed.round();
     let mut counts = || {

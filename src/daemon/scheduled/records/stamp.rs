@@ -17,6 +17,7 @@ use crate::daemon::storage::lock_directory::Files;
 use distrilock_engine::Run;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::JobKey;
 
@@ -31,7 +32,7 @@ pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Ru
         None => read_age_ms(files, name, &stamp, None),
     };
     match result {
-        Ok(age_ms) => CallResult::Stamp(age_ms),
+        Ok(age_ms) => CallResult::Stamp(age_ms.map(Millis)),
         Err(cause) => CallResult::Failed(Fault { cause, path: stamp.path().to_string_lossy().into() }),
     }
 }
@@ -113,12 +114,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
         assert_eq!(stamp(&files, None), CallResult::Stamp(None));
-        assert_eq!(stamp(&files, Some(60_000)), CallResult::Stamp(Some(60_000)));
+        assert_eq!(stamp(&files, Some(60_000)), CallResult::Stamp(Some(Millis(60_000))));
         let other = Files::new(directory.path().to_owned());
-        let CallResult::Stamp(Some(age_ms)) = stamp(&other, None) else { panic!("no stamp") };
+        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&other, None) else { panic!("no stamp") };
         assert!((60_000..120_000).contains(&age_ms), "{age_ms}");
-        assert_eq!(stamp(&other, Some(0)), CallResult::Stamp(Some(0)));
-        let CallResult::Stamp(Some(age_ms)) = stamp(&files, None) else { panic!("no stamp") };
+        assert_eq!(stamp(&other, Some(0)), CallResult::Stamp(Some(Millis(0))));
+        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&files, None) else { panic!("no stamp") };
         assert!(age_ms < 60_000, "{age_ms}");
     }
 
@@ -132,14 +133,14 @@ mod tests {
         let path = directory.path().join(".distrilock/stamps/n.run");
         let ahead = files.time_ms().unwrap() + 3_600_000;
         fs::write(&path, text(ahead, 0)).unwrap();
-        let CallResult::Stamp(Some(age_ms)) = stamp(&files, None) else { panic!("no stamp") };
+        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&files, None) else { panic!("no stamp") };
         assert!((3_000_000..=3_600_000).contains(&age_ms), "{age_ms}");
         for length in 0..TEXT_BYTES {
             let blank = vec![0; length];
             for torn in [&text(ahead, 0).as_bytes()[..length], &blank] {
                 fs::write(&path, torn).unwrap();
                 assert_eq!(stamp(&files, None), CallResult::Stamp(None), "{length}");
-                assert_eq!(stamp(&files, Some(7)), CallResult::Stamp(Some(7)), "{length}");
+                assert_eq!(stamp(&files, Some(7)), CallResult::Stamp(Some(Millis(7))), "{length}");
                 assert_eq!(fs::read(&path).unwrap().len(), TEXT_BYTES, "{length}");
             }
         }
@@ -250,7 +251,7 @@ mod tests {
         for n in 1..STAMPS_MAX {
             File::create(directory.path().join(format!(".distrilock/stamps/x{n}.run"))).unwrap();
         }
-        assert_eq!(stamp(&files, Some(0)), CallResult::Stamp(Some(0)));
+        assert_eq!(stamp(&files, Some(0)), CallResult::Stamp(Some(Millis(0))));
         let new = read_or_write_stamp(&files, &LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
         let CallResult::Failed(fault) = new else { panic!("too many") };
         assert_eq!(fault.cause, Cause::StampsFull);

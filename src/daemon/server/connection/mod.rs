@@ -15,6 +15,7 @@ use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use distrilock_engine::time::Millis;
 use tokio::time::Sleep;
 
 use super::hand_over::Parts;
@@ -87,7 +88,7 @@ impl Connection {
     pub(super) fn open(shared: Arc<Shared>, opened: Opened) -> Self {
         let Opened { stream, peer, codec, first, mailbox: OpenedMailbox { id, mailbox } } = opened;
         tracing::debug!(SESSION = %id, PEER = peer, "session {id} from {peer}");
-        mailbox.facts.has_socket(stream.as_fd().as_raw_fd(), shared.settings.default_delay_ms());
+        mailbox.facts.has_socket(stream.as_fd().as_raw_fd(), Millis(shared.settings.default_delay_ms()));
         let session = Session::new(id, shared, Arc::clone(&mailbox), codec);
         Self::new(stream, peer, session, mailbox, first, Vec::new())
     }

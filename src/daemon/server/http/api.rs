@@ -183,7 +183,7 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
             peer: known.peer.as_deref().unwrap_or_default().to_owned(),
             transport: transport.word(),
             dialect: dialect.word(),
-            since_ms: now_ms.saturating_sub(mailbox.facts.since_ms()),
+            since_ms: now_ms.saturating_sub(mailbox.facts.since().0),
             locks: mailbox.facts.locks(),
         }
     });
@@ -276,7 +276,7 @@ pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
     let Health { storage, descriptors, .. } = checkup;
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
     let granted = shared.telemetry.counts.waits();
-    let (calls, oldest_call_ms) = shared.locks.storage.pending();
+    let pending = shared.locks.storage.pending();
     let server = shared.locks.storage.server();
     let path = |address: &Address| match address {
         Address::Unix(path) => Some(std::path::absolute(path).ok()?.to_string_lossy().into_owned()),
@@ -300,7 +300,12 @@ pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
         waits: granted.beyond_first(),
         descriptors,
         descriptors_max: descriptors_max(),
-        storage: StorageBody { error: storage.err().map(|why| why.to_string()), calls, oldest_call_ms, server },
+        storage: StorageBody {
+            error: storage.err().map(|why| why.to_string()),
+            calls: pending.count,
+            oldest_call_ms: pending.oldest_age.0,
+            server,
+        },
     };
     json(StatusCode::OK, &node)
 }

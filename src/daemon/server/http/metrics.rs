@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use distrilock_engine::time::Moment;
 use hyper::StatusCode;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
@@ -174,9 +175,8 @@ async fn sessions(site: &Site) -> Vec<Family> {
         breathe(&mut slice).await;
     }
     let totals = count(site).await;
-    let age = |since_ms: Option<u64>| {
-        Some(Duration::from_millis(since_ms.map_or(0, |since_ms| now_ms().saturating_sub(since_ms))))
-    };
+    let age =
+        |since: Option<Moment>| Some(Duration::from_millis(since.map_or(0, |since| now_ms().saturating_sub(since.0))));
     let labelled = kinds.into_iter().map(|((dialect, transport), count)| {
         (vec![("dialect", dialect.to_owned()), ("transport", transport.word().to_owned())], float(count))
     });
@@ -187,10 +187,10 @@ async fn sessions(site: &Site) -> Vec<Family> {
         Family::seconds(
             "oldest_hold",
             "For how long the lock has been held that has been held longest",
-            age(totals.held_since_ms),
+            age(totals.held_since),
         ),
         Family::number("waiters", "Requests that wait for a lock", totals.waiting),
-        Family::seconds("oldest_wait", "For how long the oldest of them has waited", age(totals.oldest_ms)),
+        Family::seconds("oldest_wait", "For how long the oldest of them has waited", age(totals.oldest_arrival)),
     ]
 }
 
@@ -263,7 +263,7 @@ fn requests(shared: &Shared) -> Vec<Family> {
 }
 
 fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
-    let (pending, oldest_ms) = shared.locks.storage.pending();
+    let pending = shared.locks.storage.pending();
     let server = shared.locks.storage.server();
     let millis = |ms: fn(&crate::daemon::locks::storage::Server) -> u64| {
         server.as_ref().map(|server| Duration::from_millis(ms(server)))
@@ -281,11 +281,11 @@ fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
             "How long file operations took that may wait: all on a network file system, fences and stamps on others",
             shared.telemetry.counts.calls(),
         ),
-        Family::number("storage_calls_pending", "Such operations that are under way or in the queue", pending),
+        Family::number("storage_calls_pending", "Such operations that are under way or in the queue", pending.count),
         Family::seconds(
             "storage_oldest_call",
             "For how long the oldest of them has been",
-            Some(Duration::from_millis(oldest_ms)),
+            Some(Duration::from_millis(pending.oldest_age.0)),
         ),
         Family::seconds("storage_silence", "Since when the file server was last heard", millis(|it| it.silent_ms)),
         Family::seconds("storage_margin", "How much longer it is certain to keep all locks", millis(|it| it.margin_ms)),

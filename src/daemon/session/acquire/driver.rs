@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::machine::{Acquire, Effect, Input, Part, Waiting};
 use super::replace::Precedence;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::session::job::Nesting;
 use crate::daemon::session::pending::{EngineRequest, Pending, PendingAcquire, ReplyTo, RequestKind};
@@ -40,7 +40,7 @@ impl Session {
                     let own_labels = labels.iter().find(|(name, _)| *name == lock).map(|(_, labels)| labels.clone());
                     parts.push(Part::new(position, lock, want, own_labels.unwrap_or_default()));
                 }
-                let machine = Acquire::batch(parts.into(), waiting_of(wait), Some(now_ms()));
+                let machine = Acquire::batch(parts.into(), waiting_of(wait), Some(clock::now()));
                 let precedence = Precedence { replacing, sequence, resources };
                 self.admit_and_start(id, machine, wait, &precedence, out);
             }
@@ -69,8 +69,8 @@ impl Session {
         let number = self.new_request_id();
         machine.check = self.newest_check(number, &machine, precedence);
         // A request with a check may have to ask again, and then needs its place in the queue.
-        if machine.check.is_some() && machine.since_ms.is_none() {
-            machine.since_ms = Some(now_ms());
+        if machine.check.is_some() && machine.since.is_none() {
+            machine.since = Some(clock::now());
         }
         self.start_acquire(ReplyTo::V1(id), PendingAcquire::new(number, machine, deadline, &self.held), out);
     }
@@ -161,8 +161,8 @@ impl Session {
         let asked = acquire.asked(self.id);
         match (effect, &mut acquire.machine.check) {
             (Effect::Ask(want), _) => self.ask_for_part(acquire, want, out),
-            (Effect::Advance(since_ms), _) => {
-                self.submit(&asked.name.clone(), EngineInput::Advance { asked, since_ms }, out);
+            (Effect::Advance(since), _) => {
+                self.submit(&asked.name.clone(), EngineInput::Advance { asked, since }, out);
             }
             (Effect::Withdraw, _) => self.withdraw(asked, Withdrawal::Cancelled, out),
             (Effect::Abandon, _) => {
@@ -197,7 +197,7 @@ impl Session {
             (Effect::CheckGrant, Some(check)) => self.shared.newest.check_grant(asker, check.candidate.clone()),
             (Effect::ReplaceOlder, Some(check)) => {
                 let consents = self.consents_of(acquire.number, &check.candidate.own);
-                check.place_ms = self.shared.locks.replace_by(asker, Some(asked), consents);
+                check.place = self.shared.locks.replace_by(asker, Some(asked), consents);
             }
             (effect, None) => unreachable!("only an acquire with a check has the effect {effect:?}"),
         }

@@ -2,13 +2,14 @@
 //! one lock, and ends when the request is refused or the lock is released or lost.
 
 use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::locks::mailbox::{Notice, Replacement, Verdict};
 use crate::daemon::locks::replacements::{Supersede, one_line};
 use crate::daemon::sequence::{Age, Candidate};
 use crate::daemon::session::Session;
 use crate::daemon::session::pending::RequestKind;
 use crate::daemon::stop_time::{Cause, Revocation};
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Mode, RequestId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Replace, Replacing};
@@ -68,7 +69,7 @@ impl Session {
         let Precedence { replacing, sequence, resources } = precedence;
         let mut own: Vec<LockName> = acquire.locks().filter(|lock| !resources.contains(lock)).cloned().collect();
         own.sort_unstable();
-        let since_ms = now_ms();
+        let since = clock::now();
         let by = one_line(&self.describe_to_replaced());
 
         let mut replaced = Vec::new();
@@ -80,7 +81,7 @@ impl Session {
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {
                 self.end_consent_of_holder(lock);
-                let newer = Supersede::new(lock, &identity, *sequence, since_ms, replaces_holders, &by);
+                let newer = Supersede::new(lock, &identity, *sequence, since, replaces_holders, &by);
                 keys.push(newer.key);
                 self.consents.insert(lock.clone(), Consent { request, newer, stop_ms });
             }
@@ -91,12 +92,17 @@ impl Session {
         // Without a sequence number, only the locks for which it replaces others are checked.
         let candidate = match sequence {
             Some(sequence) => Candidate { own, age: Age::Number(*sequence), by, modes },
-            None => Candidate { own: replaced, age: Age::Arrival { since_ms, keys, ignored: Vec::new() }, by, modes },
+            None => Candidate {
+                own: replaced,
+                age: Age::Arrival { since_ms: since.0, keys, ignored: Vec::new() },
+                by,
+                modes,
+            },
         };
         if candidate.own.is_empty() {
             return None;
         }
-        Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place_ms: None }))
+        Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place: None }))
     }
 
     /// Whether one of an acquire's locks is paused, or a pool's member that it needs.
@@ -193,7 +199,7 @@ impl Session {
         let is_ending = self.revoked.is_some() || self.bye.is_some() || self.end.is_some();
         if replaces_holders && !is_ending {
             let reason = format!("replaced by a newer request for the lock {lock}");
-            let revocation = Revocation::new(Cause::Replacement, by.to_string(), reason, stop_ms.into());
+            let revocation = Revocation::new(Cause::Replacement, by.to_string(), reason, Millis(stop_ms.into()));
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
             self.revoke(&revocation, out);
         }

@@ -2,7 +2,7 @@
 
 use super::machine::{Acquire, Part, Reason};
 use crate::account::{Claimant, LockRequest, LockView, disagreement, paused_members};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::human_values::time_in_words;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::session::Session;
@@ -25,7 +25,7 @@ impl Session {
     /// Sends the grant of an acquire, in the form that suits its request.
     pub(super) fn reply_granted(&mut self, acquire: &PendingAcquire, out: &mut Vec<u8>) {
         let part = acquire.machine.current();
-        let valid_ms = self.shared.locks.storage.valid_ms();
+        let valid_ms = self.shared.locks.storage.valid_for().map(|valid_for| valid_for.0);
         let has_only_name_and_fence = part.mode == Mode::Exclusive && !part.already && valid_ms.is_none();
         match self.reply_to(acquire) {
             ReplyTo::V0(form, command) => {
@@ -207,7 +207,7 @@ impl Session {
         let mut lock = LockView::default();
         match answer {
             Answer::BusyHere(Some(holder)) => {
-                lock.holders.push(claimant(locks, name, holder, now_ms().saturating_sub(holder.since_ms)));
+                lock.holders.push(claimant(locks, name, holder, clock::now().since(holder.since).0));
                 lock.delay = delay_here(locks, std::slice::from_ref(holder));
             }
             Answer::BusyElsewhere => {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::machine::{Acquire, Effect, Input, NewestCheck, Part, Reason, Rules, Veto, Waiting};
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::sequence::{Age, Candidate};
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Mode, Taken, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -70,7 +71,7 @@ fn batch(letters: &str, waits: bool) -> Acquire {
     let part = |(position, letter): (usize, char)| {
         Part::new(position, name(&letter.to_string()), Want { no_wait: letter == 't', ..Want::PLAIN }, Labels::new())
     };
-    Acquire::batch(letters.chars().enumerate().map(part).collect(), waiting(waits), Some(5))
+    Acquire::batch(letters.chars().enumerate().map(part).collect(), waiting(waits), Some(Moment(5)))
 }
 
 fn waiting(waits: bool) -> Waiting {
@@ -79,7 +80,7 @@ fn waiting(waits: bool) -> Waiting {
 
 fn checked(mut acquire: Acquire, age: Age) -> Acquire {
     let candidate = Candidate { own: vec![name("a")], age, by: String::new(), modes: Vec::new() };
-    acquire.check = Some(NewestCheck { candidate, is_arriving: true, is_due_to_replace: true, place_ms: None }.into());
+    acquire.check = Some(NewestCheck { candidate, is_arriving: true, is_due_to_replace: true, place: None }.into());
     acquire
 }
 
@@ -120,7 +121,7 @@ impl World {
         }
         inputs.extend(self.owes_second_verdict.then_some(Input::Verdict(Verdict::MayHold)));
         inputs.extend(acquire.check.is_some().then(outdated));
-        inputs.extend(self.has_replaced.then_some(Input::Inherited(1)));
+        inputs.extend(self.has_replaced.then_some(Input::Inherited(Moment(1))));
         inputs
     }
 
@@ -240,6 +241,7 @@ fn step(acquire: &mut Acquire, input: Input, rules: &Condition) -> String {
         Effect::Release(lock) => format!("Release {lock}"),
         Effect::Refuse(lock, Reason::Engine(answer)) => format!("Refuse {lock} {answer:?}"),
         Effect::Refuse(lock, Reason::Rule(..)) => format!("Refuse {lock} by rule"),
+        Effect::Advance(since) => format!("Advance({})", since.0),
         effect => format!("{effect:?}"),
     };
     effects.into_iter().map(words).collect::<Vec<_>>().join(", ")

@@ -6,6 +6,7 @@ mod requests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use distrilock_engine::time::Moment;
 use serde::{Deserialize, Serialize};
 use tungstenite::protocol::frame::coding::CloseCode;
 
@@ -42,7 +43,7 @@ pub(crate) struct HandedSession {
     watches: Option<bool>,
     #[serde(default)]
     revocation: Option<Revocation>,
-    /// The monotonic moment at which it connected. Older daemons do not say.
+    /// The moment at which it connected. Older daemons do not say.
     #[serde(default)]
     since_ms: Option<u64>,
     /// When it connected, if it has never asked anything.
@@ -88,10 +89,10 @@ impl HandedSession {
 }
 
 /// Returns the place in the queues that an acquire has inherited from one that it replaced, if any.
-fn inherited_place_ms(pending: &Pending) -> Option<u64> {
+fn inherited_place(pending: &Pending) -> Option<Moment> {
     let acquire = pending.acquire.as_ref()?;
     let check = acquire.machine.check.as_ref()?;
-    check.place_ms
+    check.place
 }
 
 impl Session {
@@ -178,9 +179,9 @@ impl Session {
     #[must_use]
     pub(crate) fn hand_over(self) -> HandedSession {
         let introduction = self.mailbox.introduction().as_deref().cloned().map(Box::new);
-        let since_ms = self.mailbox.facts.since_ms();
+        let since = self.mailbox.facts.since();
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
-        let silent_since_ms = self.mailbox.silent_since_ms();
+        let silent_since = self.mailbox.silent_since();
         let watches = self.watches().map(|scope| scope == Scope::AllDaemons);
         let job = self.member();
         let aliases = self.mailbox.aliases();
@@ -201,8 +202,8 @@ impl Session {
             introduction,
             watches,
             revocation,
-            since_ms: Some(since_ms),
-            silent_since_ms,
+            since_ms: Some(since.0),
+            silent_since_ms: silent_since.map(|since| since.0),
             replaceable,
             timing,
             is_keeping,
@@ -235,9 +236,9 @@ impl Session {
         session.mailbox.facts.holds(session.held.len());
         session.mailbox.facts.set_has_deadline(session.requests.deadline().is_some());
         session.mailbox.facts.speaks(session.codec.dialect());
-        session.mailbox.is_silent_since(handed.silent_since_ms);
+        session.mailbox.is_silent_since(handed.silent_since_ms.map(Moment));
         if let Some(since_ms) = handed.since_ms {
-            session.mailbox.facts.connected_at(since_ms);
+            session.mailbox.facts.connected_at(Moment(since_ms));
         }
         if let Some(all) = watches {
             session.watch_again(Scope::of_flag(all));
@@ -276,8 +277,8 @@ impl Session {
         for (lock, consent) in &self.consents {
             // Only a request that still waits has a place in the queue; a holder has none.
             let waiting = self.requests.get(consent.request);
-            let place_ms = waiting.map(|pending| inherited_place_ms(pending).unwrap_or(consent.newer.since_ms));
-            let consenting = Consenting { lock: lock.clone(), request: consent.request, place_ms };
+            let place = waiting.map(|pending| inherited_place(pending).unwrap_or(consent.newer.since));
+            let consenting = Consenting { lock: lock.clone(), request: consent.request, place };
             self.shared.locks.keep_replaceable(self.id, consenting, &consent.newer);
         }
     }

@@ -3,11 +3,12 @@
 //! is why other requests and stages have no form here.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::daemon::locks::replacements::Supersede;
 use crate::daemon::sequence::Candidate;
 use crate::daemon::session::acquire::machine::{Acquire, NewestCheck, Part, Waiting};
@@ -27,7 +28,7 @@ pub(super) struct HandedRequest {
     name: LockName,
     kind: HandedKind,
     to: HandedReplyTo,
-    /// When the wait runs out, as a monotonic moment in milliseconds.
+    /// When the wait runs out, as a moment in milliseconds.
     deadline: Option<u64>,
     /// Whether it waits. Release 0.2 refuses a hand-over without it.
     #[serde(default)]
@@ -157,7 +158,8 @@ pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Cons
         if let Some(acquire) = &pending.acquire
             && let Some(check) = &acquire.machine.check
         {
-            let NewestCheck { candidate, is_due_to_replace, place_ms, .. } = NewestCheck::clone(check);
+            let NewestCheck { candidate, is_due_to_replace, place, .. } = NewestCheck::clone(check);
+            let place_ms = place.map(|place| place.0);
             let check = HandedCheck { candidate, stage: HandedStage::Waiting, is_due_to_replace, place_ms };
             packed.precedence.get_or_insert_default().checks.checks.insert(pending.number, check);
         }
@@ -184,7 +186,7 @@ fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
         granted: machine.granted,
         waits: machine.waits,
         deadline: acquire.deadline.map(to_clock_ms),
-        since_ms: machine.since_ms,
+        since_ms: machine.since.map(|since| since.0),
         has_started_over: machine.has_restarted,
     }
 }
@@ -233,7 +235,7 @@ fn unpack_request(
     let acquire = pending.acquire.as_mut().expect("the entry was built from an acquire");
     acquire.engine_request = request;
     if let Some(HandedCheck { candidate, is_due_to_replace, place_ms, .. }) = checks.checks.remove(&acquire.number) {
-        let check = NewestCheck { candidate, is_arriving: false, is_due_to_replace, place_ms };
+        let check = NewestCheck { candidate, is_arriving: false, is_due_to_replace, place: place_ms.map(Moment) };
         acquire.machine.check = Some(check.into());
     }
     pending
@@ -246,7 +248,7 @@ fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
         parts.push(Part { already, slots, fence, pool_size, ..Part::new(place, lock, want, labels) });
     }
     let waiting = if batch.waits { Waiting::Yes } else { Waiting::No };
-    let mut machine = Acquire::batch(parts.into(), waiting, batch.since_ms);
+    let mut machine = Acquire::batch(parts.into(), waiting, batch.since_ms.map(Moment));
     machine.granted = batch.granted;
     machine.has_restarted = batch.has_started_over;
     let deadline = batch.deadline.and_then(from_clock_ms);
@@ -257,19 +259,22 @@ fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
 /// must not come sooner, however often it is handed over, so one millisecond is added for each of
 /// the two values that are rounded down.
 fn to_clock_ms(deadline: Instant) -> u64 {
-    let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
-    now_ms().saturating_add(left_ms).saturating_add(2)
+    let time_left = Millis(millis(deadline.saturating_duration_since(Instant::now())));
+    let at = clock::now() + time_left + Millis(2);
+    at.0
 }
 
 /// Converts a moment on the host's monotonic clock back to a deadline. Returns `None` for a time
 /// beyond the range of `Instant`, which is as good as no limit.
 fn from_clock_ms(at_ms: u64) -> Option<Instant> {
-    let left_ms = at_ms.saturating_sub(now_ms());
-    Instant::now().checked_add(Duration::from_millis(left_ms))
+    let time_left = Moment(at_ms).since(clock::now());
+    Instant::now().checked_add(clock::duration(time_left))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Each hand-over converts a deadline twice.

@@ -1,13 +1,14 @@
 //! The ops `kick`, `stopped` and `drain`, which end other sessions or stop new grants.
 
 use crate::access::Right;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
 use crate::daemon::stop_time::{Cause, Revocation};
 use crate::daemon::storage::keeper_file::withheld_ms;
 use crate::daemon::storage::roster;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
 use distrilock_protocol::name::LockName;
@@ -46,8 +47,8 @@ pub(in crate::daemon::session) fn kick(caller: Caller<'_>, shared: &Shared, kick
     }
 
     let cause = if after_ms.is_some() { Cause::NamedTime } else { Cause::Order };
-    let stop_ms = after_ms.unwrap_or(KICK_AFTER_MS).into();
-    let revocation = Revocation::new(cause, describe_kicker(caller), reason, stop_ms);
+    let stop_time = Millis(after_ms.unwrap_or(KICK_AFTER_MS).into());
+    let revocation = Revocation::new(cause, describe_kicker(caller), reason, stop_time);
     // The reply needs the sessions' timings, and a revoked session may leave at once.
     let reply = kick_reply(shared, &sessions, &revocation);
     shared.locks.revoke(sessions, revocation.overruling());
@@ -87,26 +88,26 @@ fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason:
 /// Builds the reply to a kick. It says how long the slowest of the sessions keeps its locks, and
 /// whether any of them may still be working when they pass on.
 fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) -> KickReply {
-    let mut after_ms = revocation.stop_ms();
-    let mut latest_end_at_ms = 0;
+    let mut stop_time = revocation.stop_time();
+    let mut latest_end = Moment::BOOT;
     let mut may_overlap = false;
     // Only the times matter here, so the copy that is fitted to each session has no texts.
-    let times = Revocation::new(revocation.cause, String::new(), String::new(), after_ms);
+    let times = Revocation::new(revocation.cause, String::new(), String::new(), stop_time);
     for session in sessions {
         let Some(timing) = shared.locks.mailboxes.timing(*session) else { continue };
-        let fitted = times.fitted(Some(timing), shared.settings.lock_delay_ms());
-        after_ms = after_ms.max(fitted.stop_ms());
-        latest_end_at_ms = latest_end_at_ms.max(fitted.end_ms());
-        if fitted.end_ms() < timing.stopped_at_ms(timing.stop_ms.into()) {
+        let fitted = times.fitted(Some(timing), Millis(shared.settings.lock_delay_ms()));
+        stop_time = stop_time.max(fitted.stop_time());
+        latest_end = latest_end.max(fitted.end());
+        if fitted.end() < timing.stopped_at(timing.stop_time()) {
             may_overlap = true;
         }
     }
 
-    let longest_ms = latest_end_at_ms.saturating_sub(now_ms());
-    let after_ms_max = if longest_ms > after_ms { Some(longest_ms) } else { None };
+    let longest = latest_end.since(clock::now());
+    let after_ms_max = if longest > stop_time { Some(longest.0) } else { None };
     let sessions_total = if sessions.len() > LIST_SESSIONS_MAX { Some(sessions.len()) } else { None };
     let sessions = sessions.iter().take(LIST_SESSIONS_MAX).map(SessionId::to_string).collect();
-    KickReply::new(Kicked { sessions, sessions_total, after_ms }, after_ms_max, may_overlap)
+    KickReply::new(Kicked { sessions, sessions_total, after_ms: stop_time.0 }, after_ms_max, may_overlap)
 }
 
 /// Returns the refusal for a kick that matches no session here. If another daemon has the holder,
@@ -163,7 +164,7 @@ pub(in crate::daemon::session) fn stopped(shared: &Shared, key: &Token) -> Resul
         _ => return Err(Refused::new(ErrorWord::NoSession, "no session of this daemon has this stop key")),
     };
     let reason = "its connection broke, and its work has stopped";
-    let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), 0);
+    let revocation = Revocation::new(Cause::NamedTime, "the holder".into(), reason.into(), Millis::ZERO);
     shared.locks.revoke(vec![session], revocation.overruling());
     Ok(Done {})
 }

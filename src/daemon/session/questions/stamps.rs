@@ -1,7 +1,7 @@
 //! The op `stamp` with `locks`: when a job last ran, and whether it is running.
 
 use crate::access::Right;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::scheduled::records::by_job::job_key;
 use crate::daemon::scheduled::records::run_end::Runner;
 use crate::daemon::scheduled::runs::RunsQuestion;
@@ -101,8 +101,8 @@ fn working_holders(shared: &Shared, lock: &LockName, elsewhere: &RemoteLocks) ->
         holders.extend(remote.working().map(|holder| holder.info.clone()));
     } else {
         for holder in here.iter().filter(|holder| !holder.reserved) {
-            let held_for_ms = now_ms().saturating_sub(holder.since_ms);
-            holders.push(seen(locks, holder, held_for_ms));
+            let held_for = clock::now().since(holder.since);
+            holders.push(seen(locks, holder, held_for.0));
         }
     }
     holders.retain(|holder| holder.mode == ModeWord::Exclusive);

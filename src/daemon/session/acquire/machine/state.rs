@@ -2,6 +2,7 @@
 
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::sequence::{Age, Candidate};
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Extent, Mode, Taken, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -19,9 +20,9 @@ pub(crate) struct Acquire {
     pub(crate) is_batch: bool,
     /// Whether the client is willing to wait. Single parts may still be only tried.
     pub(crate) waits: bool,
-    /// The monotonic moment at which a batch, or a request with a check, arrived. When it starts
-    /// over, it takes this place in each queue.
-    pub(crate) since_ms: Option<u64>,
+    /// The moment at which a batch, or a request with a check, arrived. When it starts over, it
+    /// takes this place in each queue.
+    pub(crate) since: Option<Moment>,
     /// Whether it has given parts back in order to ask for them again.
     pub(crate) has_restarted: bool,
     pub(crate) check: Option<Box<NewestCheck>>,
@@ -56,7 +57,7 @@ pub(crate) struct NewestCheck {
     /// Whether the request has yet to replace the older ones.
     pub(crate) is_due_to_replace: bool,
     /// The place in the queues that it has inherited from them, as a moment of arrival.
-    pub(crate) place_ms: Option<u64>,
+    pub(crate) place: Option<Moment>,
 }
 
 /// Whether a request queues for a busy lock, or is refused at once.
@@ -114,7 +115,7 @@ pub(crate) enum Input {
     /// A newer request for this lock replaces it, with this message.
     Replaced(LockName, String),
     /// It takes the place of a request that arrived at this time.
-    Inherited(u64),
+    Inherited(Moment),
     /// The current part may have been paused, or a reserved one may be stale.
     SettingsChanged,
     /// A lock of the session is lost or released. If the acquire has it, this is the refusal.
@@ -129,7 +130,7 @@ pub(crate) enum Effect {
     /// Ask the engine for the current part.
     Ask(Want),
     /// Move that request to the place of one that arrived at this time.
-    Advance(u64),
+    Advance(Moment),
     /// Withdraw that request. Its answer is still an input.
     Withdraw,
     /// Withdraw that request, and release the lock if it is granted all the same.
@@ -216,15 +217,15 @@ impl Acquire {
         Self { is_batch: false, ..Self::batch([Part::new(0, lock, want, labels)].into(), waiting, None) }
     }
 
-    /// Creates a request for a list of different locks, which arrived at the moment `since_ms`.
-    pub(crate) fn batch(parts: Box<[Part]>, waiting: Waiting, since_ms: Option<u64>) -> Self {
+    /// Creates a request for a list of different locks, which arrived at the moment `since`.
+    pub(crate) fn batch(parts: Box<[Part]>, waiting: Waiting, since: Option<Moment>) -> Self {
         Self {
             parts,
             granted: 0,
             stage: Stage::Asking,
             is_batch: true,
             waits: waiting == Waiting::Yes,
-            since_ms,
+            since,
             has_restarted: false,
             check: None,
         }

@@ -30,10 +30,10 @@ impl Acquire {
             Input::Replaced(lock, message) => {
                 self.withdraw(lock, Reason::Rule(ErrorWord::REPLACED.into(), message), effects);
             }
-            Input::Inherited(place_ms) => {
+            Input::Inherited(place) => {
                 if let Some(check) = &mut self.check {
-                    check.place_ms = Some(place_ms);
-                    effects.push(Effect::Advance(place_ms));
+                    check.place = Some(place);
+                    effects.push(Effect::Advance(place));
                 }
             }
             Input::SettingsChanged => self.on_settings(rules, effects),
@@ -265,9 +265,9 @@ impl Acquire {
         if self.granted < self.parts.len() {
             self.ask(effects);
             if let Some(check) = &self.check
-                && let Some(place_ms) = check.place_ms
+                && let Some(place) = check.place
             {
-                effects.push(Effect::Advance(place_ms));
+                effects.push(Effect::Advance(place));
             }
             return;
         }
@@ -289,9 +289,9 @@ impl Acquire {
         let reserves = self.waits && self.granted + 1 < self.parts.len();
         effects.push(Effect::Ask(Want { reserves, ..self.current().want }));
         if self.has_restarted
-            && let Some(since_ms) = self.since_ms
+            && let Some(since) = self.since
         {
-            effects.push(Effect::Advance(since_ms));
+            effects.push(Effect::Advance(since));
         }
     }
 
