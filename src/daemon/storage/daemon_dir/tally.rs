@@ -93,6 +93,7 @@ mod tests {
     use distrilock_engine::Run;
     use distrilock_engine::fault::Cause;
     use distrilock_engine::steps::call::CallResult;
+    use distrilock_engine::time::Millis;
     use distrilock_protocol::name::LockName;
 
     /// Two daemons add stamps in turn, and go by each other's tally until the limit, which is
@@ -109,19 +110,19 @@ mod tests {
             )
         };
         let path = |name: &str| directory.path().join(".distrilock").join(name);
-        assert_eq!(stamp(0), CallResult::Stamp(Some(0)));
+        assert_eq!(stamp(0), CallResult::Stamp(Some(Millis(0))));
         assert!(!path("stamps.count").exists(), "a few are counted");
         let first = STAMPS_MAX - 16;
         (1..first).for_each(|n| drop(File::create(path(&format!("stamps/n{n}.run"))).unwrap()));
         let folder = daemons[0].dir.subfolder("stamps").unwrap();
         for (n, credit) in (first..).zip([3, 2, 1]) {
-            assert_eq!(stamp(n), CallResult::Stamp(Some(0)));
+            assert_eq!(stamp(n), CallResult::Stamp(Some(Millis(0))));
             assert_eq!(Tally::read(&daemons[0].dir, "stamps", &folder), Some(Tally { files: n + 1, credit }));
         }
         fs::write(path("stamps.count"), "my notes").unwrap();
-        (first + 3..STAMPS_MAX).for_each(|n| assert_eq!(stamp(n), CallResult::Stamp(Some(0)), "{n}"));
+        (first + 3..STAMPS_MAX).for_each(|n| assert_eq!(stamp(n), CallResult::Stamp(Some(Millis(0))), "{n}"));
         assert!(matches!(stamp(STAMPS_MAX), CallResult::Failed(fault) if fault.cause == Cause::StampsFull));
         fs::remove_file(path("stamps/n1.run")).unwrap();
-        assert_eq!(stamp(STAMPS_MAX), CallResult::Stamp(Some(0)));
+        assert_eq!(stamp(STAMPS_MAX), CallResult::Stamp(Some(Millis(0))));
     }
 }
