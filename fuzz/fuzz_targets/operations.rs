@@ -7,8 +7,8 @@
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::time;
 use distrilock_engine::{
-    Admission, Answer, Asked, Config, Effect, Engine, Extent, FileOp, Input, Mode, Outcome, Pace, Ranks, RemoteWaiter,
-    RequestId, SessionId, Timer, Totals, Want, Withdrawal,
+    Admission, Answer, Asked, Config, Effect, Engine, Extent, FileOp, Input, Mode, Outcome, Pace, Page, Ranks,
+    RemoteWaiter, RequestId, SessionId, Timer, Totals, Want, Withdrawal,
 };
 use distrilock_protocol::name::LockName;
 use libfuzzer_sys::fuzz_target;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use distrilock_protocol::limits::PRIORITY_MAX;
 
+use crate::waiter::Waiter;
+
 /// What the settings of a name allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Admission {
@@ -40,18 +42,17 @@ impl Admission {
         matches!(self, Self::Closed | Self::Reserved)
     }
 
-    /// Returns whether a pause keeps a request out. `passes` says whether the name is reserved for
-    /// its session. No pause stops a request that joins the hold of an enclosing session, because
-    /// that holder could not finish without it.
-    pub(crate) fn stops(self, priority: i8, passes: bool) -> bool {
+    /// Returns whether a pause keeps a request out. No pause stops a request that joins the hold of
+    /// an enclosing session, because that holder could not finish without it.
+    pub(crate) fn stops(self, waiter: &Waiter) -> bool {
         // Only a request that joins an enclosing session has a priority this high.
-        if priority > PRIORITY_MAX {
+        if waiter.priority > PRIORITY_MAX {
             return false;
         }
         match self {
             Self::Open | Self::Checked => false,
             Self::Closed => true,
-            Self::Reserved => !passes,
+            Self::Reserved => !waiter.passes,
         }
     }
 }

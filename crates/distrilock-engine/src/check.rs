@@ -68,7 +68,7 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
 /// Returns whether the first waiter may be deferring to a waiter at another daemon, and a timer is
 /// going to end that.
 fn defers_until_timer<F>(record: &Record<F>) -> bool {
-    let Some(order) = &record.place else { return false };
+    let Some(order) = &record.queue_order else { return false };
     let Some(head) = record.waiters.front() else { return false };
     order.will_end(head)
 }

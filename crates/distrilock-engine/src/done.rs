@@ -41,7 +41,7 @@ impl<F> Record<F> {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => {
                 self.complete_try(cx, file, op, mode, outcome);
             }
-            FileOp::TakeFromPool { joins, .. } => self.took_of_pool(cx, file, joins, outcome),
+            FileOp::TakeFromPool { .. } => self.complete_pool_take(cx, file, op, outcome),
             FileOp::Take { of, .. } => self.complete_take(cx, file, op, of, outcome),
             FileOp::Give { of, .. } => self.complete_give(cx, file, of, outcome),
             FileOp::Probe(mode) | FileOp::ProbeFence(mode) | FileOp::Stamp(mode, ..) => {
@@ -190,7 +190,7 @@ impl<F> Record<F> {
             matches!(self.file, File::Locked(_, mode) if mode == waiter.mode()),
             "I2: a grant needs a file that is locked in its mode"
         );
-        if let Some(order) = &mut self.place {
+        if let Some(order) = &mut self.queue_order {
             order.record_grant(waiter, cx.now);
         }
         let waited = cx.now.since(waiter.since);

@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::file::Retention;
 use crate::limits::{DELETE_MS, DELETE_MS_AT_ONCE, LINGER_TICKS, RETIRED_PER_TICK_MAX};
 use crate::message::{Answer, Effect, FileOp, Timer};
+use crate::pool::Announcement;
 use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
 use crate::record::Record;
@@ -286,8 +287,7 @@ impl Lists {
         if config.tells_heads {
             record.publish_head(cx);
             // A large pool collects its changes until its own timer expires.
-            let pool_timer_is_due = false;
-            record.tell_pool_heads(cx, pool_timer_is_due);
+            record.announce_pool_heads(cx, Announcement::MayWait);
         }
         if record.waiters.is_empty() {
             self.drop_queue_state(cx.name, record);
@@ -320,7 +320,7 @@ impl Lists {
     /// Drops the state that a name needs only while requests wait for it. The last one has left.
     fn drop_queue_state<F>(&mut self, name: &LockName, record: &mut Record<F>) {
         record.turn.stop_yielding();
-        record.place = None;
+        record.queue_order = None;
         // Holders need the pool's state for the index of their places, and a take in flight needs
         // it for its plan.
         let is_in_flight = record.file.is_in_flight();
@@ -338,7 +338,7 @@ impl Lists {
     /// is not contended out of those lists.
     fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
         let is_held_elsewhere = record.contention == Contention::Refused;
-        let expects_wake_up = record.place.as_ref().is_some_and(|order| order.expects_wake_up);
+        let expects_wake_up = record.queue_order.as_ref().is_some_and(|order| order.expects_wake_up);
         if is_held_elsewhere && expects_wake_up {
             self.contended.add_expecting(cx);
         } else if is_held_elsewhere && record.is_calm(config.pace, cx.now) {

@@ -33,6 +33,19 @@ pub struct Locked {
     pub fence: Option<u64>,
 }
 
+/// A release whose hold has ended, and whose file the caller still has to unlock.
+#[derive(Debug)]
+pub struct BegunRelease<F> {
+    /// The end of the hold, for the counts and the history.
+    pub past: Past,
+    /// What the session held.
+    pub holder: Claim,
+    /// The operation that unlocks the file. It counts as in flight (I4).
+    pub op: FileOp,
+    /// The open file.
+    pub file: Option<F>,
+}
+
 impl<F> Engine<F> {
     /// Grants a name to a session exclusively in one step, if its file is open and nobody else
     /// wants it. Returns `None` if the session has to take the slow path.
@@ -132,17 +145,11 @@ impl<F> Engine<F> {
     }
 
     /// Ends a session's exclusive hold of a name that nobody else wants, and begins to unlock its
-    /// file. Returns how the hold ended, the former holder's claim, the operation, and the open
     /// file. Returns `None` if the session has to take the slow path.
     ///
     /// The caller has to run the operation before it answers the release (I9), and to complete it
     /// with [`Input::Done`](crate::Input::Done).
-    pub fn begin_release(
-        &mut self,
-        name: &LockName,
-        session: SessionId,
-        now: Moment,
-    ) -> Option<(Past, Claim, FileOp, Option<F>)> {
+    pub fn begin_release(&mut self, name: &LockName, session: SessionId, now: Moment) -> Option<BegunRelease<F>> {
         let record = self.records.get_mut(name)?;
         if !record.is_only_used_by(session) {
             return None;
@@ -154,7 +161,7 @@ impl<F> Engine<F> {
         };
         let past = Past::ended(&holder, now, HoldEnd::Released);
         let file = record.file.begin(op, Vec::new());
-        Some((past, holder, op, file))
+        Some(BegunRelease { past, holder, op, file })
     }
 }
 

@@ -2,8 +2,8 @@
 //! read the records, and never ask the file system.
 //!
 //! The caller holds the shard's mutex, so most functions that go through all names work in pages.
-//! They start after the name `after`, or at the first name if that is `None`. They return the name
-//! after which to continue, or `None` at the end.
+//! They start after the name `after`, or at the first name if that is `None`. They return a
+//! [`Page`].
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,6 +18,37 @@ use crate::deadlock::{Holder, Queue};
 use crate::engine::Engine;
 use crate::record::Record;
 use crate::time::Moment;
+
+/// One page of a walk through a shard's names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page<T> {
+    /// What was found among the names of this page.
+    pub found: T,
+    /// The name after which the next page starts, or `None` if no names are left.
+    pub continue_after: Option<LockName>,
+}
+
+/// A session's hold of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hold {
+    /// The name that is held.
+    pub name: LockName,
+    /// The holder.
+    pub session: SessionId,
+    /// The moment of the grant.
+    pub since: Moment,
+}
+
+/// A holder or a waiter of a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedClaim {
+    /// The name that is held or wanted.
+    pub name: LockName,
+    /// The session, and what it holds or wants.
+    pub claim: Claim,
+    /// Whether the session holds the name. Otherwise it waits for it.
+    pub is_held: bool,
+}
 
 /// Questions about one name.
 impl<F> Engine<F> {
@@ -121,7 +152,7 @@ impl<F> Engine<F> {
     /// Counts the holders and waiters of up to `most` names after `after`. Returns the totals, and
     /// the name after which to continue if there may be more.
     #[must_use]
-    pub fn count(&self, after: Option<&LockName>, most: usize) -> (Totals, Option<LockName>) {
+    pub fn count(&self, after: Option<&LockName>, most: usize) -> Page<Totals> {
         let mut totals = Totals::default();
         let mut counted = 0;
         for (name, record) in self.records_after(after) {
@@ -135,24 +166,19 @@ impl<F> Engine<F> {
             });
             counted += 1;
             if counted == most {
-                return (totals, Some(name.clone()));
+                return Page { found: totals, continue_after: Some(name.clone()) };
             }
         }
-        (totals, None)
+        Page { found: totals, continue_after: None }
     }
 
-    /// Lists the holds that began before the moment `before`, for the names after `after`. Each
-    /// entry has the name, the session, and the moment of the grant.
+    /// Lists the holds that began before the moment `before`, for the names after `after`. The
+    /// daemon uses this to enforce limits on holds.
     ///
     /// It stops once it has visited `count` names and holders, and then also returns the name after
     /// which to continue.
     #[must_use]
-    pub fn held_before(
-        &self,
-        after: Option<&LockName>,
-        count: usize,
-        before: Moment,
-    ) -> (Vec<(LockName, SessionId, Moment)>, Option<LockName>) {
+    pub fn held_before(&self, after: Option<&LockName>, count: usize, before: Moment) -> Page<Vec<Hold>> {
         let mut holds = Vec::new();
         let mut visited = 0;
         for (name, record) in self.records_after(after) {
@@ -163,46 +189,39 @@ impl<F> Engine<F> {
                     break;
                 }
                 if !holder.reserved {
-                    holds.push((name.clone(), holder.session, holder.since));
+                    holds.push(Hold { name: name.clone(), session: holder.session, since: holder.since });
                 }
             }
             if visited >= count {
-                return (holds, Some(name.clone()));
+                return Page { found: holds, continue_after: Some(name.clone()) };
             }
         }
-        (holds, None)
+        Page { found: holds, continue_after: None }
     }
 
-    /// Lists the holders and waiters of the names after `after`. The flag of an entry is true for a
-    /// holder. Of each name it visits at most `of_name_max` holders and as many waiters, and it
-    /// leaves out holders that have only a reservation.
+    /// Lists the holders and waiters of the names after `after`. Of each name it visits at most
+    /// `of_name_max` holders and as many waiters, and it leaves out holders that have only a
+    /// reservation.
     ///
     /// It stops once the names and entries add up to about `count`, and then also returns the name
     /// after which to continue.
     #[must_use]
-    pub fn claims(
-        &self,
-        after: Option<&LockName>,
-        count: usize,
-        of_name_max: usize,
-    ) -> (Vec<(LockName, Claim, bool)>, Option<LockName>) {
-        const HOLDS: bool = true;
-        const WAITS: bool = false;
+    pub fn claims(&self, after: Option<&LockName>, count: usize, of_name_max: usize) -> Page<Vec<NamedClaim>> {
         let mut claims = Vec::new();
         for (earlier_names, (name, record)) in self.records_after(after).enumerate() {
             for holder in record.holders.iter().take(of_name_max) {
                 if !holder.reserved {
-                    claims.push((name.clone(), holder.clone(), HOLDS));
+                    claims.push(NamedClaim { name: name.clone(), claim: holder.clone(), is_held: true });
                 }
             }
             for waiter in record.waiters.iter().take(of_name_max) {
-                claims.push((name.clone(), waiter.claim(), WAITS));
+                claims.push(NamedClaim { name: name.clone(), claim: waiter.claim(), is_held: false });
             }
             if earlier_names + claims.len() >= count {
-                return (claims, Some(name.clone()));
+                return Page { found: claims, continue_after: Some(name.clone()) };
             }
         }
-        (claims, None)
+        Page { found: claims, continue_after: None }
     }
 
     /// Copies the holders and waiters of each name after `after` that requests wait for, in order,
@@ -211,7 +230,7 @@ impl<F> Engine<F> {
     /// It stops once it has visited `count` names, holders and waiters, and then also returns the
     /// name after which to continue. It never stops in the middle of a name's queue.
     #[must_use]
-    pub fn queues(&self, after: Option<&LockName>, count: usize) -> (Vec<Queue>, Option<LockName>) {
+    pub fn queues(&self, after: Option<&LockName>, count: usize) -> Page<Vec<Queue>> {
         let mut queues = Vec::new();
         let mut visited = 0;
         for (name, record) in self.records_after(after) {
@@ -229,10 +248,10 @@ impl<F> Engine<F> {
                 queues.push(Queue { name: name.clone(), holders, waiters });
             }
             if visited >= count {
-                return (queues, Some(name.clone()));
+                return Page { found: queues, continue_after: Some(name.clone()) };
             }
         }
-        (queues, None)
+        Page { found: queues, continue_after: None }
     }
 
     /// Lists what these sessions hold of the names after `after`.
@@ -245,7 +264,7 @@ impl<F> Engine<F> {
         sessions: &BTreeSet<SessionId>,
         after: Option<&LockName>,
         count: usize,
-    ) -> (Vec<(LockName, Holder)>, Option<LockName>) {
+    ) -> Page<Vec<(LockName, Holder)>> {
         let mut holds = Vec::new();
         let mut visited = 0;
         for (name, record) in self.records_after(after) {
@@ -256,9 +275,9 @@ impl<F> Engine<F> {
                 }
             }
             if visited >= count {
-                return (holds, Some(name.clone()));
+                return Page { found: holds, continue_after: Some(name.clone()) };
             }
         }
-        (holds, None)
+        Page { found: holds, continue_after: None }
     }
 }

@@ -93,8 +93,9 @@ pub use distrilock_protocol::ids::{RequestId, SessionId};
 pub use distrilock_protocol::pool::Taken;
 pub use distrilock_protocol::want::{Extent, Mode, Run, RunState, Want};
 pub use engine::{Config, Engine};
-pub use fast_path::Locked;
+pub use fast_path::{BegunRelease, Locked};
 pub use hand_over::{Handed, HandedWaiter};
+pub use inspect::{Hold, NamedClaim, Page};
 pub use message::{
     Answer, Asked, Effect, FileOp, HoldEnd, Input, Outcome, Past, QueueHead, Ranks, RemoteWaiter, Timer, WaitEnd,
     Withdrawal,

@@ -61,7 +61,7 @@ impl<F> Record<F> {
         if admission.is_paused() {
             // A request that does not wait cannot outlast a pause that applies to it.
             let answer = Answer::BusyHere(None);
-            self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter.priority, waiter.passes), &answer);
+            self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter), &answer);
         }
         if self.defers(cx.now) {
             // The name is not polled while its head defers, and is tried at once when that ends.

@@ -24,7 +24,7 @@ pub(crate) struct QueueOrder {
     /// The moment until which waiters here may use the remote waiter's slack.
     slack_until: Moment,
     /// The first waiter here, as it was last reported for other daemons.
-    told: Option<QueueHead>,
+    reported_head: Option<QueueHead>,
     /// The moment since which that waiter has been first among all daemons.
     first_since: Moment,
     /// Whether the name's holder is going to send a wake-up.
@@ -128,8 +128,8 @@ impl QueueOrder {
     /// first waiter starts afresh: it is not calm, and expects no wake-up.
     pub(crate) fn publish_head<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
         let head = head_of(waiters);
-        if head != self.told {
-            self.told = head;
+        if head != self.reported_head {
+            self.reported_head = head;
             self.first_since = cx.now;
             self.expects_wake_up = false;
             cx.effects.push(Effect::QueueHead(cx.name.clone(), head));

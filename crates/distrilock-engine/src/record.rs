@@ -56,7 +56,7 @@ pub(crate) struct Record<F> {
     pub(crate) admission: Admission,
     /// Where the waiters here stand among those of all daemons. It is boxed because most names have
     /// no waiters.
-    pub(crate) place: Option<Box<QueueOrder>>,
+    pub(crate) queue_order: Option<Box<QueueOrder>>,
     pub(crate) linger: Linger,
     pub(crate) leftover: Leftover,
 }
@@ -88,7 +88,7 @@ impl<F> Default for Record<F> {
             turn: Quantum::default(),
             fence_is_busy: false,
             admission: Admission::Open,
-            place: None,
+            queue_order: None,
             linger: Linger::default(),
             leftover: Leftover::default(),
         }
@@ -196,7 +196,7 @@ impl<F> Record<F> {
 
     /// Returns whether a waiter at another daemon goes before the first waiter here.
     fn head_is_behind_remote_waiter(&self, now: Moment) -> bool {
-        let Some(order) = &self.place else { return false };
+        let Some(order) = &self.queue_order else { return false };
         let Some(head) = self.waiters.front() else { return false };
         order.defers(head, now)
     }
@@ -207,7 +207,7 @@ impl<F> Record<F> {
             return false;
         }
         let Some(head) = self.waiters.front() else { return false };
-        self.admission.stops(head.priority, head.passes)
+        self.admission.stops(head)
     }
 
     /// Returns whether the first waiter wants a fence that another process has just blocked. It
@@ -231,7 +231,7 @@ impl<F> Record<F> {
     /// waiter has been next among all daemons for a long time. A large pool is always calm, since
     /// each poll of it costs many calls.
     pub(crate) fn is_calm(&self, pace: Pace, now: Moment) -> bool {
-        let has_waited_long = self.place.as_ref().is_some_and(|order| order.first_for(now) >= pace.calm_after);
+        let has_waited_long = self.queue_order.as_ref().is_some_and(|order| order.first_for(now) >= pace.calm_after);
         has_waited_long || self.pool().is_some_and(Pool::is_large)
     }
 }
@@ -397,8 +397,8 @@ impl<F> Record<F> {
         let is_trying = self.file.is_in_flight() && self.holders.is_empty();
         let has_waiters = !self.waiters.is_empty() && !is_trying;
         // If there is a queue order already, an earlier report may have to be corrected.
-        if has_waiters || self.place.is_some() {
-            let order = self.place.get_or_insert_default();
+        if has_waiters || self.queue_order.is_some() {
+            let order = self.queue_order.get_or_insert_default();
             order.publish_head(cx, &self.waiters);
         }
     }

@@ -37,7 +37,7 @@ impl<F> Engine<F> {
             Timer::Pool(name) | Timer::Misfit(name) => self.pool_timer(&mut self.about(name, effects), timer),
             Timer::DeferredTry(name, session, request) => {
                 let asker = Asker { session: *session, request: *request };
-                self.end_try(&mut self.about(name, effects), asker);
+                self.refuse_deferred_try(&mut self.about(name, effects), asker);
             }
             Timer::Quantum(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
@@ -72,7 +72,7 @@ impl<F> Engine<F> {
     /// whole name and for the members of its pool. Waiters here then stop deferring to them (I7).
     fn expire_remote_waiters(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        if let Some(order) = &mut record.place {
+        if let Some(order) = &mut record.queue_order {
             order.timer_expired(cx);
         }
         if let Some(pool) = &mut record.waiters.pool {
@@ -87,7 +87,7 @@ impl<F> Engine<F> {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         // This applies during a try as well. That try may have come before the release, and then
         // no second wake-up follows, so the name has to be polled at the usual rate.
-        if let Some(order) = &mut record.place {
+        if let Some(order) = &mut record.queue_order {
             order.expects_wake_up = false;
         }
         if record.contention != Contention::Refused {
@@ -106,7 +106,7 @@ impl<F> Engine<F> {
     /// Settling the name then moves it to the list that is polled least often.
     pub(crate) fn expect_wake_up(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
-        let Some(order) = &mut record.place else { return };
+        let Some(order) = &mut record.queue_order else { return };
         order.expects_wake_up = true;
         self.settle(cx);
     }
@@ -116,7 +116,7 @@ impl<F> Engine<F> {
     pub(crate) fn set_remote_waiter(&mut self, cx: &mut Context<'_, F>, remote_waiter: Option<RemoteWaiter>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(head) = record.waiters.front() else { return };
-        let order = record.place.get_or_insert_default();
+        let order = record.queue_order.get_or_insert_default();
         order.set_remote_waiter(cx, head, remote_waiter);
         self.settle(cx);
     }

@@ -31,7 +31,7 @@ use crate::fast_path;
 use crate::fault::{Cause, Fault};
 use crate::record::File;
 use crate::steps::call::CallResult;
-use crate::steps::local::{Call, Next, Steps};
+use crate::steps::local::{Call, Next, Start, Steps};
 use crate::time::{Millis, Moment};
 use crate::*;
 
@@ -253,7 +253,8 @@ struct UnderWay {
 
 impl UnderWay {
     fn begin(op: FileOp, file: Option<FileId>, locked: Option<Mode>) -> Self {
-        let (steps, next) = Steps::begin(op, file.is_some(), locked);
+        let start = if file.is_some() { Start::Open { locked } } else { Start::Closed };
+        let (steps, next) = Steps::begin(op, start);
         Self { op, steps, next, file }
     }
 

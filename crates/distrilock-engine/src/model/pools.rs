@@ -14,7 +14,7 @@ use std::sync::Arc;
 use distrilock_protocol::pool::{Labels, Member};
 
 use super::{ALL, FileId, Kernel, NOW_MS, UnderWay, asked, explore, name, slot_part};
-use crate::pool::{Plan, Pool, Service, places_of};
+use crate::pool::{GrantOrder, Plan, Pool, Service, places_of};
 use crate::steps::call::CallResult;
 use crate::steps::local::{Call, Next};
 use crate::time::{Millis, Moment};
@@ -43,7 +43,8 @@ fn pools(settings: Settings) -> Input<FileId> {
         )
     };
     let members = settings.trim_start_matches("~ ").split(' ').map(member);
-    let pool = settings.parse().map_or_else(|_| Pool::of_members(members, !settings.starts_with('~')), Pool::Size);
+    let order = if settings.starts_with('~') { GrantOrder::LeastRecentlyUsed } else { GrantOrder::Fixed };
+    let pool = settings.parse().map_or_else(|_| Pool::of_members(members, order), Pool::Size);
     Input::Pools(Arc::new([(name(), Arc::new(pool))].into()))
 }
 
@@ -262,7 +263,7 @@ impl World {
         let (elsewhere, mut busy) = (elsewhere.collect::<Spans>(), Vec::new());
         let taken = plan.choose(&elsewhere, &mut |place| elsewhere.contains(place).then(|| busy.push(place)).is_none());
         // Only the plans of waiters depend on it.
-        busy.retain(|_| plan.attempt().is_none());
+        busy.retain(|_| plan.non_waiting_request().is_none());
         self.daemons[at].engine.input(Input::HeldElsewhere(name(), busy), &mut Vec::new());
         let Some(taken) = taken else { return CallResult::No };
         self.daemons[at].places.extend(places_of(&taken).iter().flatten());

@@ -21,7 +21,7 @@ pub(crate) struct Gate {
 impl Gate {
     /// Returns whether a request must not be granted now, even if all that it wants is free.
     pub(crate) fn stops(self, waiter: &Waiter) -> bool {
-        if self.admission.stops(waiter.priority, waiter.passes) {
+        if self.admission.stops(waiter) {
             return true;
         }
         // The other conditions only delay a request, so they apply only to one that waits.

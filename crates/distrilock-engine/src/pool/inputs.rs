@@ -131,7 +131,7 @@ impl<F> Engine<F> {
 
     /// Refuses a try whose time behind a waiter at another daemon is over. Does nothing if it has
     /// had its answer in the meantime (I6).
-    pub(crate) fn end_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
+    pub(crate) fn refuse_deferred_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let is_still_deferred = record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try);
         if is_still_deferred {

@@ -40,7 +40,7 @@ impl Service {
 
 /// Which of a pool's free members is granted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum GrantOrder {
+pub enum GrantOrder {
     /// The one that stands first in the settings.
     Fixed,
     /// The one that this daemon has not seen in use for longest.

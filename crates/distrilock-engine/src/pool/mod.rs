@@ -45,11 +45,11 @@ use distrilock_protocol::pool::{Member, Share, labels_text};
 use distrilock_protocol::selector::Selector;
 
 pub use matching::assign;
-use members::GrantOrder;
-pub use members::{Members, Placed, Service};
+pub use members::{GrantOrder, Members, Placed, Service};
 use places::saturating_count;
 pub use places::{MEMBERS, PLACES, SLOTS, place_of, places_of};
 pub use plan::Plan;
+pub(crate) use queue::Announcement;
 
 /// The pools that the settings have.
 pub type Pools = BTreeMap<LockName, Arc<Pool>>;
@@ -64,11 +64,10 @@ pub enum Pool {
 }
 
 impl Pool {
-    /// Creates a pool of these members. If `is_fixed`, they are always granted in this order.
-    /// Otherwise the order applies until each has been used, and then the one that has been unused
-    /// longest goes first.
-    pub fn of_members(members: impl IntoIterator<Item = (Member, Service)>, is_fixed: bool) -> Self {
-        let order = if is_fixed { GrantOrder::Fixed } else { GrantOrder::LeastRecentlyUsed };
+    /// Creates a pool of these members. With [`GrantOrder::Fixed`], they are always granted in the
+    /// given order. Otherwise that order applies until each has been used, and then the one that
+    /// has been unused longest goes first.
+    pub fn of_members(members: impl IntoIterator<Item = (Member, Service)>, order: GrantOrder) -> Self {
         Self::Members(Arc::new(Members::new(members.into_iter().collect(), order)))
     }
 

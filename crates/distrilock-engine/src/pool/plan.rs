@@ -98,7 +98,7 @@ impl Plan {
     /// Returns whether the take would only leave all its requests waiting: none of them is a try,
     /// which needs an answer, and none would find its members free.
     pub fn only_waits(&self, is_free: &mut dyn FnMut(u32) -> bool) -> bool {
-        self.attempt().is_none() && self.first_share(&Spans::default(), is_free).is_none()
+        self.non_waiting_request().is_none() && self.first_share(&Spans::default(), is_free).is_none()
     }
 
     /// Returns whether the plan is for waiters that want one member each. If no slots are held
@@ -162,7 +162,7 @@ impl Plan {
     }
 
     /// Returns the plan's request that does not wait, if it has one.
-    pub(crate) fn attempt(&self) -> Option<Asker> {
+    pub(crate) fn non_waiting_request(&self) -> Option<Asker> {
         let last = self.candidates.last()?;
         if last.waits { None } else { Some(last.asker) }
     }

@@ -21,7 +21,7 @@ use crate::waiter::Waiter;
 
 /// How soon a large pool has to announce the changes of its queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Announcement {
+pub(crate) enum Announcement {
     /// It may collect them until [`Timer::Pool`] expires.
     MayWait,
     /// The time for collecting them is over.
@@ -48,7 +48,7 @@ impl<F> Record<F> {
         if self.defers(now) {
             return None;
         }
-        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now));
+        let rank_max = self.queue_order.as_ref().and_then(|order| order.member_rank_max(now));
         Some(Gate {
             admission: self.admission,
             fence_is_busy: self.fence_is_busy,
@@ -103,15 +103,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Announces to the other daemons who is first here in each queue of a pool. Unless that
-    /// `is_due`, a large pool may collect its changes for a moment.
-    pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
-        self.announce_pool_heads(cx, if is_due { Announcement::Due } else { Announcement::MayWait });
-    }
-
     /// Announces to the other daemons who is first here in each queue of a pool with members, so
     /// that their later requests do not overtake. A large pool may arm a timer to do it later.
-    pub(super) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
+    pub(crate) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
         // After the last waiter has left, the pool's state may be gone before a timer expires.
         let is_due = announcement == Announcement::Due || self.waiters.is_empty();
         let awaits_batch = self.awaits_batch(cx.now);
@@ -208,15 +202,22 @@ impl<F> Record<F> {
         plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence))
     }
 
-    /// Handles the completion of a take: grants what it has locked, or refuses the requests that
-    /// its failure concerns. `joins` says whether sessions here held parts of the pool when the
-    /// take began, so that the file stays locked whatever the outcome.
-    pub(crate) fn took_of_pool(&mut self, cx: &mut Context<'_, F>, file: Option<F>, joins: bool, outcome: &Outcome) {
+    /// Completes `op`, a *take*: the file operation that locks slots or members of a pool. It
+    /// grants what the take has locked (I3), or refuses the requests that its failure concerns.
+    pub(crate) fn complete_pool_take(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        file: Option<F>,
+        op: FileOp,
+        outcome: &Outcome,
+    ) {
+        // A take that joins holders keeps their parts locked, whatever its outcome.
+        let joins = op.joins();
         let is_locked = joins || matches!(outcome, Outcome::Taken { .. });
         self.file = if is_locked { File::locked(file, Mode::POOL) } else { File::idle(file) };
         // A take that joins nobody begins by dropping the locks of the previous holders (I9).
         if !joins {
-            self.answer_releases(cx, false);
+            self.answer_releases_unchecked(cx);
         }
 
         let plan = self.plan_of_completed_take(outcome);
@@ -236,7 +237,7 @@ impl<F> Record<F> {
             Outcome::Lost(reason) if joins => self.lose(cx, reason),
             Outcome::Refused => {
                 self.contention = Contention::Refused;
-                if let Some(asker) = plan.attempt() {
+                if let Some(asker) = plan.non_waiting_request() {
                     self.refuse_if_queued(cx, asker, Answer::BusyElsewhere);
                 }
             }
@@ -334,7 +335,7 @@ impl<F> Record<F> {
 
         // Only a request that waits can be behind a remote waiter, so ask as if this one did.
         let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
-        let is_behind_for_name = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now));
+        let is_behind_for_name = self.queue_order.as_ref().is_some_and(|order| order.defers(&waiter, cx.now));
         let is_behind =
             is_behind_for_name || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
         if !is_behind {

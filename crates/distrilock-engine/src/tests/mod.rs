@@ -327,10 +327,13 @@ fn queues_are_read_in_pieces() {
         waiters: vec![waiting(2, Shared, 0), waiting(3, Mode::Slots(2), 1)],
     };
     let wished = Queue { name: name("wished"), holders: Vec::new(), waiters: vec![waiting(3, Exclusive, 0)] };
-    assert_eq!(n.engine.queues(None, 100), (vec![wanted.clone(), wished.clone()], None));
-    assert_eq!(n.engine.queues(None, 2), (Vec::new(), Some(name("tried"))));
-    assert_eq!(n.engine.queues(Some(&name("tried")), 2), (vec![wanted], Some(name("wanted"))));
-    assert_eq!(n.engine.queues(Some(&name("wanted")), 100), (vec![wished], None));
+    assert_eq!(n.engine.queues(None, 100), Page { found: vec![wanted.clone(), wished.clone()], continue_after: None });
+    assert_eq!(n.engine.queues(None, 2), Page { found: Vec::new(), continue_after: Some(name("tried")) });
+    assert_eq!(
+        n.engine.queues(Some(&name("tried")), 2),
+        Page { found: vec![wanted], continue_after: Some(name("wanted")) }
+    );
+    assert_eq!(n.engine.queues(Some(&name("wanted")), 100), Page { found: vec![wished], continue_after: None });
 }
 
 /// A request is withdrawn while its try is under way: the lock goes to the next request, or is
@@ -614,7 +617,10 @@ fn peeks() {
     n.wait(3, Exclusive);
     assert_eq!(
         n.engine.count(None, 9),
-        (Totals { held: 1, waiting: 2, oldest_arrival: Some(Moment(60)), held_since: Some(Moment(50)) }, None)
+        Page {
+            found: Totals { held: 1, waiting: 2, oldest_arrival: Some(Moment(60)), held_since: Some(Moment(50)) },
+            continue_after: None
+        }
     );
     assert_eq!(n.engine.names(None).map(LockName::as_str).collect::<Vec<_>>(), ["n"]);
     assert_eq!(n.engine.names(Some(&name("n"))).count(), 0);
@@ -724,7 +730,7 @@ fn no_file_lingers_beyond_the_bound() {
     assert_eq!(released_by("b"), FileOp::Unlock);
     assert_eq!(released_by("c"), FileOp::Retire, "at the bound");
     assert_eq!(released_by("a"), FileOp::Unlock, "it has a place");
-    assert_eq!(s.engine.count(None, 99), (Totals::default(), None));
+    assert_eq!(s.engine.count(None, 99), Page { found: Totals::default(), continue_after: None });
 }
 
 /// The linger ends while the file is in use again: the file stays.
@@ -764,7 +770,7 @@ fn the_daemon_drains() {
     assert_eq!(n.wait(3, Exclusive), [says(3, Answer::Closing)]);
     assert_eq!(n.release(1), [file(FileOp::Retire)]);
     assert_eq!(n.closed(UNLOCKED), [released(1)]);
-    assert_eq!(n.engine.count(None, 9), (Totals::default(), None));
+    assert_eq!(n.engine.count(None, 9), Page { found: Totals::default(), continue_after: None });
     let mut n = Scenario::new();
     n.held(1, Exclusive);
     n.release(1);

@@ -29,7 +29,7 @@ fn priorities() {
     for (session, (now_ms, priority)) in (1..).zip([(1, -1), (2, 0), (3, 1), (3, 1), (4, 5), (later_ms, 1)]) {
         assert_eq!(n.wait_at(now_ms, session, Exclusive, priority), [], "the holder keeps the lock");
     }
-    assert_eq!(n.engine.count(None, 9).0.oldest_arrival, Some(Moment(1)));
+    assert_eq!(n.engine.count(None, 9).found.oldest_arrival, Some(Moment(1)));
     for pair in [9, 5, 3, 4, 2, 6, 1].windows(2) {
         n.release(pair[0]);
         assert!(n.done(Outcome::Locked).contains(&granted(pair[1], Exclusive)), "{pair:?}");

@@ -7,7 +7,7 @@ use distrilock_protocol::selector::Selector;
 
 use super::*;
 use crate::limits::{BLOCK_MEMBERS, MISFIT_GRACE_MS};
-use crate::pool::{Pool, Service, places_of};
+use crate::pool::{GrantOrder, Pool, Service, places_of};
 use crate::time::{Millis, Moment};
 
 /// A pool of this daemon, beside what other daemons hold. Its file operations complete at once.
@@ -33,7 +33,7 @@ fn member(text: &str) -> (Member, Service) {
 }
 
 fn members(names: &str) -> Pool {
-    Pool::of_members(names.split(' ').map(member), false)
+    Pool::of_members(names.split(' ').map(member), GrantOrder::LeastRecentlyUsed)
 }
 
 impl Pooled {
@@ -263,7 +263,7 @@ fn the_member_that_has_rested_longest_is_next() {
     assert_eq!([job(&mut pool), job(&mut pool), pool.set(members("a1 a2 a3 a4"))], ["1:a1", "1:a3", ""]);
     pool.elsewhere = Spans::default();
     assert_eq!([(); 4].map(|()| job(&mut pool)), ["1:a4", "1:a1", "1:a2", "1:a3"]);
-    pool.set(Pool::of_members(["a3", "a1"].map(member), true));
+    pool.set(Pool::of_members(["a3", "a1"].map(member), GrantOrder::Fixed));
     assert_eq!([(); 2].map(|()| job(&mut pool)), ["1:a3"; 2]);
 }
 

@@ -8,7 +8,7 @@ use distrilock_protocol::want::{nested_priority, rank};
 
 use super::{
     Admission, Answer, Asked, Cause, Config, Effect, Engine, Extent, Fault, FileOp, Input, LockName, Mode, Operation,
-    Outcome, Pace, Ranks, RemoteWaiter, RequestId, SessionId, Timer, Totals, Want, Withdrawal,
+    Outcome, Pace, Page, Ranks, RemoteWaiter, RequestId, SessionId, Timer, Totals, Want, Withdrawal,
 };
 use crate::time::{Millis, Moment};
 
@@ -598,7 +598,7 @@ impl Run {
         }
         assert_eq!(self.open, BTreeSet::new(), "files stay open");
         assert!(!self.engine.owes_deletions(), "a file is left behind");
-        assert_eq!(self.engine.count(None, usize::MAX), (Totals::default(), None));
+        assert_eq!(self.engine.count(None, usize::MAX), Page { found: Totals::default(), continue_after: None });
     }
 
     fn holder(&self) -> Option<(LockName, SessionId)> {

@@ -7,7 +7,7 @@ use distrilock_protocol::selector::Selector;
 use proptest::collection::vec;
 
 use super::*;
-use crate::pool::{Pool, Service, assign};
+use crate::pool::{GrantOrder, Pool, Service, assign};
 use crate::time::Moment;
 
 fn member(number: u64) -> Member {
@@ -17,7 +17,10 @@ fn member(number: u64) -> Member {
 /// The pools `p` and `q`, whose members are numbers. Member 0 is paused.
 fn pools(size: u64) -> Pools {
     let service = |number| if number == 0 { Service::Paused(Vec::new()) } else { Service::Open };
-    let pool = Arc::new(Pool::of_members((0..size).map(|number| (member(number), service(number))), false));
+    let pool = Arc::new(Pool::of_members(
+        (0..size).map(|number| (member(number), service(number))),
+        GrantOrder::LeastRecentlyUsed,
+    ));
     ["p", "q"].map(|text| (name(text), Arc::clone(&pool))).into()
 }
 

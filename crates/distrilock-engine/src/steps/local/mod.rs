@@ -35,11 +35,28 @@ pub use call::{Call, Next};
 use state::AfterUnlock;
 pub use state::Steps;
 
+/// How the daemon has a name's file when an operation begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Start {
+    /// It does not have the file open.
+    Closed,
+    /// It has the file open.
+    Open {
+        /// The mode in which it has locked the file, if it has.
+        locked: Option<Mode>,
+    },
+}
+
 impl Steps {
-    /// Begins an operation, and returns its state and its first call. `open` says whether the
-    /// daemon has the name's file open already, and `locked` in which mode it has locked it.
+    /// Begins an operation on a local file system, and returns its state and its first system call.
+    /// The caller makes each call, and passes its result to [`Self::returned`].
     #[must_use]
-    pub fn begin(op: FileOp, open: bool, locked: Option<Mode>) -> (Self, Next) {
+    pub fn begin(op: FileOp, start: Start) -> (Self, Next) {
+        let open = start != Start::Closed;
+        let locked = match start {
+            Start::Closed => None,
+            Start::Open { locked } => locked,
+        };
         let mut steps = Self {
             op,
             // This is replaced by the first call below.

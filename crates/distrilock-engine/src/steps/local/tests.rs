@@ -9,7 +9,7 @@ use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::want::Run;
 
 fn run(op: FileOp, open: bool, locked: Option<Mode>, script: &[(Call, CallResult)]) -> Outcome {
-    let (mut steps, mut next) = Steps::begin(op, open, locked);
+    let (mut steps, mut next) = Steps::begin(op, if open { Start::Open { locked } } else { Start::Closed });
     for (call, result) in script {
         assert_eq!(next, Next::Call(*call), "{script:?}");
         next = steps.returned(result.clone());
@@ -186,7 +186,7 @@ fn every_path_ends() {
         let takes = matches!(op, FileOp::Try(_) | FileOp::TryFence(_) | FileOp::Take { .. });
         let fresh = seed % 3 == 0 && !joins && (takes || op == FileOp::Peek);
         let locked = (joins || !fresh && seed % 3 == 1 && op != FileOp::Peek).then_some(Mode::Shared);
-        let (mut steps, mut next) = Steps::begin(op, !fresh, locked);
+        let (mut steps, mut next) = Steps::begin(op, if fresh { Start::Closed } else { Start::Open { locked } });
         let mut random = seed;
         for _ in 0..100_000 {
             let Next::Call(call) = &next else { break };
