@@ -25,7 +25,7 @@ use crate::daemon::queue::peer_state::PeerState;
 use crate::limits::{
     HISTORY_BYTES_RANGE, HISTORY_FROM_MS, HISTORY_NOTICED_MAX, HISTORY_OPEN_MAX, HISTORY_RELEASES_EVERY_MS,
 };
-use distrilock_engine::SessionId;
+use distrilock_engine::{NamedClaim, SessionId};
 use distrilock_protocol::name::LockName;
 
 /// How a hold ends whose end did not get into the backlog.
@@ -200,7 +200,7 @@ impl<'a> Writer<'a> {
             return None;
         }
         let mut lasting = Lasting::new();
-        for (name, mut claim, is_held) in shards.claims().flatten() {
+        for NamedClaim { name, mut claim, is_held } in shards.claims().flatten() {
             self.sources.history.marks.of(&name, &claim).correct(&mut claim, is_held);
             if now_ms.saturating_sub(claim.since.0).max(claim.waited.0) < HISTORY_FROM_MS {
                 self.changes = None;

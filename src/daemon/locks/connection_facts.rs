@@ -114,31 +114,31 @@ impl ConnectionFacts {
     }
 
     /// Records how the session is connected.
-    pub(crate) fn connected(&self, transport: ConnectionKind) {
+    pub(crate) fn set_connection_kind(&self, transport: ConnectionKind) {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
     /// Sets the moment at which the session connected, if the previous process has handed it over.
-    pub(crate) fn connected_at(&self, since: Moment) {
+    pub(crate) fn set_connected_at(&self, since: Moment) {
         self.since_ms.store(since.0, Ordering::Relaxed);
     }
 
     /// Returns when the session connected, as a moment on the monotonic clock that all processes
     /// share.
     #[must_use]
-    pub(crate) fn since(&self) -> Moment {
+    pub(crate) fn connected_at(&self) -> Moment {
         Moment(self.since_ms.load(Ordering::Relaxed))
     }
 
     /// Records which dialect of the protocol the client speaks.
-    pub(crate) fn speaks(&self, dialect: Dialect) {
+    pub(crate) fn set_dialect(&self, dialect: Dialect) {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
 
     /// Records the session's socket, which has to stay open until the session holds nothing any
     /// more. `delay` is the lock delay that applies if the daemon dies, until the client sends
     /// `timing`.
-    pub(crate) fn has_socket(&self, socket: RawFd, delay: Millis) {
+    pub(crate) fn set_socket(&self, socket: RawFd, delay: Millis) {
         self.socket.store(socket, Ordering::Relaxed);
         self.set_delay(delay);
     }
@@ -218,7 +218,7 @@ impl ConnectionFacts {
 
     /// Records that bytes of the client have just arrived: its deadline is counted from then. This
     /// does nothing for a client that has not sent `timing`.
-    pub(crate) fn heard(&self) {
+    pub(crate) fn record_input(&self) {
         if self.heard_ms.load(Ordering::Relaxed) != NO_TIMING {
             self.heard_ms.store(clock::now().0, Ordering::Relaxed);
         }
@@ -227,14 +227,14 @@ impl ConnectionFacts {
     /// Stops treating the connection as direct, for example because it has broken. Its end then no
     /// longer proves that the client has stopped, so the keeper has to wait for the whole lock
     /// delay.
-    pub(crate) fn is_no_longer_direct(&self) {
+    pub(crate) fn distrust_route(&self) {
         self.route.store(Route::Unknown as u8, Ordering::Relaxed);
         self.tell_keeper();
     }
 
     /// Records how many locks the session holds. Call it before the client learns of a grant, so
     /// that the keeper waits for this holder if the daemon dies right afterwards.
-    pub(crate) fn holds(&self, locks: usize) {
+    pub(crate) fn set_lock_count(&self, locks: usize) {
         self.locks.store(u32::try_from(locks).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }

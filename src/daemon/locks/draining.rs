@@ -10,6 +10,13 @@ use super::mailbox::Notice;
 use distrilock_engine::Input;
 use distrilock_engine::limits::SHARDS;
 
+/// Whether the op `drain` stops new grants or allows them again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Drain {
+    Start,
+    End,
+}
+
 impl Locks {
     /// Returns whether the daemon grants nothing new, because somebody wants to stop it without
     /// harm.
@@ -21,7 +28,8 @@ impl Locks {
     /// Starts or ends draining, during which the daemon grants nothing new. When it starts, every
     /// session gets a notice, and refuses its waiting requests. The main thread posts the notices,
     /// one shard of mailboxes at a time.
-    pub(crate) fn set_draining(self: &Arc<Self>, draining: bool) {
+    pub(crate) fn set_draining(self: &Arc<Self>, drain: Drain) {
+        let draining = drain == Drain::Start;
         let was_draining = self.draining.swap(draining, Ordering::SeqCst);
         let starts_draining = draining && !was_draining;
         if !starts_draining {
@@ -47,7 +55,7 @@ impl Locks {
     }
 
     /// Waits until no file operation is in flight, and this daemon has no lock file left to delete.
-    pub(crate) async fn deleted(&self) {
+    pub(crate) async fn await_deletions(&self) {
         while self.shards.each().any(|shard| shard.owes_deletions() || shard.in_flight().next().is_some()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -122,7 +122,7 @@ impl Locks {
         if let Source::Session(submitter, mailbox) = source
             && submitter == session
         {
-            mailbox.leave(notice);
+            mailbox.push_without_waking(notice);
         } else if let Some(waker) = self.mailboxes.post(session, notice) {
             wakers.push(waker);
         }

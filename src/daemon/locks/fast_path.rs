@@ -13,8 +13,23 @@ use crate::base::clock;
 use crate::daemon::storage::OpenFile;
 use crate::daemon::storage::roster;
 use distrilock_engine::time::Moment;
-use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
+use distrilock_engine::{Admission, BegunRelease, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
+
+/// Whether a grant has to carry a fence (a fencing token).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fencing {
+    Unfenced,
+    Fenced,
+}
+
+/// Whether a release checks that the lock file still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileCheck {
+    Skip,
+    /// The client wants to know whether somebody has deleted the file, as in version 0.1.
+    ReportDeletion,
+}
 
 impl Locks {
     /// Grants a name to a session exclusively, if it is free and nobody else wants it. Returns
@@ -22,7 +37,7 @@ impl Locks {
     pub(crate) fn grant_at_once(
         self: &Arc<Self>,
         name: &LockName,
-        wants_fence: bool,
+        fencing: Fencing,
         session: SessionId,
         mailbox: &Mailbox,
     ) -> Option<Locked> {
@@ -39,7 +54,7 @@ impl Locks {
                 if !mailbox.is_empty() {
                     return None;
                 }
-                let locked = if wants_fence {
+                let locked = if fencing == Fencing::Fenced {
                     Locked { fence: Some(file.lock_with_fence_at_once(now.0)?) }
                 } else if file.lock_at_once(now.0) {
                     Locked { fence: None }
@@ -58,7 +73,7 @@ impl Locks {
             return granted;
         }
         // The name may be new. But a new file has no reserved fences, and getting one may block.
-        if wants_fence {
+        if fencing == Fencing::Fenced {
             return None;
         }
         self.grant_new(shard, name, session, mailbox)
@@ -104,10 +119,15 @@ impl Locks {
         granted
     }
 
-    /// Releases a name that a session holds exclusively, if nobody waits for it. `checks_file` says
-    /// that the client wants to know whether somebody has deleted the lock file. Returns false if
+    /// Releases a name that a session holds exclusively, if nobody waits for it. Returns false if
     /// nothing was released: the caller then has to take the slow path.
-    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
+    pub(crate) fn release_at_once(
+        self: &Arc<Self>,
+        name: &LockName,
+        session: SessionId,
+        file_check: FileCheck,
+    ) -> bool {
+        let checks_file = file_check == FileCheck::ReportDeletion;
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now| {
             let unlock = |file: &mut OpenFile| file.unlock_at_once(now.0, checks_file);
@@ -131,7 +151,7 @@ impl Locks {
     #[inline(never)]
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
         let begun = self.shards.lock(shard).begin_release(name, session, clock::now());
-        let Some((past, holder, op, file)) = begun else { return false };
+        let Some(BegunRelease { past, holder, op, file }) = begun else { return false };
         self.record_and_log(name, past, || holder);
         // The file is unlocked before this returns, and so before the release is answered (I9).
         let done = self.run_file_operation(Task { shard, name: name.clone(), op, file });
@@ -215,15 +235,19 @@ mod tests {
         let mut deleted = 0;
         for number in 0..500 {
             let name = LockName::parse(format!("n{number}").as_bytes()).unwrap();
-            let grants = |locks: &Arc<Locks>| locks.grant_at_once(&name, false, session, &mailbox).is_some();
+            let grants =
+                |locks: &Arc<Locks>| locks.grant_at_once(&name, Fencing::Unfenced, session, &mailbox).is_some();
             assert!(grants(&one) && !grants(&one) && !grants(&other));
             runtime.block_on(other.effects_done());
-            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, false));
-            assert!(!one.release_at_once(&name, SessionId(2), false) && one.release_at_once(&name, session, false));
+            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, FileCheck::Skip));
+            assert!(
+                !one.release_at_once(&name, SessionId(2), FileCheck::Skip)
+                    && one.release_at_once(&name, session, FileCheck::Skip)
+            );
             deleted += usize::from(!one.storage.files.path(name.as_str()).exists());
             other.shed();
             runtime.block_on(other.effects_done());
-            assert!(grants(&other) && other.release_at_once(&name, session, false));
+            assert!(grants(&other) && other.release_at_once(&name, session, FileCheck::Skip));
             other.shed();
         }
         assert!((1..500).contains(&deleted), "{deleted}");

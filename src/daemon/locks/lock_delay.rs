@@ -10,7 +10,7 @@ use crate::daemon::storage::roster;
 impl Locks {
     /// Records that a session may keep working for `delay` after this daemon has died. Both the
     /// roster and the keeper file get that lock delay, unless they have a longer one.
-    pub(crate) fn needs_delay(&self, delay: Millis) {
+    pub(crate) fn raise_lock_delay(&self, delay: Millis) {
         roster::raise_delay(&self.storage.files, delay.0);
         if let Some(keeper_file) = self.keeper_file.get() {
             keeper_file.raise_to(delay.0);

@@ -137,7 +137,7 @@ impl Mailbox {
 
     /// Adds a notice without waking the session. Use it only if the session is about to read its
     /// mailbox.
-    pub(crate) fn leave(&self, notice: Notice) {
+    pub(crate) fn push_without_waking(&self, notice: Notice) {
         let mut inbox = self.inbox();
         // A request usually gets one notice, and `push` alone would allocate room for several.
         if inbox.notices.capacity() == 0 {
@@ -186,18 +186,18 @@ impl Mailbox {
     }
 
     /// Records the address from which the session connected, for logs.
-    pub(crate) fn connected_from(&self, peer: Arc<str>) {
+    pub(crate) fn set_peer(&self, peer: Arc<str>) {
         self.inbox().peer = Some(peer);
     }
 
     /// Records the session's verified identity.
-    pub(crate) fn identify(&self, identity: Arc<Identity>) {
+    pub(crate) fn set_identity(&self, identity: Arc<Identity>) {
         self.inbox().identity = Some(identity);
     }
 
     /// Records that the session has sent a request, so that it is never closed as unused.
-    pub(crate) fn has_spoken(&self) {
-        self.is_silent_since(None);
+    pub(crate) fn record_first_request(&self) {
+        self.set_silent_since(None);
     }
 
     /// Returns the moment at which the session connected, if it has never sent a request.
@@ -207,7 +207,7 @@ impl Mailbox {
 
     /// Sets the moment since which the session has been connected without any request, as the
     /// previous process knew it. `None` means that it has sent one.
-    pub(crate) fn is_silent_since(&self, since: Option<Moment>) {
+    pub(crate) fn set_silent_since(&self, since: Option<Moment>) {
         self.inbox().silent_since = since;
     }
 
@@ -218,7 +218,7 @@ impl Mailbox {
 
     /// Records who has revoked the session and why, for others to read. This does not notify the
     /// session.
-    pub(crate) fn revoke(&self, revocation: Arc<Revocation>) {
+    pub(crate) fn set_revocation(&self, revocation: Arc<Revocation>) {
         self.inbox().revocation = Some(revocation);
     }
 
@@ -258,7 +258,7 @@ impl Mailbox {
     }
 
     /// Records how the session has introduced itself in its hello.
-    pub(crate) fn introduce(&self, introduction: Box<Introduction>) {
+    pub(crate) fn set_introduction(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction.into());
     }
 }
@@ -333,10 +333,10 @@ impl Mailboxes {
         // The flags are read after the insertion, and set before their notices are posted. So this
         // session either sees a flag here, or is found by the thread that has set it.
         if self.stopping.load(Ordering::SeqCst) {
-            mailbox.leave(Notice::Stop);
+            mailbox.push_without_waking(Notice::Stop);
         }
         if self.handing_over.load(Ordering::SeqCst) {
-            mailbox.leave(Notice::HandOver);
+            mailbox.push_without_waking(Notice::HandOver);
         }
         Ok(OpenedMailbox { id, mailbox })
     }
@@ -365,7 +365,7 @@ impl Mailboxes {
     }
 
     /// Makes sure that new sessions get no number below `next`.
-    pub(crate) fn number_from(&self, next: u64) {
+    pub(crate) fn skip_ids_below(&self, next: u64) {
         self.next.fetch_max(next, Ordering::Relaxed);
     }
 
@@ -445,7 +445,7 @@ impl Mailboxes {
         unused.sort_unstable_by_key(|(since, _)| *since);
         for (_, mailbox) in unused.iter().take(UNUSED_AT_ONCE) {
             // This keeps the next search from picking the same session again.
-            mailbox.has_spoken();
+            mailbox.record_first_request();
             deliver_and_wake(mailbox, Notice::Unused);
         }
         !unused.is_empty()

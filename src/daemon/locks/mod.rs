@@ -60,6 +60,8 @@ use distrilock_engine::limits::SHARDS;
 use distrilock_engine::time::Millis;
 use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken};
 use distrilock_protocol::name::LockName;
+pub(crate) use draining::Drain;
+pub(crate) use fast_path::{Fencing, FileCheck};
 use gathering::Gatherings;
 use jobs::Jobs;
 use mailbox::{Mailbox, Mailboxes};

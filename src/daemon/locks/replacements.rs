@@ -39,22 +39,30 @@ pub(crate) struct Supersede {
     pub(crate) sequence: Option<u64>,
 }
 
+/// Which of the older requests a request replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replaces {
+    Waiters,
+    WaitersAndHolders,
+}
+
 impl Supersede {
-    /// Describes a request of `identity` for one lock, and derives its key. The other arguments
-    /// become the fields of the same names.
+    /// Describes a request of `identity` for one lock, which arrived at `since` and was sent by
+    /// `by`. Requests replace each other only if their keys are equal, so the key is derived from
+    /// the lock, the identity, and whether there is a sequence number.
     pub(crate) fn new(
         lock: &LockName,
         identity: &str,
         sequence: Option<u64>,
         since: Moment,
-        all: bool,
+        replaces: Replaces,
         by: &str,
     ) -> Self {
         // The hashed text is unambiguous, because no lock name contains a space or a `#`.
         let sequence_mark = if sequence.is_some() { "#" } else { "" };
         let hash = Sha256::digest(format!("{lock}{sequence_mark} {identity}"));
         let key = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
-        Self { key, since, all, by: one_line(by), sequence }
+        Self { key, since, all: replaces == Replaces::WaitersAndHolders, by: one_line(by), sequence }
     }
 
     /// Returns where this request of `session` sorts among the replaceable ones.
@@ -418,7 +426,10 @@ mod tests {
     /// Daemons of other releases compute the same key.
     #[test]
     fn the_key_is_stable() {
-        assert_eq!(Supersede::new(&lock(), "anyone", None, Moment(0), false, "").key, 0xb8e8_171b_ffb9_f780);
+        assert_eq!(
+            Supersede::new(&lock(), "anyone", None, Moment(0), Replaces::Waiters, "").key,
+            0xb8e8_171b_ffb9_f780
+        );
     }
 
     /// A place is for the request that has replaced its waiter, and not for one that comes much
@@ -427,7 +438,7 @@ mod tests {
     fn a_vacated_place_is_passed_on_only_briefly() {
         for (since, inherits) in [(999, false), (1000, true), (1500, true), (1001 + PLACE_PASSED_ON_MS, false)] {
             let daemon = Replacements::default();
-            let own = Supersede::new(&lock(), "anyone", None, Moment(since), false, "");
+            let own = Supersede::new(&lock(), "anyone", None, Moment(since), Replaces::Waiters, "");
             daemon.replace_by(SessionId(1), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter());
             let notices = daemon.inherit(Vacated { key: own.key, heir_since: Moment(1000), place: Moment(10) });
             assert_eq!(!notices.is_empty(), inherits, "{since}");
@@ -440,8 +451,10 @@ mod tests {
     async fn requests_of_other_daemons() {
         let directory = tempfile::tempdir().unwrap();
         let locks = Locks::of_directory(directory.path(), &tokio::runtime::Handle::current());
-        let (session, own) =
-            (locks.mailboxes.open().unwrap(), Supersede::new(&lock(), "anyone", None, Moment(50), true, "me"));
+        let (session, own) = (
+            locks.mailboxes.open().unwrap(),
+            Supersede::new(&lock(), "anyone", None, Moment(50), Replaces::WaitersAndHolders, "me"),
+        );
         locks.replace_by((session.id, RequestId(0)), None, [(&lock(), &own)].into_iter());
         let by = format!("\n{}", "\u{e4}".repeat(100));
         for (key, since, all, count) in [
@@ -473,7 +486,14 @@ mod tests {
             let (daemons, mut left) = ([(); 2].map(|()| Replacements::default()), BTreeMap::new());
             let numbers = [case % 3, case / 3 % 3, case / 9 % 3];
             for (session, number) in (0..).zip(numbers) {
-                let own = Supersede::new(&lock(), "anyone", Some(number), start + Millis(10 * session), false, "");
+                let own = Supersede::new(
+                    &lock(),
+                    "anyone",
+                    Some(number),
+                    start + Millis(10 * session),
+                    Replaces::Waiters,
+                    "",
+                );
                 let daemon = &daemons[usize::from((case / 27) >> session & 1 == 1)];
                 let mut notices = daemon
                     .replace_by(SessionId(session), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter())

@@ -79,8 +79,8 @@ mod tests {
         assert_eq!(page(Some(ids[count - 3]), 9), ids[count - 2..]);
         let of_ws = mailboxes.page(Some(ids[7]), 2);
         for (_, mailbox) in &of_ws {
-            mailbox.facts.connected(ConnectionKind::WebSocket);
-            mailbox.facts.speaks(Dialect::JsonV1);
+            mailbox.facts.set_connection_kind(ConnectionKind::WebSocket);
+            mailbox.facts.set_dialect(Dialect::JsonV1);
         }
         let mut sum: BTreeMap<(&str, ConnectionKind), usize> = BTreeMap::new();
         mailboxes.kinds().flatten().for_each(|(kind, count)| *sum.entry(kind).or_default() += count);

@@ -17,7 +17,7 @@ use distrilock_engine::deadlock::{Holder, Queue};
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::pool::Pool;
 use distrilock_engine::time::Moment;
-use distrilock_engine::{Claim, Config, Engine, SessionId, Totals, View};
+use distrilock_engine::{Config, Engine, Hold, NamedClaim, Page, SessionId, Totals, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 
@@ -106,28 +106,29 @@ impl Shards {
         self.lock(self.index_of(name))
     }
 
-    /// Returns the holds that began before the moment `before`, each as its name, its session and
-    /// the moment of its grant. They come in batches, and no shard is locked in between.
-    pub(crate) fn held_before(&self, before: Moment) -> impl Iterator<Item = Vec<(LockName, SessionId, Moment)>> {
+    /// Returns the holds that began before the moment `before`. They come in batches, and no shard
+    /// is locked in between.
+    pub(crate) fn held_before(&self, before: Moment) -> impl Iterator<Item = Vec<Hold>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let CountFrom { shard, after } = next.take()?;
-            let (held, last_name) = self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before);
-            next = CountFrom::after(shard, last_name);
+            let Page { found: held, continue_after } =
+                self.lock(ShardIndex(shard)).held_before(after.as_ref(), COUNTED_AT_ONCE, before);
+            next = CountFrom::after(shard, continue_after);
             Some(held)
         })
     }
 
-    /// Returns the holders (`true`) and the waiters (`false`) of all names, for the history. They
-    /// come in batches, and no shard is locked in between. Each name yields at most one more
-    /// holder, and one more waiter, than the history follows.
-    pub(crate) fn claims(&self) -> impl Iterator<Item = Vec<(LockName, Claim, bool)>> {
+    /// Returns the holders and the waiters of all names, for the history. They come in batches, and
+    /// no shard is locked in between. Each name yields at most one more holder, and one more
+    /// waiter, than the history follows.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Vec<NamedClaim>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
             let CountFrom { shard, after } = next.take()?;
-            let (claims, last_name) =
+            let Page { found: claims, continue_after } =
                 self.lock(ShardIndex(shard)).claims(after.as_ref(), COUNTED_AT_ONCE, HISTORY_OPEN_MAX + 1);
-            next = CountFrom::after(shard, last_name);
+            next = CountFrom::after(shard, continue_after);
             Some(claims)
         })
     }
@@ -191,10 +192,16 @@ impl Shards {
         }
     }
 
-    /// Returns how many locks are held, and how many requests wait.
+    /// Counts the holders and waiters of all names at once, locking one shard at a time.
     #[must_use]
+    pub(crate) fn totals(&self) -> Totals {
+        self.counts().fold(Totals::default(), Totals::with)
+    }
+
+    /// Returns how many locks are held, and how many requests wait, in the form that tests compare.
+    #[cfg(test)]
     pub(crate) fn count(&self) -> (usize, usize) {
-        let all = self.counts().fold(Totals::default(), Totals::with);
+        let all = self.totals();
         (all.held, all.waiting)
     }
 
@@ -213,8 +220,9 @@ impl Shards {
     /// starts, or `None` if this was the last one.
     pub(crate) fn count_from(&self, from: CountFrom) -> (Totals, Option<CountFrom>) {
         let CountFrom { shard, after } = from;
-        let (totals, last_name) = self.lock(ShardIndex(shard)).count(after.as_ref(), COUNTED_AT_ONCE);
-        (totals, CountFrom::after(shard, last_name))
+        let Page { found: totals, continue_after } =
+            self.lock(ShardIndex(shard)).count(after.as_ref(), COUNTED_AT_ONCE);
+        (totals, CountFrom::after(shard, continue_after))
     }
 
     /// Returns the first names after `after` that are held or waited for, at most `count`, in
@@ -280,10 +288,11 @@ impl Shards {
         for shard in Self::all() {
             let mut after = None;
             loop {
-                let (mut queues, next) = self.lock(shard).queues(after.as_ref(), QUEUE_ENTRIES_PER_READ);
+                let Page { found: mut queues, continue_after } =
+                    self.lock(shard).queues(after.as_ref(), QUEUE_ENTRIES_PER_READ);
                 keep(&mut queues);
                 all.append(&mut queues);
-                after = next;
+                after = continue_after;
                 if after.is_none() {
                     break;
                 }
@@ -302,9 +311,10 @@ impl Shards {
         for shard in Self::all() {
             let mut after = None;
             loop {
-                let (mut holds, next) = self.lock(shard).holds_of(sessions, after.as_ref(), QUEUE_ENTRIES_PER_READ);
+                let Page { found: mut holds, continue_after } =
+                    self.lock(shard).holds_of(sessions, after.as_ref(), QUEUE_ENTRIES_PER_READ);
                 all.append(&mut holds);
-                after = next;
+                after = continue_after;
                 if after.is_none() {
                     break;
                 }

@@ -146,7 +146,7 @@ impl Storage {
 
     /// Blocks until the storage threads have nothing to do, but no longer than `within`. Returns
     /// whether they are idle.
-    pub(crate) fn rest(&self, within: Duration) -> bool {
-        self.threads.rest(within)
+    pub(crate) fn wait_until_idle(&self, within: Duration) -> bool {
+        self.threads.wait_until_idle(within)
     }
 }

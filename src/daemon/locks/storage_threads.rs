@@ -239,7 +239,7 @@ impl StorageThreads {
 
     /// Blocks until no task is queued or running, but no longer than `within`. Returns whether the
     /// threads are idle.
-    pub(super) fn rest(&self, within: Duration) -> bool {
+    pub(super) fn wait_until_idle(&self, within: Duration) -> bool {
         let queue = locked(&self.queue);
         let is_busy = |queue: &mut CallQueue| queue.is_busy();
         let (_queue, wait) =

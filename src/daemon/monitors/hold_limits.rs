@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use distrilock_engine::time::{Millis, Moment};
+use distrilock_engine::{Hold, SessionId};
 use tokio::time::sleep;
 
 use crate::access::Access;
@@ -12,7 +13,6 @@ use crate::base::clock::{self, millis, until_next_second};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Cause, Revocation};
-use distrilock_engine::SessionId;
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 
@@ -37,7 +37,7 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
         let granted_before = clock::now() - Millis(millis(shortest_limit));
         for holds in locks.shards.held_before(granted_before) {
             let mut slice = TimeSlice::begin();
-            for (name, session, since) in holds {
+            for Hold { name, session, since } in holds {
                 if !done_sessions.contains(&session) {
                     let finding = enforce_limit(&locks, &access, &name, session, since);
                     if finding == Finding::SessionDone {

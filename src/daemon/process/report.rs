@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use distrilock_engine::Totals;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::base::clock::until_next_second;
@@ -123,7 +124,7 @@ fn log_summaries(shared: &Shared) {
 /// Returns the line for systemd's `STATUS=`: the numbers of sessions, locks and waiting requests,
 /// the longest time for which a session has kept its thread busy, and the daemon's problems.
 pub(super) fn status(shared: &Shared, descriptors: Descriptors) -> String {
-    let (held, waiting) = shared.locks.shards.count();
+    let Totals { held, waiting, .. } = shared.locks.shards.totals();
     let mut status = format!("{} sessions, {held} locks, {waiting} waiting requests", shared.locks.mailboxes.count());
     let longest = shared.telemetry.stalls.longest();
     if longest.as_millis() >= STALL_SHOWN_MS {

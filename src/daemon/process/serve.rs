@@ -202,8 +202,8 @@ impl Daemon {
         self.shared.history.close(Closing::Stop).await;
         // Daemons that stop at the same time can hold up each other's deletions. So a timeout is
         // worth a warning only if a file call is still under way.
-        let deleted = timeout(STORAGE_WAIT, self.shared.locks.deleted()).await;
-        if deleted.is_err() && !self.shared.locks.storage.rest(Duration::ZERO) {
+        let deleted = timeout(STORAGE_WAIT, self.shared.locks.await_deletions()).await;
+        if deleted.is_err() && !self.shared.locks.storage.wait_until_idle(Duration::ZERO) {
             tracing::warn!(
                 "the lock directory's storage did not answer in time; the kernel frees the locks now, and lock files may stay"
             );

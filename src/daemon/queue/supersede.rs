@@ -95,7 +95,7 @@ fn to_own_clock(page_ms: i64, ahead_ms: i64) -> u64 {
 mod tests {
     use super::*;
     use crate::base::clock::now_ms;
-    use crate::daemon::locks::replacements::Consenting;
+    use crate::daemon::locks::replacements::{Consenting, Replaces};
     use distrilock_engine::{RequestId, SessionId};
     use distrilock_protocol::name::LockName;
 
@@ -105,7 +105,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let locks = Locks::of_directory(directory.path(), &tokio::runtime::Handle::current());
         let lock = LockName::parse(b"deploy").unwrap();
-        let at = |since_ms| Supersede::new(&lock, "anyone", None, Moment(since_ms), true, "ci");
+        let at = |since_ms| Supersede::new(&lock, "anyone", None, Moment(since_ms), Replaces::WaitersAndHolders, "ci");
         locks.replacements.take_over(
             SessionId(1),
             Consenting { lock: lock.clone(), request: RequestId(1), place: None },

@@ -16,6 +16,13 @@ use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, RecordedSequence};
 
+/// What the op `sequence` does with a lock's sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SequenceOp {
+    Read,
+    Reset,
+}
+
 /// A request that is younger than this, in milliseconds, may have come after a run that had already
 /// ended. It must not be refused merely because two hosts disagree about the time.
 const YOUNG_MS: u64 = 1000;
@@ -132,13 +139,13 @@ impl Checker<'_> {
         }
     }
 
-    /// Answers the op `sequence` with the number that is recorded for a lock. With `reset`, it also
+    /// Answers the op `sequence` with the number that is recorded for a lock. For a reset, it also
     /// clears the record, and answers with the number that it had.
-    pub(super) fn look(&self, lock: &LockName, reset: bool) -> Verdict {
+    pub(super) fn answer_sequence_op(&self, lock: &LockName, op: SequenceOp) -> Verdict {
         let mut recorded = records::read_sequence(self.files(), lock);
         // A reset repairs a damaged record, but creates no file for a name that has no number.
         let has_no_number = matches!(recorded, Ok(None));
-        if reset && !has_no_number {
+        if op == SequenceOp::Reset && !has_no_number {
             recorded = self.reset_number(lock);
         }
         match recorded {

@@ -32,7 +32,7 @@ use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::limits::{ARRIVAL_WAIT_MS_MAX, NEWEST_TASKS_MAX, NEWEST_THREADS_MAX, SEQUENCE_POLL_MS};
 use crate::settings::Settings;
-pub(crate) use check::{Age, Candidate};
+pub(crate) use check::{Age, Candidate, SequenceOp};
 use check::{Checker, outdated};
 use distrilock_engine::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;
@@ -138,9 +138,9 @@ impl Newest {
     }
 
     /// Serves the op `sequence`: posts a lock's recorded number to the session, and clears the
-    /// record if `reset` is set.
-    pub(crate) fn look(self: &Arc<Self>, asker: Asker, lock: LockName, reset: bool) {
-        self.post_verdict(asker, lock.clone(), move |newest| newest.checker().look(&lock, reset));
+    /// record if the op is a reset.
+    pub(crate) fn serve_sequence_op(self: &Arc<Self>, asker: Asker, lock: LockName, op: SequenceOp) {
+        self.post_verdict(asker, lock.clone(), move |newest| newest.checker().answer_sequence_op(&lock, op));
     }
 
     /// Watches a waiting request until [`Self::unwatch`], and refuses it if any daemon records a

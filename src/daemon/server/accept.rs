@@ -280,7 +280,7 @@ async fn establish(setup: ConnectionSetup, accepted: Accepted, peer: String) -> 
     };
     match shared.locks.mailboxes.open() {
         Ok(mailbox) => {
-            mailbox.mailbox.identify(who);
+            mailbox.mailbox.set_identity(who);
             Ok(Some(Connection::open(shared, Opened { stream, peer, codec, first, mailbox })))
         }
         // The last place has been taken since the upgrade, and the connection is closed.

@@ -207,9 +207,9 @@ impl HandedConnection {
         let output = take_front(bytes, self.output_bytes);
         let is_tls = self.tls.is_some();
         if let Some(identity) = self.tls.or(self.identity) {
-            mailbox.identify(identity.into());
+            mailbox.set_identity(identity.into());
         }
-        mailbox.facts.has_socket(socket.as_raw_fd(), Millis(shared.settings.default_delay_ms()));
+        mailbox.facts.set_socket(socket.as_raw_fd(), Millis(shared.settings.default_delay_ms()));
         let session = Session::taken_over(self.session, Arc::clone(shared), Arc::clone(&mailbox));
         Frozen { session, mailbox, socket, is_tls, input, output }
     }
@@ -292,7 +292,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let shared = Shared::of_directory(directory.path(), runtime.handle());
         let OpenedMailbox { id, mailbox } = shared.locks.mailboxes.open().unwrap();
-        mailbox.identify(Identity { token: Some("ci".into()), ..Identity::default() }.into());
+        mailbox.set_identity(Identity { token: Some("ci".into()), ..Identity::default() }.into());
         let session = Session::new(id, Arc::clone(&shared), Arc::clone(&mailbox), Codec::stream());
         let (handed, socket) = Frozen::of(session, mailbox, Vec::new()).hand_over(&mut Vec::new());
         let socket = UnixStream::from(socket);

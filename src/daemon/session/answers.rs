@@ -4,7 +4,7 @@
 //! (decision 47). A long answer takes several turns.
 
 use super::Session;
-use super::questions::admin::{self, Drain};
+use super::questions::admin;
 use super::questions::backlog::Backlog;
 use super::questions::configure::{self, Search};
 use super::questions::listing::{self, ListQuery};
@@ -13,8 +13,8 @@ use super::questions::question::{Question, Slot};
 use super::questions::{health, history, stamps};
 use super::work::Work;
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::locks::CountFrom;
 use crate::daemon::locks::mailbox::Ticket;
+use crate::daemon::locks::{CountFrom, Drain};
 use crate::limits::BOARD_QUESTIONS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Configure, Done, Drained, HistoryQuery, Id, Reply};

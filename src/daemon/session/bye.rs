@@ -65,7 +65,7 @@ impl Session {
             return false;
         }
         self.discharge();
-        self.mailbox.facts.holds(0);
+        self.mailbox.facts.set_lock_count(0);
         if self.watching.take().is_some() {
             self.shared.watchers.unwatch(self.id);
         }

@@ -78,7 +78,7 @@ impl Session {
             timing.address = None;
         }
         let is_direct = self.mailbox.facts.declare(&timing, Millis(settings.lock_delay_ms()));
-        self.shared.locks.needs_delay(self.mailbox.facts.delay());
+        self.shared.locks.raise_lock_delay(self.mailbox.facts.delay());
         let stop_key = self.shared.locks.mailboxes.stop_keys.key_of(self.id);
         let storage = &self.shared.locks.storage;
         let storage_times = storage.stop_time().zip(storage.valid_for_min());
@@ -102,7 +102,7 @@ impl Session {
         timing.delay_max =
             promised.max(Millis(settings.lock_delay_ms())).min(Millis(settings.inherited_delay_ms_max()));
         self.mailbox.facts.set_timing(timing);
-        self.shared.locks.needs_delay(self.mailbox.facts.delay());
+        self.shared.locks.raise_lock_delay(self.mailbox.facts.delay());
     }
 
     /// Handles `stopping`: the client has received `revoke`, so its stop time has started. If it
@@ -233,7 +233,7 @@ impl Session {
         // The other daemons and the keeper have to know of a promise before the client does.
         let promised_until = self.promised_until(&why, usual_delay);
         let promise = promised_until.and_then(|until| self.shared.locks.promise_until(until));
-        self.mailbox.revoke(Arc::clone(&why));
+        self.mailbox.set_revocation(Arc::clone(&why));
         let revoked = Revoked {
             why: Arc::clone(&why),
             until: why.deadline(),
@@ -357,7 +357,7 @@ impl Session {
         if how == Disconnect::Broken {
             // From here on, reads find the end of the stream whatever the client does, so that must
             // not be taken for the client's close.
-            self.mailbox.facts.is_no_longer_direct();
+            self.mailbox.facts.distrust_route();
         }
         let stopped_at = timing.stopped_at(timing.stop_time());
         let time_left = stopped_at.since(clock::now()).min(timing.delay_max);

@@ -3,18 +3,11 @@
 //! for.
 
 use super::Session;
+use crate::daemon::locks::{Fencing, FileCheck};
 use crate::limits::LOCKS_ALWAYS;
 use distrilock_engine::{Locked, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Op, Request};
-
-/// Whether a release checks that the lock file still exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileCheck {
-    Skip,
-    /// The client wants to know whether somebody has deleted the file, as in version 0.1.
-    ReportDeletion,
-}
 
 impl Session {
     /// Whether the session has nothing under way. Only its client's next message or a notice can
@@ -59,9 +52,10 @@ impl Session {
         if !is_within_limits || self.held.contains(lock) {
             return None;
         }
-        let locked = self.shared.locks.grant_at_once(lock, want.fence, self.id, &self.mailbox)?;
+        let fencing = if want.fence { Fencing::Fenced } else { Fencing::Unfenced };
+        let locked = self.shared.locks.grant_at_once(lock, fencing, self.id, &self.mailbox)?;
         self.held.insert(lock.clone());
-        self.mailbox.facts.holds(self.held.len());
+        self.mailbox.facts.set_lock_count(self.held.len());
         Some(locked)
     }
 
@@ -72,11 +66,11 @@ impl Session {
         if !self.has_fast_paths() || self.held.len() > LOCKS_ALWAYS {
             return false;
         }
-        if !self.shared.locks.release_at_once(lock, self.id, check == FileCheck::ReportDeletion) {
+        if !self.shared.locks.release_at_once(lock, self.id, check) {
             return false;
         }
         self.forget(lock);
-        self.mailbox.facts.holds(self.held.len());
+        self.mailbox.facts.set_lock_count(self.held.len());
         true
     }
 

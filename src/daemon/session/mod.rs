@@ -64,6 +64,7 @@ use held::Held;
 use job::Nesting;
 use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
 pub(crate) use questions::listing::PartialListing;
+pub(crate) use questions::peek::Scope;
 use rights::is_about_held;
 pub(crate) use turn::{Next, WaitsFor, Wake};
 use watch::Watching;
@@ -253,7 +254,7 @@ impl Session {
         };
         let dialect = self.codec.dialect();
         self.shared.telemetry.counts.requested(dialect, op);
-        self.mailbox.facts.speaks(dialect);
+        self.mailbox.facts.set_dialect(dialect);
     }
 
     /// Ends a session whose client does not read its replies: `bytes` are waiting to be sent, and

@@ -56,7 +56,7 @@ impl Session {
         NOTICES.set(notices);
 
         self.charge();
-        self.mailbox.facts.holds(self.held.len());
+        self.mailbox.facts.set_lock_count(self.held.len());
         self.mailbox.facts.set_has_deadline(self.requests.deadline().is_some());
         // Only when all answers are in is it certain that a pending request really waits.
         if !self.unread && self.needs_deadlock_check {

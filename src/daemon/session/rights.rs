@@ -62,7 +62,7 @@ impl Session {
         if self.rights.generation == generation {
             return Ok(());
         }
-        self.mailbox.has_spoken();
+        self.mailbox.record_first_request();
         let identity = self.mailbox.identity();
         let description = self.mailbox.description();
         let peer = description.peer.as_deref().unwrap_or_default();
@@ -98,7 +98,7 @@ impl Session {
             Err(denial) => return Err(denial),
         };
         let has_place = self.rights.has_place && identity.token == before.token;
-        self.mailbox.identify(identity);
+        self.mailbox.set_identity(identity);
         self.rights = Rights { has_place, ..Rights::default() };
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Session {
             }
             last_checked = Some(lock.clone());
         }
-        self.mailbox.leave(Notice::RulesChanged(last_checked));
+        self.mailbox.push_without_waking(Notice::RulesChanged(last_checked));
         self.reading = Reading::More;
     }
 

@@ -598,7 +598,7 @@ fn a_token_has_limits_of_its_own() {
     );
     let (mut stranger, mut ci) = (table.session(), table.session());
     assert_eq!(stranger.ask(r#"{"op":"ping"}"#), [r#"{"ok":true}"#]);
-    ci.0.mailbox.identify(Identity::of_address(true));
+    ci.0.mailbox.set_identity(Identity::of_address(true));
     let welcome = ci.ask(r#"{"op":"hello","token":"secret"}"#);
     assert!(welcome[0].contains(r#""identity":"token:ci""#), "{welcome:?}");
     for op in ["acquire", "release", "acquire", "release"] {
@@ -629,7 +629,7 @@ fn a_conditional_acquire_needs_agreed_times() {
         (&[r#"{"op":"hello","token":"secret"}"#, fits], true),
     ] {
         let mut client = table.session();
-        client.0.mailbox.identify(Identity::of_address(true));
+        client.0.mailbox.set_identity(Identity::of_address(true));
         let replies: Vec<_> = before.iter().flat_map(|request| client.ask(request)).collect();
         assert_eq!(replies.last().is_some_and(|last| last.contains(r#""agreed":true"#)), is_granted, "{replies:?}");
         assert!(!replies.concat().contains("sessions_limited"), "{replies:?}");
@@ -666,7 +666,7 @@ fn another_hello_gives_nothing_back() {
     );
     let client = || {
         let client = table.session();
-        client.0.mailbox.identify(Identity::of_address(true));
+        client.0.mailbox.set_identity(Identity::of_address(true));
         client
     };
     let (mut one, mut other) = (client(), client());

@@ -8,7 +8,7 @@ use super::Session;
 use super::acquire::machine::Input as AcquireInput;
 use super::agreement::Agreement;
 use super::pending::{Pending, ReleaseAll, ReplyTo, RequestKind};
-use super::questions::admin::{self, Drain};
+use super::questions::admin;
 use super::questions::listing::{ListQuery, PartialListing};
 use super::questions::peek::{self, Scope};
 use super::questions::question::Question;
@@ -16,7 +16,9 @@ use super::questions::{stamps, welcome};
 use super::refused::Refused;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
+use crate::daemon::locks::Drain;
 use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::sequence::SequenceOp;
 use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
@@ -24,13 +26,6 @@ use distrilock_protocol::v1::{
     Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply, Request,
     Stamped, Token, is_about_job,
 };
-
-/// What the op `sequence` does with a lock's sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SequenceOp {
-    Read,
-    Reset,
-}
 
 impl Session {
     /// Handles a request of version 1: on the fast path if possible, and otherwise after the checks
@@ -135,7 +130,7 @@ impl Session {
         if let Err(limit) = self.refresh_rights() {
             return self.turn_away(id, &limit, out);
         }
-        self.mailbox.introduce(introduction);
+        self.mailbox.set_introduction(introduction);
         self.agreement = self.agreement.after_hello();
         let reply = welcome::reply(self.caller(), &self.shared);
         self.codec.send_v1(&Reply::yes(id, reply), out);
@@ -241,7 +236,7 @@ impl Session {
         }
         let request = self.add_pending(&lock, RequestKind::Sequence, ReplyTo::V1(id)).request;
         self.charge();
-        self.shared.newest.look((self.id, request), lock, op == SequenceOp::Reset);
+        self.shared.newest.serve_sequence_op((self.id, request), lock, op);
     }
 
     /// Replies to the op `sequence` with the verdict from the lock directory.

@@ -9,7 +9,7 @@ use crate::daemon::locks::{Locks, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::daemon::stop_time::{Cause, Revocation};
 use distrilock_engine::time::{Millis, Moment};
-use distrilock_engine::{Asked, Input, SessionId, Withdrawal};
+use distrilock_engine::{Asked, Hold, Input, SessionId, Withdrawal};
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 
@@ -43,7 +43,7 @@ impl Locks {
     /// the holder keeps its locks until it has had time to stop.
     fn revoke_holders_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
         let mut revoked = BTreeSet::new();
-        for (name, session, _since) in self.shards.held_before(Moment::NEVER).flatten() {
+        for Hold { name, session, .. } in self.shards.held_before(Moment::NEVER).flatten() {
             let Some(reason) = self.wrong_host(table, &name, session) else { continue };
             if self.mailboxes.description(session).revocation.is_some() {
                 continue;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::daemon::locks::Locks;
 use crate::daemon::pools::settings_table::SettingsTable;
 use distrilock_engine::Input;
-use distrilock_engine::pool::{Pool, Pools, Service};
+use distrilock_engine::pool::{GrantOrder, Pool, Pools, Service};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{Member, natural_order};
 use distrilock_protocol::v1::{NameSettings, Pause};
@@ -90,7 +90,8 @@ fn pool_of(settings: &NameSettings) -> Option<Pool> {
         members.push((Member::new(member.name.clone(), member.labels.clone()), service));
     }
     members.sort_by(|(one, _), (other, _)| natural_order(&one.name, &other.name));
-    Some(Pool::of_members(members, settings.fixed_order))
+    let order = if settings.fixed_order { GrantOrder::Fixed } else { GrantOrder::LeastRecentlyUsed };
+    Some(Pool::of_members(members, order))
 }
 
 /// Returns to whom a member with these pauses may be granted: to everybody if it has none, and

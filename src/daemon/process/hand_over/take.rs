@@ -184,7 +184,7 @@ pub(in crate::daemon::process) fn take_over(
     // yet, so until here the next process could still have continued from the store.
     store.clear();
 
-    shared.locks.mailboxes.number_from(next_session);
+    shared.locks.mailboxes.skip_ids_below(next_session);
     let held: Vec<LockName> = locks.iter().filter(|lock| lock.locked.is_some()).map(|lock| lock.name.clone()).collect();
     let sessions = frozen.len();
     let locked = held.len();

@@ -70,7 +70,7 @@ impl Connection {
                     }
                     // The keeper, too, must not take this connection's end as proof that the client
                     // has stopped.
-                    mailbox.facts.is_no_longer_direct();
+                    mailbox.facts.distrust_route();
                 }
                 poll_lock_delay(session, mailbox, timer.as_mut(), cx)
             })

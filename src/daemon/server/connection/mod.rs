@@ -88,7 +88,7 @@ impl Connection {
     pub(super) fn open(shared: Arc<Shared>, opened: Opened) -> Self {
         let Opened { stream, peer, codec, first, mailbox: OpenedMailbox { id, mailbox } } = opened;
         tracing::debug!(SESSION = %id, PEER = peer, "session {id} from {peer}");
-        mailbox.facts.has_socket(stream.as_fd().as_raw_fd(), Millis(shared.settings.default_delay_ms()));
+        mailbox.facts.set_socket(stream.as_fd().as_raw_fd(), Millis(shared.settings.default_delay_ms()));
         let session = Session::new(id, shared, Arc::clone(&mailbox), codec);
         Self::new(stream, peer, session, mailbox, first, Vec::new())
     }
@@ -119,7 +119,7 @@ impl Connection {
         input: Vec<u8>,
         output: Vec<u8>,
     ) -> Self {
-        mailbox.connected_from(peer.into());
+        mailbox.set_peer(peer.into());
         // A resumed session may have an identity already. The socket does not know the token that
         // the client showed to the previous process.
         let identity = mailbox.description().identity.unwrap_or_else(|| stream.identity());
@@ -133,9 +133,9 @@ impl Connection {
             });
         }
         let awaits_user_name = session.shared().locks.name_settings.any() && identity.awaits_name();
-        mailbox.identify(identity);
+        mailbox.set_identity(identity);
         let kind = if session.codec().is_websocket() { ConnectionKind::WebSocket } else { stream.transport() };
-        mailbox.facts.connected(kind);
+        mailbox.facts.set_connection_kind(kind);
         Self {
             stream: stream.into(),
             // What arrived with the handshake may be a request.

@@ -212,7 +212,7 @@ impl Connection {
         READ.with_borrow_mut(|buffer| match self.stream.try_read(&mut buffer[..allowance]) {
             Ok(0) => Some(Ended::Finished),
             Ok(count) => {
-                self.mailbox.facts.heard();
+                self.mailbox.facts.record_input();
                 self.turn(Wake::Input, &buffer[..count])
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,

@@ -18,7 +18,7 @@ use crate::daemon::locks::storage::Server;
 use crate::daemon::monitors::storage_health::Health;
 use crate::daemon::server::handshake_slots::DescriptorPool;
 use crate::daemon::server::write_batch::{breathe, ended};
-use crate::daemon::session::PartialListing;
+use crate::daemon::session::{PartialListing, Scope};
 use crate::limits::{JOBS_PER_PAGE_MAX, SESSIONS_PER_PAGE_MAX};
 use crate::settings::Address;
 use distrilock_engine::{SessionId, Totals};
@@ -147,8 +147,8 @@ pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Res
     // Thousands may ask at the same time.
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let mut page = match query.lock_name("lock")? {
-        Some(lock) => PartialListing::even_idle(lock, all),
-        None => PartialListing::after(after, all),
+        Some(lock) => PartialListing::even_idle(lock, Scope::of_flag(all)),
+        None => PartialListing::after(after, Scope::of_flag(all)),
     };
     let (mut slice, mut picked) = (TimeSlice::begin(), None);
     loop {
@@ -183,7 +183,7 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
             peer: known.peer.as_deref().unwrap_or_default().to_owned(),
             transport: transport.word(),
             dialect: dialect.word(),
-            since_ms: now_ms.saturating_sub(mailbox.facts.since().0),
+            since_ms: now_ms.saturating_sub(mailbox.facts.connected_at().0),
             locks: mailbox.facts.locks(),
         }
     });

@@ -4,7 +4,7 @@
 use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
 use crate::base::clock;
 use crate::daemon::locks::mailbox::{Notice, Replacement, Verdict};
-use crate::daemon::locks::replacements::{Supersede, one_line};
+use crate::daemon::locks::replacements::{Replaces, Supersede, one_line};
 use crate::daemon::sequence::{Age, Candidate};
 use crate::daemon::session::Session;
 use crate::daemon::session::pending::RequestKind;
@@ -77,11 +77,12 @@ impl Session {
         if let Some(Replacing { whom, stop_ms }) = *replacing {
             // A request that cannot start during a pause must not end the work that is under way.
             let replaces_holders = whom == Replace::All && !self.is_stopped_by_pause(acquire);
+            let replaces = if replaces_holders { Replaces::WaitersAndHolders } else { Replaces::Waiters };
             let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {
                 self.end_consent_of_holder(lock);
-                let newer = Supersede::new(lock, &identity, *sequence, since, replaces_holders, &by);
+                let newer = Supersede::new(lock, &identity, *sequence, since, replaces, &by);
                 keys.push(newer.key);
                 self.consents.insert(lock.clone(), Consent { request, newer, stop_ms });
             }

@@ -179,7 +179,7 @@ impl Session {
     #[must_use]
     pub(crate) fn hand_over(self) -> HandedSession {
         let introduction = self.mailbox.introduction().as_deref().cloned().map(Box::new);
-        let since = self.mailbox.facts.since();
+        let since = self.mailbox.facts.connected_at();
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since = self.mailbox.silent_since();
         let watches = self.watches().map(|scope| scope == Scope::AllDaemons);
@@ -233,12 +233,12 @@ impl Session {
         session.charge();
         session.set_member(handed.job);
         session.mailbox.set_aliases(handed.aliases);
-        session.mailbox.facts.holds(session.held.len());
+        session.mailbox.facts.set_lock_count(session.held.len());
         session.mailbox.facts.set_has_deadline(session.requests.deadline().is_some());
-        session.mailbox.facts.speaks(session.codec.dialect());
-        session.mailbox.is_silent_since(handed.silent_since_ms.map(Moment));
+        session.mailbox.facts.set_dialect(session.codec.dialect());
+        session.mailbox.set_silent_since(handed.silent_since_ms.map(Moment));
         if let Some(since_ms) = handed.since_ms {
-            session.mailbox.facts.connected_at(Moment(since_ms));
+            session.mailbox.facts.set_connected_at(Moment(since_ms));
         }
         if let Some(all) = watches {
             session.watch_again(Scope::of_flag(all));
@@ -266,7 +266,7 @@ impl Session {
                 if acquire.machine.is_waiting_batch() {
                     acquire.publish(self.id, &self.shared.locks.gatherings);
                     // The settings may have changed while neither process was watching them.
-                    self.mailbox.leave(Notice::SettingsChanged(acquire.number));
+                    self.mailbox.push_without_waking(Notice::SettingsChanged(acquire.number));
                 }
                 if let Some(check) = &acquire.machine.check {
                     self.shared.newest.watch((self.id, acquire.number), &check.candidate);

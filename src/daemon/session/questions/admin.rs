@@ -2,6 +2,7 @@
 
 use crate::access::Right;
 use crate::base::clock;
+use crate::daemon::locks::Drain;
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
@@ -13,13 +14,6 @@ use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{DelayWord, Done, ErrorWord, Kick, KickReply, Kicked, Token, Whom};
-
-/// Whether `drain` stops new grants or allows them again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::daemon::session) enum Drain {
-    Start,
-    End,
-}
 
 /// Revokes a session, the holders of a lock, or the holders of a pool's member. They keep their
 /// locks until their time to stop is over.
@@ -172,6 +166,6 @@ pub(in crate::daemon::session) fn stopped(shared: &Shared, key: &Token) -> Resul
 /// Makes the daemon stop granting locks, or grant them again. Only an administrator may do that.
 pub(in crate::daemon::session) fn drain(caller: Caller<'_>, shared: &Shared, drain: Drain) -> Result<(), Refused> {
     caller.require(shared, Right::Admin, None)?;
-    shared.locks.set_draining(drain == Drain::Start);
+    shared.locks.set_draining(drain);
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::peek::Scope;
 use crate::account::LockView;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::boards::cursors::Cursor;
@@ -48,7 +49,7 @@ pub(in crate::daemon::session) fn start(caller: Caller<'_>, shared: &Shared, que
         let cursor = Cursor { session: caller.id, after: after.clone(), has_runs };
         reuses_reading = boards.cursors.take(&cursor) && !boards.last_read().is_outdated();
     }
-    let mut page = PartialListing::after(after, all);
+    let mut page = PartialListing::after(after, Scope::of_flag(all));
     if has_runs {
         page.runs = Some(if reuses_reading { boards.runs.latest() } else { RunsQuestion::about(None) });
         page.only_jobs = runs == RunsListed::Only;
@@ -105,11 +106,10 @@ pub(crate) struct PartialListing {
 }
 
 impl PartialListing {
-    /// Starts a page with the first locks after a name: those of this daemon, or with `all` those
-    /// of every daemon.
+    /// Starts a page with the first locks after a name, of the daemons that `scope` includes.
     #[must_use]
-    pub(crate) fn after(after: Option<LockName>, all: bool) -> Self {
-        Self { after, all, ..Self::default() }
+    pub(crate) fn after(after: Option<LockName>, scope: Scope) -> Self {
+        Self { after, all: scope == Scope::AllDaemons, ..Self::default() }
     }
 
     /// Starts a page with one name and everything that any daemon knows of it.
@@ -120,8 +120,8 @@ impl PartialListing {
 
     /// Starts a page with one name in full, even if nobody uses it. The page may be too long for a
     /// message.
-    pub(crate) fn even_idle(name: LockName, all: bool) -> Self {
-        Self { only: Some(name), all, has_idle: true, ..Self::default() }
+    pub(crate) fn even_idle(name: LockName, scope: Scope) -> Self {
+        Self { only: Some(name), all: scope == Scope::AllDaemons, has_idle: true, ..Self::default() }
     }
 
     pub(super) fn runs(&self) -> Option<&RunsQuestion> {

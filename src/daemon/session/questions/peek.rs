@@ -12,16 +12,16 @@ use distrilock_engine::{Mode, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{CauseWord, Obstacle, Peeked, WithDelay};
 
-/// Whose sessions a `peek` or a `watch` shows.
+/// Whose sessions a `peek`, a `watch` or a listing shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::daemon::session) enum Scope {
+pub(crate) enum Scope {
     ThisDaemon,
     AllDaemons,
 }
 
 impl Scope {
     /// Converts the field `all` of a request.
-    pub(in crate::daemon::session) fn of_flag(all: bool) -> Self {
+    pub(crate) fn of_flag(all: bool) -> Self {
         if all { Self::AllDaemons } else { Self::ThisDaemon }
     }
 }
