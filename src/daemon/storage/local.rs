@@ -14,7 +14,7 @@ use crate::base::clock::now_ms;
 use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
 use distrilock_engine::fault::Operation;
 use distrilock_engine::steps::call::CallResult;
-use distrilock_engine::steps::local::{Call, Next, Steps};
+use distrilock_engine::steps::local::{Call, Next, Start, Steps};
 use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
 
@@ -50,9 +50,8 @@ impl<'a> LocalExecutor<'a> {
             self.check_linked();
         }
 
-        let is_open = self.file.is_some();
-        let locked_mode = self.file.as_ref().and_then(OpenFile::locked);
-        let (mut steps, mut next) = Steps::begin(op, is_open, locked_mode);
+        let start = self.file.as_ref().map_or(Start::Closed, |file| Start::Open { locked: file.locked() });
+        let (mut steps, mut next) = Steps::begin(op, start);
         loop {
             match next {
                 Next::Call(call) => {
