@@ -37,7 +37,8 @@ pub struct Pass {
 }
 
 impl Admission {
-    /// Returns whether the name is paused, for all requests or for those without a [`Pass`].
+    /// Returns whether an operator has stopped new grants of the name: for all requests, or for
+    /// those that a reservation does not name (see [`Pass`]).
     pub(crate) fn is_paused(self) -> bool {
         matches!(self, Self::Closed | Self::Reserved)
     }

@@ -73,8 +73,9 @@ fn defers_until_timer<F>(record: &Record<F>) -> bool {
     order.will_end(head)
 }
 
-/// Returns whether a take could grant something from the pool. It plans on a copy of the queue with
-/// every request woken, so it also finds one that the engine has forgotten to wake.
+/// Returns whether some request for the pool could be granted if other daemons held nothing. A name
+/// at rest must not have such a request without a reason (I7). The check reconsiders every request,
+/// on a copy of the queue, so it also finds one that the engine has overlooked.
 fn has_plan<F>(record: &Record<F>, now: Moment) -> bool {
     let Some(pool) = &record.waiters.pool else { return false };
     let Some(gate) = record.gate(now) else { return false };

@@ -15,13 +15,13 @@ use crate::message::Timer;
 use crate::state::Contention;
 use crate::time::Millis;
 
-/// The time between two tries for a name that another process holds: bounded for each name, and for
-/// all of a shard together.
+/// How often the engine tries a name that another process holds. The rate is bounded for each name,
+/// and for all names of a shard together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pace {
     /// The shortest delay between two tries of a name.
     pub delay_min: Millis,
-    /// What each such name of the shard adds, in microseconds.
+    /// What each polled name of the shard adds to the delay, in microseconds.
     pub us_per_name: u64,
     /// The longest delay between two tries of a name.
     pub delay_max: Millis,
@@ -29,7 +29,7 @@ pub struct Pace {
     pub calm_after: Millis,
     /// The shortest delay for calm names.
     pub calm_delay_min: Millis,
-    /// What each calm name of the shard adds, in microseconds.
+    /// What each calm name of the shard adds to that delay, in microseconds.
     pub calm_us_per_name: u64,
     /// How many members of a large pool one poll checks: few where wake-ups always come.
     pub members: usize,
@@ -65,7 +65,8 @@ impl Pace {
         for_all_names.clamp(self.delay_min, self.delay_max)
     }
 
-    /// Returns the slower pace at which calm names are polled.
+    /// Returns the slower pace for *calm* names, whose first waiter has been next in line for a
+    /// long time. Polling those rarely adds little to their wait.
     fn calm(self) -> Self {
         Self { delay_min: self.calm_delay_min, us_per_name: self.calm_us_per_name, ..self }
     }
@@ -81,7 +82,8 @@ pub(crate) struct ContendedNames {
     swept: usize,
     calm: BTreeSet<LockName>,
     recheck_armed: bool,
-    /// How many calm names were added since the timer was armed: most of them come again.
+    /// How many calm names were added since the timer was armed. Most are refused again, so this
+    /// estimates how many the next timer is for.
     calmed: usize,
     /// Names whose holders are going to send a wake-up.
     expecting: BTreeSet<LockName>,
@@ -188,7 +190,9 @@ impl ContendedNames {
         std::mem::take(&mut self.expecting)
     }
 
-    /// Returns the names that are calm or expect a wake-up, and leaves them in their lists.
+    /// Returns the names that are polled rarely, because they have been contended for long or their
+    /// holder will send a wake-up. They stay in their lists. The caller tries them at once when a
+    /// daemon has gone, since it sends no wake-ups any more.
     pub(crate) fn rarely_tried(&self) -> Vec<LockName> {
         self.calm.iter().chain(&self.expecting).cloned().collect()
     }

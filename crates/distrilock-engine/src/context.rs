@@ -79,7 +79,8 @@ impl<F> Context<'_, F> {
         self.effects.push(Effect::Arm(timer, delay));
     }
 
-    /// Arms the timer of the daemon's turn with the name.
+    /// Arms the timer that ends this daemon's *turn*, in which it passes the name on among its own
+    /// sessions, or that ends the time for which it then leaves the name to other daemons.
     pub(crate) fn arm_turn(&mut self, delay: Millis) {
         self.arm(Timer::Quantum(self.name.clone()), delay);
     }

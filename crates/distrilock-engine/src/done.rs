@@ -86,6 +86,7 @@ impl<F> Record<F> {
     /// Completes `op`, a try to lock the whole file in `mode`. If it got the lock, waiters are
     /// granted it. Otherwise the outcome decides which of them are refused and which keep waiting.
     fn complete_try(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, mode: Mode, outcome: &Outcome) {
+        debug_assert!(self.holders.is_empty(), "I2: a try may drop the lock, so it runs only without holders");
         let takes_fence = matches!(op, FileOp::TryFence(_));
         let is_locked = matches!(outcome, Outcome::Locked | Outcome::Fenced(_));
         self.file = if is_locked { File::locked(file, mode) } else { File::idle(file) };
@@ -123,9 +124,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Grants the lock to the head and, if it is shared, to the shared waiters right behind it. The
-    /// caller's operation has just shown that the file is locked in `mode` (I3). `fence` is the
-    /// fence that it took, if any, and goes to the first waiter that wants one.
+    /// Grants the lock to the first waiter and, if it is shared, to the shared waiters right behind
+    /// it. The caller's operation has just shown that the file is locked in `mode` (I3). `fence` is
+    /// the fence that it took, if any, and goes to the first waiter that wants one.
     ///
     /// It stops at the first waiter that cannot be granted, so that nobody passes that one (I5). It
     /// also stops after [`GRANTS_MAX`] grants, which keeps each step of the engine short. The rest
@@ -157,8 +158,8 @@ impl<F> Record<F> {
     }
 
     /// Grants the lock after an operation that has shown the file to be locked in `mode` (I3), and
-    /// has also tried to take a fence. If that failed, only requests that want a fence are refused,
-    /// and the others can still be granted.
+    /// has also tried to take a fence (a fencing token). If that failed, only requests that want a
+    /// fence are refused, and the others can still be granted.
     fn grant_after_fence(&mut self, cx: &mut Context<'_, F>, mode: Mode, fence: &Result<u64, Fault>) {
         match fence {
             Ok(fence) => self.grant_to_waiters(cx, mode, Some(*fence)),
@@ -169,14 +170,15 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns whether the head may have the fence that the completed operation took. While the
-    /// lock is shared, other daemons may have granted higher fences since. So a request that
+    /// Returns whether the first waiter may have the fence that the completed operation took. While
+    /// the lock is shared, other daemons may have granted higher fences since. So a request that
     /// arrived during the operation needs a new one.
     fn head_may_have_fence(&self, mode: Mode) -> bool {
         mode == Mode::Exclusive || self.waiters.is_first_tried()
     }
 
-    /// Takes the head out of the queue, and makes it a holder with these slots and this fence.
+    /// Takes the first waiter out of the queue, and makes it a holder with these slots and this
+    /// fence.
     fn grant_to_head(&mut self, cx: &mut Context<'_, F>, slots: Taken, fence: Option<u64>) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         self.grant_to(cx, &head, slots, fence);
@@ -190,6 +192,11 @@ impl<F> Record<F> {
             matches!(self.file, File::Locked(_, mode) if mode == waiter.mode()),
             "I2: a grant needs a file that is locked in its mode"
         );
+        debug_assert!(
+            waiter.mode() != Mode::Exclusive || self.holders.is_empty(),
+            "I1: an exclusive holder is the only one"
+        );
+        debug_assert!(self.stopping.is_none(), "I1: nothing is granted while former holders may still work");
         if let Some(order) = &mut self.queue_order {
             order.record_grant(waiter, cx.now);
         }
@@ -203,6 +210,7 @@ impl<F> Record<F> {
     /// Completes an operation that unlocked the file, and may have deleted it. The lock is free, so
     /// the releases are answered (I9).
     fn complete_unlock(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome) {
+        debug_assert!(self.holders.is_empty(), "I2: the file of a holder is not unlocked");
         let Outcome::Unlocked { file_gone } = outcome else { panic!("{}: {outcome:?} unlocks nothing", cx.name) };
         self.file = File::idle(file);
         self.answer_releases(cx, *file_gone);
@@ -215,8 +223,8 @@ impl<F> Record<F> {
 
 /// Slots.
 impl<F> Record<F> {
-    /// Completes `op`, a take of some of the name's `of` slots. It was for the head alone, so its
-    /// outcome grants or refuses at most that one request.
+    /// Completes `op`, a *take*: the file operation that locks some of the name's `of` slots. It
+    /// was for the first waiter alone, so its outcome grants or refuses at most that one request.
     fn complete_take(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, of: u16, outcome: &Outcome) {
         let mode = Mode::Slots(of);
         // A take that joins holders keeps their slots locked, whatever its outcome.
@@ -258,9 +266,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Grants the slots that a take has just locked to the head (I3). If the head may not have
-    /// them, it marks them to be unlocked again. `fence` is `None` if the take was not asked for a
-    /// fence.
+    /// Grants the slots that a file operation (a *take*) has just locked to the first waiter (I3).
+    /// If the first waiter may not have them, it marks them to be unlocked again. `fence` is `None`
+    /// if the take was not asked for a fence.
     fn grant_or_free_slots(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -278,7 +286,7 @@ impl<F> Record<F> {
             return;
         }
         let Some(head) = self.head_for_slots(of, slots) else {
-            // The waiter that they were for has left, or another one has become the head.
+            // The waiter that they were for has left, or another one has become the first waiter.
             self.free(slots);
             return;
         };
@@ -296,13 +304,13 @@ impl<F> Record<F> {
                     self.refuse_head(cx, Answer::Storage(fault.clone()));
                 }
             }
-            // The head wants a fence, and this take has none for it.
+            // The first waiter wants a fence, and this take has none for it.
             None => self.free(slots),
         }
     }
 
-    /// Returns the head if the completed take was made for it, and it wants exactly as many of the
-    /// `of` slots as were taken.
+    /// Returns the first waiter if the completed take was made for it, and it wants exactly as many
+    /// of the `of` slots as were taken.
     ///
     /// A request that arrived during the take needs its own. The fence is older than that request,
     /// and its session's release of this name may still have to be answered.
@@ -332,8 +340,10 @@ impl<F> Record<F> {
 
 /// Probes, which may also take a fence or use the stamp, and peeks.
 impl<F> Record<F> {
-    /// Completes `op`, a probe of a lock that is held in `mode`, and answers its `queries`. If the
-    /// lock is lost, all holds end. If it is real and shared, shared waiters join the holders.
+    /// Completes `op`, a *probe*: the file operation that verifies a lock which sessions here hold
+    /// in `mode`. It answers the `queries` that waited for it. If the lock is lost, all holds end.
+    /// If it is still held and shared, shared waiters join the holders, since that is the fresh
+    /// proof that a grant needs (I3).
     fn complete_probe(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -371,8 +381,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Refuses the shared waiters at the front of the queue after a probe has failed. It refuses at
-    /// most [`REFUSALS_MAX`], to keep the step short. Those behind them ask for another probe.
+    /// Refuses the shared waiters at the front of the queue, because the probe that was to verify
+    /// the lock before they join its holders has failed. It refuses at most [`REFUSALS_MAX`], to
+    /// keep the step short. Those behind them ask for another probe.
     fn refuse_shared_at_front(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         for _ in 0..REFUSALS_MAX {
             let Some(head) = self.waiters.front() else { return };
@@ -383,8 +394,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Answers the `queries` for which a probe was made. If the probe tried to take a fence, this
-    /// returns the fence or the fault for the waiters, unless a holder has received the fence.
+    /// Answers the `queries` for which a probe, the file operation that verifies a held lock, was
+    /// made. If the probe tried to take a fence, this returns the fence or the fault for the
+    /// waiters, unless a holder has received the fence.
     fn answer_probed_queries(
         &mut self,
         cx: &mut Context<'_, F>,

@@ -15,9 +15,9 @@ use crate::context::Context;
 use crate::file::Retention;
 use crate::limits::{DELETE_MS, DELETE_MS_AT_ONCE, LINGER_TICKS, RETIRED_PER_TICK_MAX};
 use crate::message::{Answer, Effect, FileOp, Timer};
-use crate::pool::Announcement;
 use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
+use crate::pool::state::Announcement;
 use crate::record::Record;
 use crate::state::{Contention, Leftover};
 use crate::time::{Millis, Moment};
@@ -121,16 +121,17 @@ impl<F> Engine<F> {
         self.settle_with_fallback(cx, None);
     }
 
-    /// Settles a name, and begins the operation `fallback` if the name needs no other. A caller may
-    /// pass a fallback only if no operation is in flight (I4).
+    /// Settles a name (answers what can be answered, and begins the next file operation). It begins
+    /// the operation `fallback` if the name needs no other. A caller may pass a fallback only if no
+    /// operation is in flight (I4).
     pub(crate) fn settle_with_fallback(&mut self, cx: &mut Context<'_, F>, fallback: Option<FileOp>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let follow_up = self.lists.settle(&self.config, cx, record, fallback);
         self.finish_settling(cx, follow_up);
     }
 
-    /// Takes the last step of settling a name, once its record is no longer borrowed, and checks
-    /// the name's invariants.
+    /// Finishes the handling of an input about a name, with the step that needs all records and so
+    /// could not be taken while one was borrowed. Then it checks the name's invariants.
     pub(crate) fn finish_settling(&mut self, cx: &mut Context<'_, F>, follow_up: FollowUp) {
         match follow_up {
             FollowUp::Nothing => {}
@@ -168,8 +169,9 @@ impl<F> Engine<F> {
 
 /// Closing files that nobody uses.
 impl<F> Engine<F> {
-    /// Handles a tick of the linger timer: every file in the linger queue grows older, and those
-    /// that have been idle for the whole linger time retire (they are deleted and closed).
+    /// Handles a tick of the linger timer. Released files *linger*: they stay open for the next
+    /// acquire. Every such file grows older, and those that have been idle for the whole linger
+    /// time retire (they are deleted and closed).
     ///
     /// Only a limited number retire in one tick, because a request for a name has to wait until the
     /// deletion of its file has ended.
@@ -193,8 +195,9 @@ impl<F> Engine<F> {
         self.lists.arm_linger_timer(&self.config, effects);
     }
 
-    /// Retires the oldest idle file of the linger queue, if there is one. Names before it that are
-    /// in use again only leave the queue.
+    /// Deletes and closes the released file that has been kept open longest, if there is one, to
+    /// free its descriptor. Names before it in the linger queue that are in use again only leave
+    /// the queue.
     pub(crate) fn retire_oldest(&mut self, effects: &mut Vec<Effect<F>>) {
         while let Some(name) = self.lists.lingering.pop_front() {
             if !self.records.contains_key(&name) {
@@ -261,9 +264,10 @@ impl Lists {
         if has_room || config.linger_evicts { Retention::KeepOpen } else { Retention::Retire }
     }
 
-    /// Settles a name whose record the caller has already found, which saves a second lookup. If
-    /// the name needs no file operation, it begins `fallback`, if there is one. The caller has to
-    /// pass the result to [`Engine::finish_settling`].
+    /// Settles a name: answers what can be answered, and begins the next file operation. The caller
+    /// has already found the record, which saves a second lookup. If the name needs no file
+    /// operation, it begins `fallback`, if there is one. The caller has to pass the result to
+    /// [`Engine::finish_settling`].
     pub(crate) fn settle<F>(
         &mut self,
         config: &Config,
@@ -350,7 +354,8 @@ impl Lists {
         }
     }
 
-    /// Arms the linger timer for its next tick, if files linger and it is not armed already.
+    /// Arms the timer that ages the released files which are kept open, unless there are none or it
+    /// is armed already. One timer serves all of them.
     fn arm_linger_timer<F>(&mut self, config: &Config, effects: &mut Vec<Effect<F>>) {
         let files_linger = config.linger_time > Millis::ZERO && !self.lingering.is_empty();
         if files_linger && !self.linger_armed {

@@ -44,7 +44,8 @@ pub struct HandedWaiter {
 }
 
 impl<F> Handed<F> {
-    /// The same with something else instead of the file.
+    /// Replaces the file with what `map` makes of it. A hand-over turns the open file into a
+    /// description in this way, and the next process turns it back.
     pub fn map_file<G>(self, map: impl FnOnce(F) -> G) -> Handed<G> {
         let Self { name, file, locked, holders, waiters } = self;
         Handed { name, file: file.map(map), locked, holders, waiters }
@@ -63,7 +64,7 @@ impl<F> Handed<F> {
 }
 
 impl<F, E> Handed<Result<F, E>> {
-    /// The name with its file, or why there is none.
+    /// Moves the result of restoring the file to the outside, like [`Option::transpose`].
     ///
     /// # Errors
     /// The error that is there instead of the file.
@@ -74,12 +75,12 @@ impl<F, E> Handed<Result<F, E>> {
 }
 
 impl<F> Engine<F> {
-    /// The names with a file operation in flight.
+    /// Returns the names with a file operation in flight, which a hand-over has to wait for.
     pub fn in_flight(&self) -> impl Iterator<Item = &LockName> {
         self.records.iter().filter(|(_, record)| record.file.is_in_flight()).map(|(name, _)| name)
     }
 
-    /// Whether this name is one of them.
+    /// Returns whether this name has a file operation in flight.
     #[must_use]
     pub fn is_in_flight(&self, name: &LockName) -> bool {
         self.records.get(name).is_some_and(|record| record.file.is_in_flight())
@@ -161,7 +162,9 @@ impl<F> Record<F> {
 }
 
 impl Waiter {
-    /// Converts the request for the next process. A deferred try goes as the try that it is.
+    /// Converts the request for the next process. A request that does not wait may be queued for a
+    /// moment behind a waiter at another daemon. It is handed over as one that does not wait,
+    /// because the timer that would end its wait is not.
     fn hand_over(self) -> HandedWaiter {
         HandedWaiter {
             claim: self.claim(),

@@ -25,14 +25,14 @@ enum OwnSlots {
     Held,
 }
 
-/// Whether the head can join the sessions that share the lock, and what it needs for that.
+/// Whether the first waiter can join the sessions that share the lock, and what it needs for that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Joiner {
     /// No waiter can join.
     None,
-    /// The head joins after a probe.
+    /// The first waiter joins after a probe.
     Plain,
-    /// The head joins after a probe that also takes a fence.
+    /// The first waiter joins after a probe that also takes a fence.
     Fenced,
 }
 
@@ -139,7 +139,7 @@ impl<F> Record<F> {
         if self.joiner(mode, cx.now) == Joiner::None {
             self.refuse_tries_as_held_here(cx);
         }
-        // The refusals may have changed the head, so ask again.
+        // The refusals may have changed the first waiter, so ask again.
         let joiner = self.joiner(mode, cx.now);
         self.next_probe(mode, joiner)
     }
@@ -154,8 +154,8 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns whether the head may join the sessions that hold the name in `mode`. Only a shared
-    /// request can join a shared lock, and only from the front of the queue (I5).
+    /// Returns whether the first waiter may join the sessions that hold the name in `mode`. Only a
+    /// shared request can join a shared lock, and only from the front of the queue (I5).
     fn joiner(&self, mode: Mode, now: Moment) -> Joiner {
         if mode != Mode::Shared {
             return Joiner::None;
@@ -184,8 +184,9 @@ impl<F> Record<F> {
         stamp
     }
 
-    /// Returns the operation for the oldest query about the stamp, if there is one. Such queries
-    /// are served one at a time, in the order of their arrival.
+    /// Returns the operation for the oldest query about the name's stamp (the record of its job's
+    /// last run), if there is one. Such queries are served one at a time, in the order of their
+    /// arrival.
     fn next_stamp(&self, mode: Mode) -> Option<FileOp> {
         for query in &self.queries {
             if let Question::Stamp(run) = query.question {
@@ -203,7 +204,7 @@ impl<F> Record<F> {
     }
 
     /// Returns the next operation for a name whose last holder has gone, but whose file is still
-    /// locked. It passes the lock on to the head if it may, and otherwise unlocks the file.
+    /// locked. It passes the lock on to the first waiter if it may, and otherwise unlocks the file.
     fn next_when_released(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> FileOp {
         debug_assert!(self.holders.is_empty(), "I2: the lock of a holder is neither unlocked nor passed on");
         debug_assert!(self.stopping.is_none(), "I1: the lock is kept while its former holders stop");
@@ -281,7 +282,7 @@ impl<F> Record<F> {
         {
             return Some(take);
         }
-        // `next_take` may have refused the head, so this is not an `else`.
+        // `next_take` may have refused the first waiter, so this is not an `else`.
         if let Some(head) = self.waiters.front()
             && !self.head_wants_pool()
             && !self.gives_way(cx.now)
@@ -316,7 +317,8 @@ impl<F> Record<F> {
     }
 
     /// Returns whether an unlocked file that nobody wants is to be deleted at once: it is open and
-    /// may not linger, or it was left behind earlier and the next attempt is due.
+    /// may not stay open for the next acquire, or it was left behind earlier and the next attempt
+    /// is due.
     fn is_due_to_retire(&self, retention: Retention) -> bool {
         if matches!(self.file, File::Idle(_)) {
             retention == Retention::Retire
@@ -330,7 +332,11 @@ impl<F> Record<F> {
 /// locked byte of the file. So each grant needs a file operation, and so does each release.
 impl<F> Record<F> {
     /// Returns the next operation for a name of which sessions here hold some of the `of` slots. It
-    /// unlocks released slots first, then takes slots for the head, and last probes for queries.
+    /// unlocks released slots first, then takes slots for the first waiter, and last probes for
+    /// queries.
+    ///
+    /// The order matters: a release is answered only once its slots are unlocked (I9), and the
+    /// first waiter may need those slots.
     fn next_when_slots_held(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         if !self.freed.is_empty() {
             return Some(self.give_back_freed_slots(cx, of));
@@ -362,7 +368,8 @@ impl<F> Record<F> {
     }
 
     /// Returns the next operation for a name that nobody holds here, and whose head wants some of
-    /// `of` slots. That is a take, unless the head has to wait for its next retry.
+    /// `of` slots. That is the operation that locks slots (a *take*), unless the first waiter has
+    /// to wait for its next retry.
     fn next_when_slots_wanted(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         let head = self.waiters.front().expect("there is a first waiter");
         if !self.head_awaits_retry() {
@@ -373,14 +380,14 @@ impl<F> Record<F> {
         if self.queries.is_empty() { None } else { Some(FileOp::Peek) }
     }
 
-    /// Returns whether the last take was for the head and met another process, so that the next one
-    /// waits for a timer or a wake-up.
+    /// Returns whether the last attempt to lock slots was for the first waiter and met another
+    /// process, so that the next one waits for a timer or a wake-up.
     fn head_awaits_retry(&self) -> bool {
         self.contention.is_contended() && self.waiters.is_first_tried()
     }
 
     /// Refuses the requests that do not wait, because no slots can be taken for them at the moment.
-    /// The head stays if it wants some of the `of` slots and is going to be tried again.
+    /// The first waiter stays if it wants some of the `of` slots and is going to be tried again.
     fn refuse_tries_behind_head(&mut self, cx: &mut Context<'_, F>, of: u16, answer: &Answer) {
         // A process that holds nothing has blocked the last take. Nobody knows whether slots are
         // free, so "busy" could be false.

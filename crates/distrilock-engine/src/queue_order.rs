@@ -15,7 +15,7 @@ use crate::wait_list::Entry;
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
 
-/// What is kept of the whole queue while requests wait for a name.
+/// What this daemon knows of the queue across all daemons, while requests here wait for a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct QueueOrder {
     remote_waiter: Option<RemoteWaiter>,
@@ -44,7 +44,8 @@ impl QueueOrder {
         remote_rank.saturating_add_unsigned(slack.0) < waiter.rank()
     }
 
-    /// Whether the first waiter leaves the name to the remote waiter.
+    /// Returns whether `head`, the first waiter here, has to leave the name to an earlier waiter at
+    /// another daemon. That keeps one order of arrival across all daemons.
     pub(crate) fn defers(&self, head: &Waiter, now: Moment) -> bool {
         self.is_behind(head, self.slack(now))
     }
@@ -67,14 +68,16 @@ impl QueueOrder {
         Some(remote_rank.saturating_add_unsigned(self.slack(now).0))
     }
 
-    /// Whether the first waiter may be deferring, and a timer is going to end that (I7).
+    /// Returns whether `head`, the first waiter here, is behind a waiter at another daemon, and a
+    /// timer is armed that forgets that waiter unless its daemon renews the news (I7).
     pub(crate) fn will_end(&self, head: &Waiter) -> bool {
         self.timer_at.is_some() && self.is_behind(head, Millis::ZERO)
     }
 
-    /// Records a grant to `head`. If it was its turn among all daemons, the waiters behind it may
-    /// use the remote waiter's slack for [`TURN_MS`]. A grant out of turn does not extend that
-    /// time.
+    /// Records a grant to `head`. If it was first among all daemons, the waiters behind it may
+    /// overtake a slightly earlier waiter at another daemon for [`TURN_MS`], since moving a name
+    /// between daemons costs more than a short hold. A grant that has itself overtaken does not
+    /// extend that time.
     pub(crate) fn record_grant(&mut self, head: &Waiter, now: Moment) {
         if self.remote_waiter.is_some() && !self.is_behind(head, Millis::ZERO) {
             self.slack_until = now + Millis(TURN_MS);
@@ -125,7 +128,8 @@ impl QueueOrder {
     }
 
     /// Reports the first waiter here for other daemons, if it differs from the last report. A new
-    /// first waiter starts afresh: it is not calm, and expects no wake-up.
+    /// first waiter starts afresh: the name is polled at the usual rate again, and no wake-up is
+    /// expected.
     pub(crate) fn publish_head<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
         let head = head_of(waiters);
         if head != self.reported_head {
@@ -136,7 +140,7 @@ impl QueueOrder {
         }
     }
 
-    /// For how long the first waiter here has been the first of all.
+    /// Returns for how long the first waiter here has been first among the waiters of all daemons.
     pub(crate) fn first_for(&self, now: Moment) -> Millis {
         now.since(self.first_since)
     }

@@ -129,7 +129,8 @@ impl<F> Record<F> {
     }
 
     /// Returns whether the record can be removed without losing anything (I10): the name is unused,
-    /// its file is closed, it is not in the linger queue, and no deletion is owed.
+    /// its file is closed, it is not in the queue of idle open files, and this daemon has no file
+    /// of it left to delete.
     pub(crate) fn is_empty(&self) -> bool {
         self.is_closed_and_unused() && !self.linger.is_listed() && self.leftover == Leftover::Nothing
     }
@@ -157,8 +158,8 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the places in the lock file that sessions hold as parts of a pool. It is empty if
-    /// the name is not held as a pool.
+    /// Returns the *places* (bytes of the lock file, one for each slot or member) that sessions
+    /// hold as parts of a pool. It is empty if the name is not held as a pool.
     pub(crate) fn places_held(&self) -> Spans {
         // All holders have the same mode (I1), so the first one in another mode ends the search.
         let pool_holders = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
@@ -370,9 +371,11 @@ impl<F> Record<F> {
 
 /// Taking turns with other daemons.
 impl<F> Record<F> {
-    /// Starts the timer of this daemon's turn with the name, unless it is armed or the turn is over
-    /// already. It is called when the lock or its slots are about to pass to sessions here, so that
-    /// they cannot keep other daemons out forever.
+    /// Starts the timer of this daemon's *turn*: the time for which it may pass the name on among
+    /// its own sessions. It does nothing if the timer is armed, or the turn is over already.
+    ///
+    /// Call it when the lock or its slots are about to pass to sessions here. The file is not
+    /// unlocked in between, so without a limit they could keep other daemons out forever.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context<'_, F>) {
         let has_begun = self.turn.begin();
         if has_begun {
@@ -380,8 +383,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Makes the waiters leave the file alone for [`YIELD_MS`] if this daemon's turn is over, so
-    /// that other daemons can take what has just been unlocked. Returns whether they yield.
+    /// Makes the waiters leave the file alone for [`YIELD_MS`] if this daemon has passed the name
+    /// among its own sessions for long enough (its *turn* is over), so that other daemons can take
+    /// what has just been unlocked. Returns whether they yield.
     pub(crate) fn yield_if_turn_is_over(&mut self, cx: &mut Context<'_, F>) -> bool {
         if self.turn != Quantum::Over || self.waiters.is_empty() {
             return false;
@@ -391,7 +395,8 @@ impl<F> Record<F> {
         true
     }
 
-    /// Reports the first waiter here for other daemons, if it has changed.
+    /// Reports the first waiter here if it has changed, so that other daemons can let it go before
+    /// their later requests.
     pub(crate) fn publish_head(&mut self, cx: &mut Context<'_, F>) {
         // A request whose first try is in flight does not wait yet: the name may well be free.
         let is_trying = self.file.is_in_flight() && self.holders.is_empty();
@@ -411,6 +416,10 @@ impl<F> Record<F> {
     /// It first records which waiters and queries the operation is for. The outcome may be older
     /// than a request that arrives later, so it must not be used to refuse or answer that one.
     pub(crate) fn begin_operation(&mut self, cx: &mut Context<'_, F>, op: FileOp) {
+        debug_assert!(
+            op.keeps_lock() || (self.holders.is_empty() && self.stopping.is_none()),
+            "I2: {op:?} does not keep the lock, on which a session relies"
+        );
         if op.tries() {
             // Other processes may hold the name in another mode by this time.
             self.mode_elsewhere = None;
@@ -443,8 +452,9 @@ impl<F> Record<F> {
         cx.start_operation(op, file);
     }
 
-    /// Takes out the queries that one probe or peek answers together. Those about stamps stay, and
-    /// get the next turn, so that a stream of other queries cannot starve them.
+    /// Takes out the queries that one file operation answers together. Those about the name's stamp
+    /// (the record of its job's last run) each need their own. They stay, and get the next
+    /// operation, so that a stream of other queries cannot starve them.
     fn take_queries_except_stamps(&mut self) -> Vec<Query> {
         let mut others = Vec::new();
         for query in std::mem::take(&mut self.queries) {

@@ -137,7 +137,8 @@ impl<F> Engine<F> {
     }
 
     /// Queues a question that only a holder may ask about its lock: a verify or a stamp. Settling
-    /// the name begins a probe for it, or answers that the session holds nothing.
+    /// the name begins a file operation that verifies the lock, or answers that the session holds
+    /// nothing.
     pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         let Some(record) = self.records.get_mut(cx.name) else {
             cx.answer(asker, Answer::NotHeld { by_another: false });
@@ -183,9 +184,10 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Gives a session's waiting request a new [`Pass`], after the settings have changed for whom
-    /// the name or its members are reserved. The pass affects the request's rank and the members
-    /// that it may use, so a request whose pass changes leaves the queue and joins it again.
+    /// Gives a session's waiting request a new [`Pass`], which says what pauses do not apply to it,
+    /// after the settings have changed for whom the name or its members are reserved. The pass
+    /// affects the request's rank and the members that it may use, so a request whose pass changes
+    /// leaves the queue and joins it again.
     pub(crate) fn update_pass(&mut self, cx: &mut Context<'_, F>, session: SessionId, pass: Pass) {
         let Pass { whole, identity, .. } = pass;
         let Some(record) = self.records.get_mut(cx.name) else { return };

@@ -8,13 +8,13 @@ use std::ops::Range;
 pub struct Spans(Box<[Range<u32>]>);
 
 impl Spans {
-    /// Whether it has no place.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Its ranges.
+    /// Iterates over the ranges, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Range<u32>> {
         self.0.iter().cloned()
     }

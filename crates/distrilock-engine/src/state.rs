@@ -33,8 +33,9 @@ pub(crate) enum Quantum {
 }
 
 impl Quantum {
-    /// Begins a turn, unless one is under way or its timer is still armed. Returns whether it has
-    /// begun, and the caller then has to arm the timer.
+    /// Begins a *turn*, the limited time for which this daemon passes a name on among its own
+    /// sessions, unless one is under way or its timer is still armed. Returns whether it has begun,
+    /// and the caller then has to arm the timer.
     #[must_use]
     pub(crate) fn begin(&mut self) -> bool {
         if *self != Self::Rested {
@@ -44,8 +45,8 @@ impl Quantum {
         true
     }
 
-    /// Makes the waiters leave the file to other daemons, after a turn that is over. The caller has
-    /// to arm the timer that ends this (I7).
+    /// Makes the waiters leave the file to other daemons, after this daemon has passed the name
+    /// among its own sessions for long enough. The caller has to arm the timer that ends this (I7).
     pub(crate) fn start_yielding(&mut self) {
         assert_eq!(*self, Self::Over, "only a turn that is over gives way");
         *self = Self::Yielding;
@@ -127,7 +128,8 @@ impl Contention {
         matches!(self, Self::Disturbed(_) | Self::Again(_))
     }
 
-    /// Allows the next try at once. A count of disturbances is kept.
+    /// Allows the next try of the file at once, without waiting for a timer. If the last tries met
+    /// a process that deletes the file, their count is kept, so that it can still reach its limit.
     pub(crate) fn due(&mut self) {
         *self = match *self {
             Self::Refused => Self::Clear,

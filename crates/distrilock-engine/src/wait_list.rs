@@ -117,7 +117,8 @@ impl<T: Entry> WaitList<T> {
         self.len() == 0
     }
 
-    /// The ticket of the entry that comes next.
+    /// Returns the ticket that the next entry will get. All present entries have lower ones, so
+    /// callers use it to tell later arrivals from earlier ones.
     pub(crate) fn next_ticket(&self) -> u64 {
         self.next
     }

@@ -92,7 +92,8 @@ impl Waiter {
     }
 
     /// Describes the request for the search for deadlocks. Returns `None` for a request that does
-    /// not wait, and for a deferred try, which ends by itself after a moment.
+    /// not wait, even if it is queued for a moment behind a waiter at another daemon, since that
+    /// ends by itself.
     pub(crate) fn waiting(&self, pool: Option<&Pool>) -> Option<Waiting> {
         if !self.waits || self.is_deferred_try {
             return None;
@@ -127,8 +128,8 @@ impl Entry for Waiter {
     }
 
     /// Returns its position in the queue, lowest first (I5). The rank follows from its arrival and
-    /// its priority. A parked request goes behind all others, and one that may pass a pause goes
-    /// before those that the pause stops.
+    /// its priority. A request that its pool cannot serve at present (a *parked* one) goes behind
+    /// all others, and one that may pass a pause goes before those that the pause stops.
     fn rank(&self) -> i64 {
         /// More than any priority and any wait, and less than the lead of a nested request.
         const BEFORE_PAUSED: i64 = 1 << 33;

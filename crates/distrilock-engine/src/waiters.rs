@@ -71,7 +71,8 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// The tickets of all requests, in their order.
+    /// Returns the *tickets* of all requests, in the order of the queue. A ticket identifies a
+    /// request even after others have come and gone.
     pub(crate) fn tickets(&self) -> Vec<u64> {
         self.list.with_tickets().map(|(ticket, _)| ticket).collect()
     }
@@ -214,7 +215,7 @@ impl Waiters {
         self.list.extract(count, classes, selects, |waiter| each(unindexed(&mut self.pool, waiter)));
     }
 
-    /// Checks the indexes.
+    /// Asserts that the list's indexes match its entries.
     pub(crate) fn check(&self) {
         self.list.check();
     }

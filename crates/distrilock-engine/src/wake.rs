@@ -57,7 +57,8 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Allows another try for each of these contended names. Settling a name begins that try.
+    /// Allows another try for each of these names, which another process held at the last one.
+    /// Settling a name begins that try.
     fn try_again(&mut self, names: BTreeSet<LockName>, effects: &mut Vec<Effect<F>>) {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {

@@ -228,8 +228,9 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Finds out whether stuck sessions block the head of a group. If so, this records what it
-    /// waits for, so that it is examined again when that comes within reach.
+    /// Finds out whether stuck sessions block `head`, the first of a group of equal requests. They
+    /// hold `kept`. If so, this records what it waits for, so that it is examined again when that
+    /// comes within reach.
     fn examine(&mut self, head: usize, group: usize, kept: Kept) -> Verdict {
         let waiter = &self.queue.waiters[head];
         let kinds = waiter.labels().and_then(|labels| self.selections.kinds(waiter.take, labels));
@@ -259,8 +260,9 @@ impl<'a> MemberSearch<'a> {
         Verdict::Blocked
     }
 
-    /// Records which members a blocked head could use, unless that has been done. It keeps them
-    /// from the waiters behind it, except if it is parked or the member is paused.
+    /// Records which members a blocked `head` (the first of a group of equal requests) could use,
+    /// unless that has been done. It keeps them from the waiters behind it, except if the pool
+    /// cannot serve it at present (it is *parked*) or the member is paused.
     fn record_blocked(&mut self, head: usize, group: usize, kinds: Kinds) {
         if self.groups[group].blocked.is_some() {
             return;
@@ -285,8 +287,9 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Returns whether enough members are within a head's reach. Once the budget is spent, the
-    /// answer is yes: that can hide a deadlock, but cannot make one up.
+    /// Returns whether the waiter `head` could get enough members without those that stuck sessions
+    /// hold, or that earlier stuck waiters could use. Once the search's budget of work is spent,
+    /// the answer is yes: that can hide a deadlock, but cannot make one up.
     fn may_be_served(&mut self, head: usize, group: usize, kinds: &Kinds) -> bool {
         // The members that served the group's previous head are cheaper to test than a matching.
         if let Some(last_choice) = &self.groups[group].last_choice

@@ -138,8 +138,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes out the waiters at the front of a queue, up to the first stuck one that keepers block.
-    /// It also stops at a stuck waiter for members, about which the pool's own search decides.
+    /// Takes out the waiters at the front of a queue, which can continue. It stops at the first one
+    /// that is blocked by sessions that will never release the name. It also stops at a stuck
+    /// waiter for members, about which the pool's own search decides.
     fn advance_front(&mut self, queue: usize, due_queues: &mut Vec<usize>) {
         while let Some(waiter) = self.queues[queue].waiters.get(self.first_stuck[queue]) {
             if self.stuck.contains_key(&waiter.session) {

@@ -62,8 +62,9 @@ impl<'a> Selections<'a> {
         assign(&kinds, |place| !held.contains(&place)).is_none()
     }
 
-    /// Returns the kinds of a request with the places of their members, looking them up only once.
-    /// Returns `None` if the pool cannot serve the request, or the budget is spent.
+    /// Returns, for each kind of member that a request wants, how many it takes and which members
+    /// match. Equal requests are looked up only once. Returns `None` if the pool cannot serve the
+    /// request, or the budget is spent.
     pub(super) fn kinds(&mut self, take: u32, labels: &'a Labels) -> Option<Kinds> {
         let wanted = Wanted { take, labels };
         if let Some(known) = self.known.get(&wanted) {
@@ -86,7 +87,8 @@ impl<'a> Selections<'a> {
         members.at(place).any(|index| members[index].service != Service::Open)
     }
 
-    /// Charges visits of places to the budget, and returns whether it covers them.
+    /// Charges visits of members to the budget that bounds the time of one search, and returns
+    /// whether it covers them.
     pub(super) fn spend(&mut self, visits: usize) -> bool {
         self.visits = self.visits.saturating_add(visits);
         self.is_within_budget()

@@ -108,7 +108,8 @@ impl Block {
     }
 
     /// Takes the next fence, if one is left and nobody else has taken any. The caller has locked
-    /// the lock file, and has then read `last` in it.
+    /// the lock file, and has then read `last` in it. This needs no write: the file already has the
+    /// highest fence of this reserved block.
     pub fn take(&mut self, last: Option<u64>) -> Option<u64> {
         if !self.has_more() {
             return None;

@@ -13,7 +13,7 @@ use crate::time::Millis;
 pub enum Answer {
     /// The session holds the lock.
     Granted {
-        /// In which mode.
+        /// The mode in which it holds the lock.
         mode: Mode,
         /// Whether it held it before it asked.
         already: bool,
@@ -22,11 +22,12 @@ pub enum Answer {
         /// Its fence, if it asked for one.
         fence: Option<u64>,
     },
-    /// Another session holds the name or waits for it; if one holds it, its claim.
+    /// Another session of this daemon holds the name or waits for it. The claim is that of a
+    /// holder, if there is one.
     BusyHere(Option<Claim>),
     /// Another process holds the name.
     BusyElsewhere,
-    /// As many requests wait for the name, or questions about it, as may.
+    /// The limit of requests that wait for the name, or of questions about it, is reached.
     QueueFull,
     /// The session holds the lock in another mode, or holds another number of its slots.
     Mismatch,
@@ -39,15 +40,15 @@ pub enum Answer {
         /// How the request wanted it.
         asked: Mode,
     },
-    /// The request would wait for sessions that wait for its own; the text says which.
+    /// The request is part of a deadlock, which the text describes.
     Deadlock(Box<str>),
     /// The wait was cancelled.
     Cancelled,
     /// The wait took too long.
     TimedOut,
-    /// The daemon stops.
+    /// The daemon is stopping, or grants nothing new to this session.
     Closing,
-    /// The session does not hold the lock any more.
+    /// The session has released the lock.
     Released {
         /// Whether somebody had removed the lock file while it was held.
         file_gone: bool,
@@ -57,20 +58,21 @@ pub enum Answer {
         /// Whether another session of this daemon does.
         by_another: bool,
     },
-    /// The session's lock is real.
+    /// The session's lock is *real*: a file operation has just shown that it is still held.
     Real,
-    /// The same, for a lock with slots or a fence.
+    /// Like [`Self::Real`], for a lock with slots or a fence.
     RealWith {
         /// Which slots it has.
         slots: Taken,
         /// The fence of its grant.
         fence: Option<u64>,
     },
-    /// The session's lock is real, and the stamp of its name is this old, if there is one.
+    /// The session's lock is real. The value is the age of the name's stamp (the record of its
+    /// job's last run), if it has one.
     Stamped(Option<Millis>),
-    /// The session's lock was not real, and is not held any more.
+    /// The session's lock has turned out to be lost, for this reason. It is no holder any more.
     Lost(&'static str),
-    /// Who holds the name.
+    /// The answer to a peek: who holds the name, and who waits for it.
     Peeked(View),
     /// The system failed the operation.
     Storage(Fault),

@@ -11,7 +11,7 @@ use super::timer::Timer;
 use crate::claim::Claim;
 use crate::time::{Millis, Moment};
 
-/// What the engine wants done.
+/// Something that the engine asks its caller to do. The engine does no I/O itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<F> {
     /// Carry out a file operation; it completes with [`Input::Done`].
@@ -42,7 +42,7 @@ pub enum Effect<F> {
         name: LockName,
         /// The session that held it.
         session: SessionId,
-        /// Why.
+        /// Why the lock is lost, as a message for the client.
         reason: &'static str,
     },
     /// Tell a session that a lock it holds is in doubt, or is no longer in doubt.
@@ -54,11 +54,11 @@ pub enum Effect<F> {
         /// For how much longer the lock is certain to be held. `None` means that the doubt is over.
         valid_for: Option<Millis>,
     },
-    /// Something for counts and for the history of a name, which nobody has to answer.
+    /// Record a grant, or the end of a hold or a wait, in the metrics and the history.
     Past {
         /// The name.
         name: LockName,
-        /// Who held how much of the lock, or wanted it.
+        /// The session, and what it held or wanted.
         claim: Claim,
         /// What happened.
         past: Past,
@@ -66,10 +66,12 @@ pub enum Effect<F> {
     /// A try has shown that another process holds a name that sessions wait for: other daemons have
     /// to know of the waiter, to wake this one.
     Contended(LockName),
-    /// Another request is the first that waits for a name, or none does: other daemons may be told
+    /// The first waiter for a name has changed; `None` means that nobody waits any more. Tell the
+    /// other daemons, so that their later requests let it go first
     /// ([`Config::tells_heads`](crate::Config)).
     QueueHead(LockName, Option<QueueHead>),
-    /// Another request is the first in this queue of a pool, or none is.
+    /// Like [`Self::QueueHead`], for one of a pool's queues. Each member and each block of members
+    /// has a queue, which this number identifies.
     MemberHead(LockName, u32, Option<QueueHead>),
     /// Send [`Input::Elapsed`] after this delay.
     ///
@@ -116,7 +118,7 @@ impl Past {
     }
 }
 
-/// How a session came not to hold a lock any more.
+/// How a hold has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HoldEnd {
     /// It released the lock.

@@ -10,17 +10,17 @@ use crate::time::Millis;
 /// An operation on a lock file; [`steps`](crate::steps) has the calls that it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileOp {
-    /// Lock the file that the name means now, in this mode. The given file may be locked already,
-    /// and there may be none.
+    /// Lock the file that the name currently refers to, in this mode, without blocking. The engine
+    /// may pass no open file, or one that is locked already.
     Try(Mode),
-    /// Try again, only for requests that wait: a refusal answers nobody, and is not checked a
-    /// second time.
+    /// Like [`Self::Try`], when all requests are willing to wait. If the lock is refused, no
+    /// request is answered, so the refusal is not checked a second time.
     Retry(Mode),
-    /// A try that also takes a fence.
+    /// Like [`Self::Try`], and also take a fence (a fencing token) under the lock.
     TryFence(Mode),
-    /// Take slots of the file that the name means now. If it `joins`, the file has slots of
-    /// sessions already, and keeps them; otherwise any lock that the given file has is released
-    /// first.
+    /// A *take*: lock slots in the file that the name currently refers to. If it `joins`, sessions
+    /// here already hold slots through the open file, and those stay locked. Otherwise any lock
+    /// that the open file has is released first.
     Take {
         /// How many slots there are.
         of: u16,
@@ -41,7 +41,7 @@ pub enum FileOp {
         /// Whether the pool is so large that the calls can take many milliseconds.
         is_long: bool,
     },
-    /// Give slots back; the file keeps others.
+    /// Unlock one range of slots or members. The file keeps its other locks.
     Give {
         /// How many slots there are.
         of: u16,
@@ -50,12 +50,13 @@ pub enum FileOp {
         /// How many to give back.
         count: u32,
     },
-    /// Find out whether the lock that the file has in this mode is real.
+    /// A *probe*: verify the lock that the file has in this mode. A lock is no longer *real* if its
+    /// file was deleted or replaced, or if a file server has dropped it.
     Probe(Mode),
     /// A probe that also takes a fence, if the lock is real.
     ProbeFence(Mode),
-    /// A probe that also reads the stamp of the name for this session, or makes it say this, if the
-    /// lock is real.
+    /// A probe that then, if the lock is real, reads the name's stamp (the record of its job's last
+    /// run) for this session. If there is a run, it writes that into the stamp.
     Stamp(Mode, SessionId, Option<Run>),
     /// Unlock the file and keep it open.
     Unlock,
@@ -65,8 +66,8 @@ pub enum FileOp {
     Retire,
     /// Find out whether another process locks the file; take no lock.
     Peek,
-    /// Find out how other processes have the open file, for requests that wait behind another one;
-    /// take no lock.
+    /// Find out in which mode other processes hold the open file, without taking a lock. A try
+    /// shows that only for the first waiter's mode, and requests behind it may have to be refused.
     Look,
 }
 
@@ -77,8 +78,8 @@ impl FileOp {
         matches!(self, Self::Try(_) | Self::Retry(_) | Self::TryFence(_)) || self.slots().is_some()
     }
 
-    /// For a take: how many slots there are, and how many to take. A lock file records a pool as
-    /// zero slots.
+    /// If the operation locks slots or a part of a pool, returns how many slots there are, and how
+    /// many to take. For a pool both are zero, which is how a lock file records a pool.
     #[must_use]
     pub fn slots(self) -> Option<(u16, u16)> {
         match self {
@@ -88,10 +89,17 @@ impl FileOp {
         }
     }
 
-    /// Whether it is a take that keeps what sessions already hold through the file.
+    /// Returns whether the operation locks further slots or members while sessions here already
+    /// hold some through the same file. It must then keep those locked, whatever its outcome (I2).
     #[must_use]
     pub fn joins(self) -> bool {
         matches!(self, Self::Take { joins: true, .. } | Self::TakeFromPool { joins: true, .. })
+    }
+
+    /// Returns whether the operation leaves the locks of this daemon's holders in place. No other
+    /// may run while a session holds the name (I2).
+    pub(crate) fn keeps_lock(self) -> bool {
+        self.joins() || matches!(self, Self::Probe(_) | Self::ProbeFence(_) | Self::Stamp(..) | Self::Give { .. })
     }
 
     /// Returns whether the operation also takes a fence (a fencing token) if it succeeds.
@@ -109,7 +117,7 @@ impl FileOp {
     }
 }
 
-/// What came of a file operation.
+/// The result of a file operation. Each case names the operations that can have it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// Try: the name's file is locked in the requested mode.
@@ -119,15 +127,17 @@ pub enum Outcome {
     /// Try: nobody holds the name, but a process that is about to delete the file is in the way;
     /// the given file is unlocked.
     Disturbed,
-    /// Try or probe with a fence: locked, or real; and the fence, or why there is none.
+    /// TryFence, ProbeFence: the file is locked. The value is the fence, or why none could be
+    /// taken.
     Fenced(Result<u64, Fault>),
-    /// Stamp: the lock is real; and how old the stamp is, if there is one, or why that is unknown.
+    /// Stamp: the lock is real. The value is the stamp's age if there is a stamp, or why it could
+    /// not be read or written.
     Stamped(Result<Option<Millis>, Fault>),
-    /// Take: these slots are locked; and the fence, or why there is none.
+    /// Take: these slots, or this part of a pool, are locked.
     Taken {
         /// As many as were asked for.
         slots: Taken,
-        /// The fence, if one was asked for.
+        /// If a fence was asked for: the fence, or why none could be taken.
         fence: Option<Result<u64, Fault>>,
     },
     /// Try, take: another process has the name in a mode that does not go with this one. If the
@@ -149,7 +159,7 @@ pub enum Outcome {
         /// Whether it does.
         locked: bool,
     },
-    /// Look: in which mode, or with how many slots, another process has the name, if one has.
+    /// Look: the mode in which another process holds the name, if any does.
     Seen(Option<Mode>),
     /// The system failed the operation; a try leaves no lock behind.
     Failed(Fault),

@@ -33,38 +33,39 @@ impl Asked {
     }
 }
 
-/// What the engine takes.
+/// Something that has happened, and that the engine has to react to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input<F> {
     /// A session wants a name.
     Acquire {
-        /// Who, and which name.
+        /// The request, its session and its name.
         asked: Asked,
-        /// How much of it.
+        /// What the request wants of the name, and with which options.
         want: Want,
         /// Whether the request queues if it cannot be granted at once.
         wait: bool,
     },
     /// A session wants certain members of a pool, or a name that has reservations.
     AcquireWith {
-        /// Who, and which name.
+        /// The request, its session and its name.
         asked: Asked,
-        /// How much of it.
+        /// What the request wants of the name, and with which options.
         want: Want,
         /// Whether the request queues if it cannot be granted at once.
         wait: bool,
-        /// The request's `where`.
+        /// The labels that the members must have (the request's `where`).
         labels: Labels,
-        /// What the reservations allow it.
+        /// Which pauses and waiters the request may pass. `None` means that it passes none.
         pass: Option<Box<Pass>>,
     },
-    /// What the reservations of a name allow a session's request from now on.
+    /// The reservations of a name have changed, and the session's waiting request has this pass.
     Pass(LockName, SessionId, Pass),
-    /// The take in flight has found that other processes hold these places.
+    /// The file operation in flight for a pool has found that other processes hold the members at
+    /// these places (bytes of the lock file).
     HeldElsewhere(LockName, Vec<u32>),
     /// Another daemon says that it has released a member that belongs to this queue.
     MemberHint(LockName, u32),
-    /// The pools that the settings have from now on.
+    /// The settings have been read or have changed, and define these pools.
     Pools(Arc<Pools>),
     /// A session gives a name back.
     Release(Asked),
@@ -73,7 +74,8 @@ pub enum Input<F> {
     ReleaseAndLook(Asked),
     /// A session asks whether its lock is real.
     Verify(Asked),
-    /// The request that has reserved a name for a session is granted: its hold begins now.
+    /// A request for several locks has got them all. Its session's reservation of this name becomes
+    /// a hold, which begins now.
     Confirm {
         /// The name.
         name: LockName,
@@ -82,9 +84,9 @@ pub enum Input<F> {
     },
     /// A session asks for the stamp of a name that it holds, or writes it.
     Stamp {
-        /// Who, and which name.
+        /// The request, its session and its name.
         asked: Asked,
-        /// What the stamp is to say; `None`: only read it.
+        /// The run to record in the stamp. With `None`, the stamp is only read.
         run: Option<Run>,
     },
     /// A session asks who holds a name.
@@ -96,19 +98,20 @@ pub enum Input<F> {
         /// Why it ends.
         why: Withdrawal,
     },
-    /// A waiting request counts as one that came at this time, since it replaces one that did; no
-    /// effect if it came earlier, or does not wait (any more).
+    /// A waiting request moves up in the queue, as if it had arrived earlier: it has replaced an
+    /// earlier request, or has started over. This has no effect if it arrived even earlier, or does
+    /// not wait.
     Advance {
         /// The waiting request.
         asked: Asked,
-        /// A moment, on the clock of [`Input::Now`].
+        /// The moment at which it counts as having arrived.
         since: Moment,
     },
     /// A waiting request joins the hold of an enclosing session, and so goes before all others; no
     /// effect if it does not wait (any more).
     Promote(Asked),
-    /// A session has ended: everything it holds, waits for or asks about this name goes,
-    /// unanswered.
+    /// A session has ended. Its hold of this name ends, and its requests about the name are dropped
+    /// without answers.
     Leave {
         /// The name.
         name: LockName,
@@ -121,14 +124,14 @@ pub enum Input<F> {
         name: LockName,
         /// The file, if it is still open.
         file: Option<F>,
-        /// What came of it.
+        /// The result of the operation.
         outcome: Outcome,
         /// Whether the closed file may be left behind: then this daemon has to delete it, unless
         /// somebody wants the name first.
         leaves_file: bool,
     },
     /// The file operation of a name does not come back in time: every request that waits for it is
-    /// refused with this fault. The operation is still under way, and completes some day.
+    /// refused with this fault. The operation stays in flight until its [`Input::Done`] arrives.
     Stalled {
         /// The name.
         name: LockName,
@@ -155,14 +158,16 @@ pub enum Input<F> {
     /// Another daemon says that it has released a name. That is not believed: if somebody waits for
     /// the name, it is tried.
     Hint(LockName),
-    /// Who waits for a name at other daemons, if anybody does: those here that came later defer.
-    /// No effect unless requests here want the name.
+    /// The first waiter for a name at other daemons, or `None` if nobody waits there. Requests here
+    /// that came later let it go first. This has no effect unless requests here want the name.
     RemoteWaiter(LockName, Option<RemoteWaiter>),
-    /// Who waits at other daemons in these queues of a pool.
+    /// Like [`Self::RemoteWaiter`], for each of these numbered queues of a pool's members.
     RemoteMembers(LockName, Vec<(u32, Option<RemoteWaiter>)>),
-    /// What the settings of a name allow; no effect if nothing else is known of the name.
+    /// Whether the settings of a name pause or restrict it. This has no effect if the engine has no
+    /// record of the name.
     Admission(LockName, Admission),
-    /// Another daemon is gone: the names that are tried rarely are tried now.
+    /// Another daemon is gone, and sends no wake-ups any more. The names that are tried rarely are
+    /// therefore tried at once.
     HintAll,
     /// The name's holder is a daemon that is going to send a wake-up. Until the next hint, the name
     /// is tried only every [`FALLBACK_MS`](crate::limits::FALLBACK_MS).
@@ -171,8 +176,8 @@ pub enum Input<F> {
     Now(Moment),
     /// The daemon is short of descriptors, so the file that has been idle longest is closed.
     Shed,
-    /// The daemon stops: waiting requests are refused, nothing is granted any more, idle files go,
-    /// and the others go as soon as they are released.
+    /// The daemon is stopping. Waiting requests are refused, and nothing is granted any more. Idle
+    /// files are deleted at once, and the others as soon as they are released.
     Drain,
 }
 
@@ -196,7 +201,7 @@ pub enum Withdrawal {
     Cancelled,
     /// Its time ran out.
     TimedOut,
-    /// It waits for sessions that wait for its own; the text says which.
+    /// It is part of a deadlock, which the text describes.
     Deadlock(Box<str>),
     /// The daemon grants nothing new to its session.
     Closing,

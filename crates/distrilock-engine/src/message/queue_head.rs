@@ -2,12 +2,13 @@
 
 use crate::time::{Millis, Moment};
 
-/// How far ahead the requests of a queue are, by their [`rank`](distrilock_protocol::want::rank).
+/// The [`rank`](distrilock_protocol::want::rank)s at the front of a queue. A rank is a request's
+/// arrival, less a head start for its priority, and the lowest goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ranks {
-    /// The first one.
+    /// The rank of the first request.
     pub first: i64,
-    /// The first one that does not want the name shared.
+    /// The rank of the first request that does not want the name shared.
     pub unshared: Option<i64>,
 }
 
@@ -34,7 +35,7 @@ impl Ranks {
 /// The first request that waits for a name at this daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct QueueHead {
-    /// How far ahead it is, and those behind it.
+    /// Its rank, and that of the first request which does not share.
     pub ranks: Ranks,
     /// Whether it wants the name shared.
     pub shares: bool,
@@ -45,11 +46,12 @@ pub struct QueueHead {
 /// The first request that waits for a name at other daemons, as far as they have said so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RemoteWaiter {
-    /// How far ahead it is, and those behind it, on this daemon's clock.
+    /// Its rank, and that of the first request which does not share, both on this daemon's clock.
     pub ranks: Ranks,
-    /// By how much waiters here may overtake it right after one whose turn it was: passing a name
-    /// to another daemon costs more than a short hold.
+    /// How much later than it a waiter here may have arrived and still go first, shortly after a
+    /// grant here that was in order. Passing a name to another daemon costs more than a short hold.
     pub slack: Millis,
-    /// The moment at which this news expires.
+    /// The moment at which this news expires unless it is renewed, so that nobody waits behind a
+    /// dead daemon.
     pub until: Moment,
 }

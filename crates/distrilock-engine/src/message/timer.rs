@@ -3,16 +3,17 @@
 use distrilock_protocol::ids::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
-/// A timer of the engine.
+/// A timer that the engine has its caller run. Timers are never cancelled, so one may expire when
+/// it no longer matters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// Contended names are due for another try.
+    /// Names that another process held at their last try are due for another one.
     Retry,
-    /// Contended names that have not moved for long are due for another try.
+    /// The same for *calm* names, whose first waiter has been next in line for a long time.
     Recheck,
-    /// Try the names for which a wake-up is expected.
+    /// The same for names whose holder will send a wake-up, in case that was lost.
     Fallback,
-    /// Idle files grow older.
+    /// Released files that are kept open grow older, and those that are too old are deleted.
     Linger,
     /// The holders that lost their locks to a silent storage have had their time to stop.
     Stopped,
@@ -22,9 +23,11 @@ pub enum Timer {
     Pool(LockName),
     /// Waiters that a pool cannot serve may have reached the end of their grace time.
     Misfit(LockName),
-    /// This try for a pool has waited long enough for a waiter at another daemon.
+    /// This non-waiting request for a pool has been held back long enough by a waiter at another
+    /// daemon.
     DeferredTry(LockName, SessionId, RequestId),
-    /// The daemon's turn with this name ends, or it has left the name alone for long enough.
+    /// The daemon has passed this name on among its own sessions for long enough, or has then left
+    /// it to other daemons for long enough.
     Quantum(LockName),
     /// Another process was in the way of a fence for this name: it is time to try again.
     Fence(LockName),

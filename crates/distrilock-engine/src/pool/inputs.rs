@@ -9,7 +9,7 @@ use distrilock_protocol::want::Mode;
 
 use super::member_queue::MemberQueue;
 use super::member_states::MemberStates;
-use super::queue::Announcement;
+use super::state::Announcement;
 use crate::context::Context;
 use crate::engine::Engine;
 use crate::message::{Answer, Asker, Effect, RemoteWaiter, Timer};
@@ -78,8 +78,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Records the places that the take in flight has found held by other processes, so that the
-    /// next takes for waiters skip those members.
+    /// Records the members that the file operation in flight has found held by other processes, by
+    /// their *places* (bytes of the lock file). The next operations for waiters skip them, which
+    /// saves a system call for each.
     pub(crate) fn held_elsewhere(&mut self, name: &LockName, places: &[u32]) {
         let Some(members) = self.member_queue(name) else { return };
         for place in places {
@@ -129,8 +130,8 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Refuses a try whose time behind a waiter at another daemon is over. Does nothing if it has
-    /// had its answer in the meantime (I6).
+    /// Refuses a non-waiting request that was held back by a waiter at another daemon, because its
+    /// time is over. Does nothing if it has had its answer in the meantime (I6).
     pub(crate) fn refuse_deferred_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let is_still_deferred = record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try);
@@ -157,7 +158,9 @@ impl<F> Engine<F> {
         self.pools.clone()
     }
 
-    /// Returns what the take that is in flight for a pool may grant.
+    /// Returns the plan for the file operation that is in flight for a pool: which requests it is
+    /// for, and what each may get. The caller chooses from it once it knows what other daemons
+    /// hold.
     #[must_use]
     pub fn plan(&self, name: &LockName) -> Option<Arc<Plan>> {
         let record = self.records.get(name)?;

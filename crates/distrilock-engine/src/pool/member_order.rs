@@ -63,7 +63,7 @@ impl MemberOrder {
     }
 
     /// Forgets the remote waiters of queues in which nobody waits here, because they may be
-    /// outdated, and returns those queues. The next take asks for them again.
+    /// outdated, and returns those queues. The pool's next file operation learns them anew.
     pub(crate) fn forget_unwatched(&mut self) -> Vec<u32> {
         let mut forgotten = Vec::new();
         for queue in std::mem::take(&mut self.unwatched) {

@@ -110,7 +110,9 @@ impl Placed {
 }
 
 impl Members {
-    /// Indexes the members, which are given in the order of the settings, and forms their blocks.
+    /// Indexes the members, which are given in the order of the settings, and forms their *blocks*:
+    /// groups of similar members that share one queue, so that a request need not queue for
+    /// thousands of members.
     pub(super) fn new(members: Vec<(Member, Service)>, order: GrantOrder) -> Self {
         let mut list = Vec::with_capacity(members.len());
         for (position, (member, service)) in members.into_iter().enumerate() {
@@ -137,8 +139,9 @@ impl Members {
         members
     }
 
-    /// Divides the members into blocks, sorted by their queues. Members that are alike are cut into
-    /// blocks by the high bits of their places, so that a new member usually changes only one.
+    /// Divides the members into *blocks*, which each share one queue, sorted by the numbers of
+    /// those queues. Members that are alike are cut into blocks by the high bits of their places,
+    /// so that a new member usually changes only one.
     fn partition(&self) -> Vec<Block> {
         if !self.is_large() {
             let members = self.list.iter().enumerate();
@@ -195,8 +198,8 @@ impl Members {
         self.has_paused
     }
 
-    /// Returns the indexes of the members at a place. There is more than one only if their names
-    /// have the same hash.
+    /// Returns the indexes of the members at a *place*, a byte of the lock file. There is more than
+    /// one only if their names have the same hash.
     pub(crate) fn at(&self, place: u32) -> Range<usize> {
         let start = self.list.partition_point(|placed| placed.place < place);
         let count = self.list[start..].iter().take_while(|placed| placed.place == place).count();
@@ -274,8 +277,9 @@ impl Members {
         kinds.iter().map(|kind| SelectedKind { take: kind.take, sets: self.select_kind(kind, is_eligible) }).collect()
     }
 
-    /// Selects the eligible members that match one kind of a request. It returns whole blocks where
-    /// it can, so that the request waits in few queues.
+    /// Selects the eligible members that match one kind of a request. It returns whole *blocks*
+    /// (groups of similar members with one queue) where it can, so that the request waits in few
+    /// queues.
     fn select_kind(&self, kind: &Selector, is_eligible: &dyn Fn(&Service) -> bool) -> Vec<MemberSet> {
         let excluded = self.indexes_of(&kind.except);
         let matches = |index: usize| is_eligible(&self[index].service) && self[index].member.matches(&kind.labels);

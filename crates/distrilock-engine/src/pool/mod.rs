@@ -49,12 +49,11 @@ pub use members::{GrantOrder, Members, Placed, Service};
 use places::saturating_count;
 pub use places::{MEMBERS, PLACES, SLOTS, place_of, places_of};
 pub use plan::Plan;
-pub(crate) use queue::Announcement;
 
-/// The pools that the settings have.
+/// All pools that the settings define, by their names.
 pub type Pools = BTreeMap<LockName, Arc<Pool>>;
 
-/// What the settings say of a pool.
+/// A pool as the settings define it: a lock of which each holder has some slots or members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Pool {
     /// It has this many slots, all alike.
@@ -89,7 +88,8 @@ impl Pool {
         }
     }
 
-    /// Returns whether the pool has so many members that requests queue for blocks of them.
+    /// Returns whether the pool has so many members that requests queue for whole groups of similar
+    /// ones (*blocks*), and that a file operation tests only some of them.
     pub(crate) fn is_large(&self) -> bool {
         self.members().is_some_and(|members| members.is_large())
     }
@@ -126,8 +126,12 @@ impl Pool {
         }
     }
 
-    /// Returns, for each kind that a request wants, how many members it takes and the places of all
-    /// that match, paused or not. For a pool with a size, the list is empty.
+    /// Lists the members that could serve a request, paused or not, in the form that [`assign`]
+    /// takes. For a pool with a size, the list is empty.
+    ///
+    /// A request can ask for several *kinds* of members, each with its own labels. Each entry has
+    /// the number wanted of one kind, and the *places* (bytes of the lock file) of its matching
+    /// members.
     #[must_use]
     pub fn places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
         match self {
@@ -138,6 +142,7 @@ impl Pool {
 
     /// Returns how many slots or members others can hold while a request can still be granted.
     /// Returns `None` if that depends on which ones they hold, or if the pool is too small for it.
+    /// The search for deadlocks uses this to decide by counting alone.
     #[must_use]
     pub fn room_beside(&self, wanted: &Share) -> Option<u32> {
         let has_paused = self.members().is_some_and(|members| members.has_paused());

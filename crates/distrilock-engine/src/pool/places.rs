@@ -6,8 +6,9 @@ use distrilock_protocol::pool::Taken;
 
 use crate::spans::Spans;
 
-/// The places of the slots of a pool with a size. Those of other locks lie before them, as does the
-/// byte of the fence.
+/// The places of the slots of a pool with a size. A *place* is a byte of the lock file, which is
+/// locked to hold one slot or member. The slots of locks that are not pools lie before this range,
+/// as does the byte of the fence.
 pub const SLOTS: Range<u32> = 1 << 23..1 << 28;
 
 /// The places of members.
@@ -16,7 +17,7 @@ pub const MEMBERS: Range<u32> = SLOTS.end..SLOTS.end + (1 << 29);
 /// All places of a pool.
 pub const PLACES: Range<u32> = SLOTS.start..MEMBERS.end;
 
-/// Returns the places that must be locked in the lock file for a session to hold `taken`.
+/// Returns the *places* (bytes of the lock file) that must be locked for a session to hold `taken`.
 #[must_use]
 pub fn places_of(taken: &Taken) -> Spans {
     let Some(share) = taken.share() else {
@@ -33,8 +34,9 @@ fn span_at(place: u32) -> Range<u32> {
     place..place + 1
 }
 
-/// Returns the place of a member: FNV-1a of its name, folded to 29 bits. All daemons have to agree
-/// on it, so it can never change. Two names with the same place exclude each other, which is safe.
+/// Returns the *place* of a member, the byte of the lock file that its holder locks: FNV-1a of its
+/// name, folded to 29 bits. All daemons have to agree on it, so it can never change. Two names with
+/// the same place exclude each other, which is safe.
 #[must_use]
 pub fn place_of(name: &str) -> u32 {
     const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;

@@ -15,7 +15,8 @@ use crate::asker::Asker;
 use crate::limits::{BATCH_MAX, BLOCK_MEMBERS};
 use crate::spans::Spans;
 
-/// What a take may grant.
+/// The requests that one *take* (the file operation that locks a part of a pool) is for, and the
+/// slots or members that each may get.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
     pub(super) supply: Supply,
@@ -57,9 +58,12 @@ pub(super) struct Offer {
 }
 
 impl Plan {
-    /// Returns the places in which the caller must find all that other daemons hold before it calls
-    /// [`choose`](Self::choose). Members are tested one by one instead, unless the pool has a size:
-    /// then those that are still held count against it.
+    /// Returns the range of the lock file in which the caller has to find all locks of other
+    /// daemons, before it calls [`choose`](Self::choose).
+    ///
+    /// In a pool with a size, everything that is held counts against that size, even members from
+    /// earlier settings. In a pool with members, those are tested one by one, so only slots from
+    /// earlier settings are counted.
     #[must_use]
     pub fn counted(&self) -> Range<u32> {
         match self.supply {
@@ -68,11 +72,12 @@ impl Plan {
         }
     }
 
-    /// Chooses what the take locks: members for a whole batch, or else the share of the first
-    /// request that can be granted. Returns `None` if other daemons leave too little.
+    /// Chooses the slots or members that the caller is to lock. That is one member for each of
+    /// several waiters if the plan [is a batch](Self::is_batch), and otherwise all that the first
+    /// grantable request wants. Returns `None` if other daemons leave too little.
     ///
-    /// Other daemons hold `elsewhere` of the [counted](Self::counted) places, and `is_free` tests
-    /// whether none of them holds a member's place.
+    /// `elsewhere` has what other daemons hold of the [counted](Self::counted) bytes of the lock
+    /// file. `is_free` tests whether none of them locks a member's byte.
     pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
         // A batch takes every free member, so it would leave none for the holders of old slots.
         let share = if let Supply::Members { members, .. } = &self.supply
@@ -86,7 +91,8 @@ impl Plan {
         Some(Taken::Pool(Arc::new(share)))
     }
 
-    /// Returns from how many members the first request may choose.
+    /// Returns how many members the plan offers to its first request, which is how many the caller
+    /// may have to test for it.
     #[must_use]
     pub fn first_offers(&self) -> usize {
         match self.candidates.first() {
@@ -95,27 +101,31 @@ impl Plan {
         }
     }
 
-    /// Returns whether the take would only leave all its requests waiting: none of them is a try,
-    /// which needs an answer, and none would find its members free.
+    /// Returns whether locking for this plan would achieve nothing, so that the caller can save the
+    /// calls. That is so if all its requests are willing to wait, and `is_free` finds too few
+    /// members for any of them. A request that does not wait needs a definite answer.
     pub fn only_waits(&self, is_free: &mut dyn FnMut(u32) -> bool) -> bool {
         self.non_waiting_request().is_none() && self.first_share(&Spans::default(), is_free).is_none()
     }
 
-    /// Returns whether the plan is for waiters that want one member each. If no slots are held
-    /// elsewhere, [`choose`](Self::choose) then picks every member that it finds free.
+    /// Returns whether the plan is a *batch*: its requests are waiters that want one member each,
+    /// so one file operation can serve several. If no slots are held elsewhere,
+    /// [`choose`](Self::choose) then picks every member that it finds free.
     #[must_use]
     pub fn is_batch(&self) -> bool {
         let has_only_members = matches!(self.supply, Supply::Members { own_slots: 0, .. });
         has_only_members && self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
     }
 
-    /// Returns the share of the first request for which other daemons leave enough.
+    /// Returns the slots or members for the plan's first request that can be served, given that
+    /// other daemons hold the places `elsewhere` and the members that `is_free` rejects.
     fn first_share(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         self.candidates.iter().find_map(|candidate| candidate.choose_share(&self.supply, elsewhere, is_free))
     }
 
-    /// Chooses one free member for each request of the batches, at most [`BATCH_MAX`] in all, and
-    /// returns them as one share. Returns `None` if no member is free.
+    /// Chooses one free member for each of the plan's waiters, all of which want exactly one: at
+    /// most [`BATCH_MAX`] in all, and returns them as one share. Returns `None` if no member is
+    /// free.
     fn batch_share(&self, members: &Members, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         let mut share = Share::default();
         let mut tested_places = BTreeSet::new();
@@ -140,15 +150,18 @@ impl Plan {
         Some(share)
     }
 
-    /// Returns the queues between daemons that decide whether what was taken may be granted: those
-    /// of its members. Slots have none.
+    /// Returns the numbers of the queues in which requests of any daemon wait for the `taken`
+    /// members. An earlier waiter in one of them keeps the members from being granted here. Slots
+    /// have no such queues.
     #[must_use]
     pub fn queues_of(&self, taken: &Taken) -> BTreeSet<u32> {
         let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
         places_of(taken).iter().flatten().flat_map(|place| members.queues_at(place)).collect()
     }
 
-    /// Returns the queues of the members that the take would test first.
+    /// Returns the numbers of the queues in which requests wait for the members that this plan
+    /// offers first. If a waiter at another daemon is in the way, the next plan is likely to need
+    /// them.
     #[must_use]
     pub fn first_queues(&self) -> BTreeSet<u32> {
         let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
@@ -156,19 +169,22 @@ impl Plan {
         first_offered.flat_map(|index| members[index].queues()).collect()
     }
 
-    /// Returns the requests of the candidates, without those that follow them in a batch.
+    /// Returns the requests that the plan has offers for, without the equal requests behind them
+    /// that would share those offers in a batch.
     pub(super) fn askers(&self) -> impl Iterator<Item = Asker> {
         self.candidates.iter().map(|candidate| candidate.asker)
     }
 
-    /// Returns the plan's request that does not wait, if it has one.
+    /// Returns the plan's request that does not wait, if it has one. Only the last request can be
+    /// such a one. It has to be refused if the file operation finds too little free.
     pub(crate) fn non_waiting_request(&self) -> Option<Asker> {
         let last = self.candidates.last()?;
         if last.waits { None } else { Some(last.asker) }
     }
 
     /// Divides what [`choose`](Self::choose) has chosen among the requests that it is for, in their
-    /// order. The take reports only what it has locked, so the offers show whose each member is.
+    /// order. The file operation reports only what it has locked. No member is offered to two
+    /// requests, so the offers show for whom each was taken.
     pub(super) fn divide(&self, chosen: &Share) -> Vec<(Asker, Share)> {
         let Supply::Members { members, .. } = &self.supply else {
             // A plan for slots has a single candidate.
@@ -186,8 +202,9 @@ impl Plan {
         Vec::new()
     }
 
-    /// Gives each request of a batch one of the `unassigned` members that were offered to its
-    /// candidate, for as long as there are any.
+    /// Distributes the locked members, given by their indexes in `unassigned`, among waiters that
+    /// want one each. A waiter gets one that was offered to the first of its group of equal
+    /// requests. Waiters for which none is left get nothing, and keep waiting.
     fn divide_batch(&self, members: &Members, mut unassigned: Vec<usize>) -> Vec<(Asker, Share)> {
         let mut parts = Vec::new();
         for candidate in &self.candidates {
@@ -244,7 +261,9 @@ impl Candidate {
         Some(share)
     }
 
-    /// Picks free places among the offered members, and returns them kind by kind.
+    /// Picks enough free members among those offered to this request, and returns their *places*
+    /// (bytes of the lock file), grouped by the request's kinds of members. Returns `None` if too
+    /// few are free.
     ///
     /// Each of the `held_slots` from the time when the pool had a size stands for some member in
     /// use, so that many more members have to be free. Their places come last, and are not granted.

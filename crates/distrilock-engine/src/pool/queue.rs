@@ -8,6 +8,7 @@ use distrilock_protocol::want::Mode;
 use super::gate::Gate;
 use super::member_queue::MemberQueue;
 use super::plan::{Candidate, Supply};
+use super::state::Announcement;
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
@@ -19,15 +20,6 @@ use crate::state::{Contention, Quantum};
 use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
 
-/// How soon a large pool has to announce the changes of its queues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Announcement {
-    /// It may collect them until [`Timer::Pool`] expires.
-    MayWait,
-    /// The time for collecting them is over.
-    Due,
-}
-
 impl<F> Record<F> {
     /// Returns whether the first waiter wants the name as a pool.
     pub(crate) fn head_wants_pool(&self) -> bool {
@@ -36,6 +28,10 @@ impl<F> Record<F> {
 
     /// Returns the conditions that a request for the pool must pass to be granted now, or `None`
     /// if no request may be granted.
+    ///
+    /// Nothing is granted while requests still have to be checked against new settings, while
+    /// waiters are collected to share one file operation, or while the first waiter has to let
+    /// others go first.
     pub(crate) fn gate(&self, now: Moment) -> Option<Gate> {
         let pool = self.waiters.pool.as_ref()?;
         if !pool.unchecked.is_empty() {
@@ -57,14 +53,16 @@ impl<F> Record<F> {
         })
     }
 
-    /// Plans the next take of either kind of pool. Returns `None` if no request can be granted.
+    /// Decides which requests the next file operation on the pool is for, and which slots or
+    /// members each may get. Returns `None` if no request can be granted.
     fn plan(&mut self, gate: Gate, now: Moment) -> Option<Plan> {
         let pool = self.waiters.pool.as_deref_mut()?;
         if pool.members.is_some() { pool.plan_members(gate, now) } else { self.plan_slots(gate) }
     }
 
-    /// Plans a take of a pool with a size, for the first request that fits beside what this daemon
-    /// holds. A try that does not fit is skipped, but nobody passes a request that waits (I5).
+    /// Decides which request the next file operation on a pool with a size is for: the first one
+    /// that `gate` admits and that fits beside what this daemon holds. A request that does not fit
+    /// is skipped if it does not wait, but nobody passes one that waits (I5).
     pub(crate) fn plan_slots(&self, gate: Gate) -> Option<Plan> {
         let pool = self.waiters.pool.as_ref()?;
         let size = pool.settings.as_ref()?.size();
@@ -92,8 +90,9 @@ impl<F> Record<F> {
         None
     }
 
-    /// Has the next take test members again that other processes held: all of them in a small pool,
-    /// and as many as the pace allows in a large one.
+    /// Has the next file operation test members again that other processes held, since a wake-up
+    /// for their release may be lost or never sent: all of them in a small pool, and as many as the
+    /// pace allows in a large one.
     pub(crate) fn poll_members(&mut self, pace: Pace) {
         let count_max = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
         if let Some(pool) = &mut self.waiters.pool
@@ -134,9 +133,10 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns whether the waiters of a busy pool have only just come, and the take for their batch
-    /// is under way or about to begin. They are then not announced yet: daemons that knew of them
-    /// would take turns with this one, with one member in each take.
+    /// Returns whether the waiters of a busy pool have only just come, and one file operation that
+    /// serves several of them (a *batch*) is under way or about to begin. They are then not
+    /// announced yet: daemons that knew of them would alternate with this one, and each operation
+    /// would serve only one waiter.
     fn awaits_batch(&self, now: Moment) -> bool {
         let Some(pool) = &self.waiters.pool else { return false };
         if pool.order.has_announced() || self.holders.len() < COLLECT_FROM_HELD {
@@ -146,8 +146,9 @@ impl<F> Record<F> {
         is_take_near && self.waiters.front().is_some_and(|head| now < head.since + Millis(COLLECT_UNTOLD_MS))
     }
 
-    /// Returns the take to start now, and stores its plan. If there is none, this refuses the
-    /// requests that do not wait, unless their answer is still open.
+    /// Returns the *take* to start, which is the file operation that locks slots or members of the
+    /// pool. It stores the take's *plan*: which requests it is for, and what each may get. If there
+    /// is none, this refuses the requests that do not wait, unless their answer is still open.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
         let gate = self.gate(cx.now);
         let is_contended = self.contention.is_contended();
@@ -197,7 +198,8 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns whether any request of a plan wants a fence, so that the take has to get one.
+    /// Returns whether any of the requests that a planned file operation is for wants a fence (a
+    /// fencing token), so that the operation has to take one.
     fn needs_fence(&self, plan: &Plan) -> bool {
         plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence))
     }
@@ -254,8 +256,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the plan of the take that has just completed. If other processes were in its way,
-    /// the plan also stays stored, so that [`Self::next_take`] does not repeat it at once.
+    /// Returns the *plan* of the file operation that has just completed: the requests that it was
+    /// for, and what each could get. If other processes were in its way, the plan also stays
+    /// stored, so that [`Self::next_take`] does not repeat it at once.
     fn plan_of_completed_take(&mut self, outcome: &Outcome) -> Arc<Plan> {
         let pool = self.waiters.pool.as_mut().expect("a take has its plan");
         let was_refused = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_));
@@ -265,15 +268,17 @@ impl<F> Record<F> {
         plan.expect("a take has its plan")
     }
 
-    /// Refuses a request of a completed take, unless it has left the queue in the meantime (I6).
+    /// Refuses a request for which a file operation has failed, unless it has left the queue in the
+    /// meantime (I6).
     fn refuse_if_queued(&mut self, cx: &mut Context<'_, F>, asker: Asker, answer: Answer) {
         if let Some(waiter) = self.waiters.remove(asker) {
             cx.answer(waiter.asker(), answer);
         }
     }
 
-    /// Delays the next take for a moment if this batch had room for more waiters. With many members
-    /// held, the kernel's list of locks makes each take slow, so fuller batches are worth the wait.
+    /// Delays the pool's next file operation for a moment, if the one that has just completed could
+    /// have served more waiters at once. With many members held, the kernel's list of locks makes
+    /// each operation slow, so it is worth waiting for more waiters to share it.
     fn collect_batch(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken) {
         let had_room = plan.is_batch() && (taken.count() as usize) < BATCH_MAX;
         let takes_are_slow = self.holders.len() >= COLLECT_FROM_HELD;
@@ -286,8 +291,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the request for which a share was taken, if it may still have it. The request, the
-    /// queue and the settings can all have changed while the take was in flight.
+    /// Returns the request for which a file operation has locked `share`, if it may still have
+    /// those slots or members. The request, the queue and the settings can all have changed while
+    /// the operation was in flight.
     fn recipient(&mut self, now: Moment, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
         let gate = self.gate(now)?;
         // The holders that it was to join may have lost their shares, and be about to stop.
@@ -323,10 +329,10 @@ impl<F> Record<F> {
         if may_have { Some(waiter) } else { None }
     }
 
-    /// Makes a try wait for a moment if it would overtake a waiter at another daemon, and returns
-    /// whether it does so. A large request needs much to be free at once, which a stream of tries
-    /// would never allow. Refusing the try would be wrong if that waiter is gone, and only a daemon
-    /// that queues behind it finds that out.
+    /// Makes a *try*, a request that does not wait, queue for a moment if granting it `taken` would
+    /// overtake a waiter at another daemon, and returns whether it does so. A large request needs
+    /// much to be free at once, which a stream of tries would never allow. Refusing the try would
+    /// be wrong if that waiter is gone, and only a daemon that queues behind it finds that out.
     fn defer_try(&mut self, cx: &mut Context<'_, F>, request: &Waiter, plan: &Plan, taken: &Taken) -> bool {
         if request.waits || request.overtakes {
             return false;
@@ -347,9 +353,9 @@ impl<F> Record<F> {
         true
     }
 
-    /// Grants a share that a take has just locked (I3) to the request that it was taken for. If
-    /// that request cannot have it, the share is marked to be unlocked again. `fence` is the result
-    /// of taking a fence, if the take tried to.
+    /// Grants the slots or members that a file operation (a *take*) has just locked (I3) to the
+    /// request that it was taken for. If that request cannot have it, the share is marked to be
+    /// unlocked again. `fence` is the result of taking a fence, if the take tried to.
     fn grant_or_free(
         &mut self,
         cx: &mut Context<'_, F>,

@@ -92,10 +92,12 @@ impl<F> Record<F> {
     }
 
     /// Checks a request against the settings of its pool, and returns it as it is to be queued:
-    /// parked if it waits and the pool cannot serve it. A request for the whole name is unchanged.
+    /// *parked* behind all others if it waits and the pool cannot serve it. A request for the whole
+    /// name is unchanged.
     ///
-    /// If the pool could not serve it even without pauses, a try is refused at once, and a waiter
-    /// at its deadline. This function then answers the request and returns `None`.
+    /// If the pool could not serve it even without pauses, a request that does not wait is refused
+    /// at once, and a waiter at its deadline. This function then answers the request and returns
+    /// `None`.
     fn check_against_settings(&mut self, cx: &mut Context<'_, F>, mut waiter: Waiter) -> Option<Waiter> {
         let Some(pool) = &mut self.waiters.pool else { return Some(waiter) };
         let Some(wanted) = &mut waiter.wanted else { return Some(waiter) };

@@ -15,6 +15,15 @@ use crate::pool::{Plan, Pool};
 use crate::spans::Spans;
 use crate::time::{Millis, Moment};
 
+/// How soon a large pool has to announce the changes of its queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Announcement {
+    /// It may collect them until [`Timer::Pool`] expires.
+    MayWait,
+    /// The time for collecting them is over.
+    Due,
+}
+
 /// What the engine keeps for a name that sessions hold or want as a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PoolState {
@@ -48,9 +57,11 @@ impl PoolState {
         &self.held
     }
 
-    /// Records that a session of this daemon holds these places. The kernel does not report a
-    /// file's own locks, so only this record keeps the next take from choosing them again (I1).
+    /// Records that a session of this daemon holds these *places*: the bytes of the lock file that
+    /// stand for its slots or members. The kernel does not report a file's own locks, so only this
+    /// record keeps the next take from choosing them again (I1).
     pub(crate) fn hold(&mut self, places: &Spans) {
+        debug_assert!(self.held.without(places) == self.held, "I1: a slot or a member has one holder");
         self.held = self.held.with(places);
         if let Some(members) = &mut self.members {
             members.set_status(places, Status::HeldHere);
@@ -88,7 +99,8 @@ impl PoolState {
         places.iter().any(|span| self.held_before_shrink.contains(span.start))
     }
 
-    /// Plans the next take of a pool with members. Returns `None` if no request can be granted.
+    /// Decides which requests the next file operation on a pool with members is for, and which
+    /// members each may get. Returns `None` if no request can be granted.
     pub(crate) fn plan_members(&mut self, gate: Gate, now: Moment) -> Option<Plan> {
         let members = self.members.as_mut()?;
         // Timers poll only between takes, and a busy pool may always have a take in flight. So

@@ -132,8 +132,9 @@ impl MemberQueue {
         self
     }
 
-    /// Adds a request, replacing any other of its session. Parked requests and tries for the whole
-    /// name are left out: they keep no member from anybody.
+    /// Adds a request, replacing any other of its session. Requests that the pool cannot serve at
+    /// present, and non-waiting requests for the whole name, are left out: they keep no member from
+    /// anybody.
     pub(crate) fn insert(&mut self, ticket: u64, waiter: &Waiter) {
         self.remove(waiter.session);
         if waiter.is_parked {
@@ -178,8 +179,8 @@ impl MemberQueue {
         }
     }
 
-    /// Removes the request of a session, if it has one. If that was a leader, it stays in the
-    /// queues until the next [`Self::sync`].
+    /// Removes the request of a session, if it has one. If that was the *leader* (the first of a
+    /// group of equal requests), it stays in the queues until the next [`Self::sync`].
     pub(crate) fn remove(&mut self, session: SessionId) {
         let Some(request) = self.requests.remove(&session) else { return };
         let Some(key) = request.group else {
@@ -196,6 +197,9 @@ impl MemberQueue {
 
     /// Brings the indexes up to date: replaces the leader of each group that has changed, and wakes
     /// the requests that were behind the old leaders.
+    ///
+    /// A *leader* is the first of a group of equal requests, and the only one of them in the
+    /// indexes. To *wake* one is to have it considered for the next file operation.
     fn sync(&mut self) {
         let changed = std::mem::take(&mut self.changed);
         let mut vacated_queues = BTreeSet::new();
@@ -216,8 +220,8 @@ impl MemberQueue {
         self.unannounced.extend(vacated_queues);
     }
 
-    /// Removes a group's previous leader from the indexes, and adds the queues in which it stood to
-    /// `vacated_queues`.
+    /// Removes the previous *leader* (first request) of a group of equal requests from the indexes,
+    /// and adds the queues in which it stood to `vacated_queues`.
     fn dequeue_leader(&mut self, key: &GroupKey, vacated_queues: &mut BTreeSet<u32>) {
         let Some(group) = self.groups.get_mut(key) else { return };
         let Some(QueuedLeader { position, queues }) = group.queued.take() else { return };
@@ -230,8 +234,9 @@ impl MemberQueue {
         }
     }
 
-    /// Enters the first request of a group into the indexes as its leader, or removes the group if
-    /// it is empty.
+    /// Enters the first of a group of equal requests into the queues of all members that it can
+    /// use, or removes the group if it is empty. Only this *leader* is indexed, so the work does
+    /// not grow with the group.
     fn enqueue_leader(&mut self, key: &GroupKey) {
         let group = self.groups.get_mut(key).expect("only this function removes a group");
         let Some((&position, leader)) = group.waiters.first_key_value() else {
@@ -270,7 +275,8 @@ impl MemberQueue {
         if entry.queue == queue { Some(entry.position) } else { None }
     }
 
-    /// Returns the first waiter of this daemon for a member, in its own queue or its block's.
+    /// Returns the first waiter of this daemon for a member, in the member's own queue or in that
+    /// of its *block*, the group of similar members that it belongs to.
     fn first_for(&self, index: usize) -> Option<Position> {
         let queues = self.states.members()[index].queues();
         queues.into_iter().filter_map(|queue| self.first_in(queue)).min()
@@ -293,7 +299,8 @@ impl MemberQueue {
 
 /// Members become busy and free.
 impl MemberQueue {
-    /// Makes the first waiter for a member ready, if the member may be free.
+    /// Has the first waiter for a member considered for the next file operation, if the member may
+    /// be free.
     fn wake_member(&mut self, index: usize) {
         if self.states.is(index, Status::MaybeFree)
             && let Some(first) = self.first_for(index)
@@ -302,7 +309,8 @@ impl MemberQueue {
         }
     }
 
-    /// Makes the first waiter ready for each member of this queue that may be free.
+    /// For each member of this queue that may be free, has its first waiter considered for the next
+    /// file operation.
     pub(crate) fn wake_queue(&mut self, queue: u32) {
         let all_are_ready = self.ready.len() >= self.leaders.len();
         if all_are_ready || !self.states.has(Status::MaybeFree) {
@@ -314,7 +322,7 @@ impl MemberQueue {
         }
     }
 
-    /// Makes every leader ready.
+    /// Has the first request of every group of equal ones considered for the next file operation.
     pub(crate) fn wake_all(&mut self) {
         self.ready.extend(self.leaders.keys());
     }
@@ -337,7 +345,9 @@ impl MemberQueue {
         }
     }
 
-    /// Records that the take in flight has found this place held by another process.
+    /// Records that the file operation in flight has found this *place* (the byte of the lock file
+    /// for a slot or a member) locked by another process. Waiters then skip that member until a
+    /// wake-up or a poll.
     pub(crate) fn record_held_elsewhere(&mut self, place: u32) {
         if SLOTS.contains(&place) {
             self.has_slots_elsewhere = true;

@@ -25,8 +25,12 @@ struct RankedMember {
 }
 
 impl MemberQueue {
-    /// Plans the next take for the ready leaders, in their order. Returns `None` if none of them
-    /// could be granted. Sessions of this daemon hold the places `held`.
+    /// Decides which requests the next *take* (the file operation that locks members) is for, and
+    /// which members it tests for each. Returns `None` if no request could be granted.
+    ///
+    /// It considers only *ready leaders*, in their order: the first of each group of equal
+    /// requests, if something has happened that may let it in. `gate` has the conditions of the
+    /// whole name, `order` the waiters at other daemons, and `held` what sessions here hold.
     pub(crate) fn plan(&mut self, gate: Gate, order: &MemberOrder, held: &Spans) -> Option<Plan> {
         // Only a try tests members that were held elsewhere.
         if !self.states.has(Status::MaybeFree) && !self.has_tries() {
@@ -81,7 +85,9 @@ impl MemberQueue {
         self.groups.keys().next().is_some_and(|key| !key.waits)
     }
 
-    /// Makes a leader a candidate of a plan, with an offer of members for each kind that it wants.
+    /// Lists the members that the next file operation may lock for `leader`, the first of a group
+    /// of equal requests. There is one offer for each kind of member that it wants. Sessions here
+    /// still hold `own_slots` from the time when the pool had a size.
     fn candidate(&self, position: Position, leader: &Waiter, order: &MemberOrder, own_slots: u32) -> Candidate {
         let demand = leader.wanted.clone().expect("a group has requests for the pool");
         let key = GroupKey { waits: leader.waits, demand };
@@ -109,8 +115,9 @@ impl MemberQueue {
         }
     }
 
-    /// Returns the members that a take could find free, from those sets in whose queues this leader
-    /// is first. A member that a session here holds is never among them (I1).
+    /// Returns the members that a file operation could find free for the request `leader`, from
+    /// those sets for which no earlier request waits. A member that a session here holds is never
+    /// among them (I1).
     fn worth_testing(
         &self,
         sets: &[MemberSet],
@@ -168,9 +175,9 @@ impl MemberQueue {
         indexes
     }
 
-    /// Returns the first requests of a candidate's group that can share its take, beginning with
-    /// the candidate. No other request, here or at another daemon, is known to stand between them
-    /// (I5). Only waiters that want one member and no fence form a batch.
+    /// Returns a *batch*: the candidate, and the equal requests right behind it that the same file
+    /// operation can serve. No other request, here or at another daemon, is known to stand between
+    /// them (I5). Only waiters that want one member and no fence form a batch.
     fn batch(&self, candidate: &Candidate, gate: Gate, order: &MemberOrder) -> Vec<Asker> {
         if !candidate.waits || candidate.wanted.take != 1 {
             return Vec::new();

@@ -35,6 +35,9 @@ impl Step {
     /// Returns the step that follows this one, given its result: `yes` or no. A name is granted
     /// only if every other daemon that may have listed it is alive, or has no holders that may
     /// still work. The two final steps follow themselves.
+    ///
+    /// A daemon *lists* a name in the lock directory before it grants it. These steps find out
+    /// whether the file was free only because such a daemon has died.
     #[must_use]
     #[inline]
     pub fn next(self, yes: bool) -> Self {

@@ -22,7 +22,9 @@ impl Steps {
         if has_stale_lock { Call::Unlock } else { Call::LockTurn }
     }
 
-    /// Takes the result of the last call of a take, and returns what comes next.
+    /// Takes the result of the last system call of a *take*, which locks slots or members of a
+    /// pool, and returns what comes next. The *turn* is a byte that it locks meanwhile, so that no
+    /// other process can take any.
     ///
     /// A successful take makes the calls `LockTurn`, `LockHeld`, `Check`, `LockNumber`,
     /// `LockSlots`, `Fence` if one is wanted, and `UnlockTurn`. One that joins other holders of
@@ -110,8 +112,9 @@ impl Steps {
         }
     }
 
-    /// Ends a take that got nothing, with this outcome. If sessions here hold slots through the
-    /// file, it unlocks only the turn (I2). Otherwise it unlocks the whole file.
+    /// Ends an attempt to lock slots that got nothing, with this outcome. If sessions here hold
+    /// slots through the file, it unlocks only the *turn*, the byte that kept other processes from
+    /// taking slots meanwhile (I2). Otherwise it unlocks the whole file.
     fn abandon_take(&mut self, outcome: Outcome) -> Next {
         self.outcome = outcome;
         if !self.op.joins() {

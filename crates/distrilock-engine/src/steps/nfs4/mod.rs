@@ -86,7 +86,8 @@ pub struct Start {
 }
 
 impl Steps {
-    /// Begins an operation, and returns its state and its first step.
+    /// Begins an operation on a network file system, and returns its state and its first step. The
+    /// caller makes each system call, and passes its result to [`Self::returned`].
     #[must_use]
     pub fn begin(op: FileOp, start: Start) -> (Self, Next) {
         let phase = if op == FileOp::Retire && start.deletes && !start.lost {
@@ -119,6 +120,10 @@ impl Steps {
     }
 
     /// Returns the first step of the operation, which depends on how the daemon has the file.
+    ///
+    /// The *anchor* is a shared lock that keeps an open file from being deleted. The *gate* is a
+    /// file with a byte for each name, locked shared to open that name's file and exclusively to
+    /// delete it.
     fn first_step(&mut self, start: Start) -> Next {
         match self.op {
             // A file that has lost its anchor may have been deleted, so it is opened anew.

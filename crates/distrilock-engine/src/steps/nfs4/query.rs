@@ -46,7 +46,9 @@ impl Steps {
     /// the name, and returns what comes next.
     ///
     /// `Held` gives the answer. Before it, the peek either opens the file under the gate, or makes
-    /// sure by `Recent` or `Prove` that a file that is open already has not lost its anchor.
+    /// sure by `Recent` or `Prove` that a file that is open already has not lost its anchor. The
+    /// *anchor* is a shared lock that keeps the open file from being deleted, and the *gate* is a
+    /// file whose locks keep deletions out while it is opened.
     pub(super) fn peek_step(&mut self, result: CallResult) -> Next {
         match (self.last_call, result) {
             (Call::Gate(Some(_)), CallResult::Yes) => self.ask(Call::OpenToRead),

@@ -131,8 +131,9 @@ impl Steps {
         }
     }
 
-    /// Updates the state of the gate and the file, given the result of the last call, so that the
-    /// operation knows what it has to unlock and close when it ends.
+    /// Updates which locks the operation has on the lock file and on the *gate* (the file that
+    /// keeps openings and deletions of a name apart), given the result of the last call, so that
+    /// the operation knows what it has to unlock and close when it ends.
     pub(super) fn record_locks(&mut self, result: &CallResult) {
         match (self.last_call, result) {
             (Call::Gate(Some(_)), CallResult::Yes) => self.gate = Gate::Locked,
@@ -157,7 +158,8 @@ impl Steps {
         }
     }
 
-    /// Returns whether the file is open and has a lock besides the anchor.
+    /// Returns whether the file is open and has a lock besides the *anchor*, which every open file
+    /// has so that it is not deleted.
     pub(super) fn is_locked(&self) -> bool {
         matches!(self.file, File::Open(Locks::Some | Locks::WithTurn))
     }
@@ -179,8 +181,8 @@ impl Steps {
         Next::End(self.outcome.clone())
     }
 
-    /// Asks for the first lock on a file that is open and anchored: the whole lock for a try, and
-    /// the turn for a take.
+    /// Asks for the first lock on a file that is open and anchored: the whole lock for a try. For
+    /// slots it is the *turn*, the byte that keeps other processes from taking any meanwhile.
     pub(super) fn ask_first_lock(&mut self) -> Next {
         match self.op {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => self.ask(Call::Lock(mode)),
@@ -221,13 +223,15 @@ impl Steps {
         if self.is_locked() { self.ask(Call::Unlock) } else { self.end() }
     }
 
-    /// Ends with this outcome, after closing the file and unlocking the gate.
+    /// Ends with this outcome, after closing the file and unlocking the *gate*, the file that keeps
+    /// openings and deletions of a name apart.
     pub(super) fn end_closed(&mut self, outcome: Outcome) -> Next {
         self.outcome = outcome;
         self.close_then(AfterClose::End)
     }
 
-    /// Starts to close the file and unlock the gate, and then continues as `after` says.
+    /// Starts to close the file and unlock the *gate* (the file that keeps openings and deletions
+    /// of a name apart), and then continues as `after` says.
     pub(super) fn close_then(&mut self, after: AfterClose) -> Next {
         self.enter(Phase::Closing(after));
         self.closing_step(after)

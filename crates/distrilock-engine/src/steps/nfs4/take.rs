@@ -14,7 +14,9 @@ use crate::message::Outcome;
 use crate::steps::call::{CallResult, INITIAL_OUTCOME, Locks, with_fence};
 
 impl Steps {
-    /// Takes the result of the last call of a take, and returns what comes next.
+    /// Takes the result of the last system call of a *take*, which locks slots or members of a
+    /// pool, and returns what comes next. The *turn* is a byte that it locks meanwhile, so that no
+    /// other process can take any.
     ///
     /// A successful take makes the calls `LockTurn`, `LockHeld`, `LockNumber`, `LockSlots`,
     /// `Recent` (with a `Prove` if the lease is in doubt), `Fence` if one is wanted, and
@@ -87,8 +89,10 @@ impl Steps {
         }
     }
 
-    /// Ends a take that got nothing, with this outcome. If sessions here hold slots through the
-    /// file, it unlocks only the turn (I2). Otherwise it unlocks everything but the anchor.
+    /// Ends an attempt to lock slots that got nothing, with this outcome. If sessions here hold
+    /// slots through the file, it unlocks only the *turn*, the byte that kept other processes from
+    /// taking slots meanwhile (I2). Otherwise it unlocks everything but the *anchor*, the shared
+    /// lock that keeps the open file from being deleted.
     fn abandon_take(&mut self, outcome: Outcome) -> Next {
         if !self.op.joins() {
             return self.end_unlocked(outcome);
