@@ -135,8 +135,9 @@ impl ConnectionFacts {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
 
-    /// Records the session's socket, which has to stay open until the session holds nothing any
-    /// more. `delay` is the lock delay that applies if the daemon dies, until the client sends
+    /// Records the session's socket, by which the *keeper* (the process that keeps the locks if the
+    /// daemon dies) knows this holder. The socket has to stay open until the session holds nothing
+    /// any more. `delay` says for how long the keeper waits for it, until the client sends
     /// `timing`.
     pub(crate) fn set_socket(&self, socket: RawFd, delay: Millis) {
         self.socket.store(socket, Ordering::Relaxed);
@@ -170,7 +171,8 @@ impl ConnectionFacts {
         is_direct
     }
 
-    /// Stores a client's times, and sets the lock delay that follows from them.
+    /// Stores the times that a client has declared. From them follows its *lock delay*: for how
+    /// long its locks stay held if the daemon dies.
     pub(crate) fn set_timing(&self, timing: ClientTiming) {
         self.silence_ms.store(timing.silence_ms, Ordering::Relaxed);
         self.stop_ms.store(timing.stop_ms, Ordering::Relaxed);
@@ -189,7 +191,8 @@ impl ConnectionFacts {
         self.set_delay(needed_delay.min(timing.delay_max));
     }
 
-    /// Sets for how long the session's locks stay held if the daemon dies, and tells the keeper.
+    /// Sets for how long the session's locks stay held if the daemon dies, and tells the *keeper*,
+    /// the process that keeps them then.
     pub(crate) fn set_delay(&self, delay: Millis) {
         self.delay_ms.store(u32::try_from(delay.0).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
@@ -224,16 +227,17 @@ impl ConnectionFacts {
         }
     }
 
-    /// Stops treating the connection as direct, for example because it has broken. Its end then no
-    /// longer proves that the client has stopped, so the keeper has to wait for the whole lock
-    /// delay.
+    /// Stops treating the connection as *direct* (without a proxy or NAT), for example because it
+    /// has broken. Its end then no longer proves that the client has stopped. If the daemon dies,
+    /// the locks therefore stay held for the whole lock delay.
     pub(crate) fn distrust_route(&self) {
         self.route.store(Route::Unknown as u8, Ordering::Relaxed);
         self.tell_keeper();
     }
 
     /// Records how many locks the session holds. Call it before the client learns of a grant, so
-    /// that the keeper waits for this holder if the daemon dies right afterwards.
+    /// that the *keeper*, the process that keeps the locks after a crash, waits for this holder if
+    /// the daemon dies right afterwards.
     pub(crate) fn set_lock_count(&self, locks: usize) {
         self.locks.store(u32::try_from(locks).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
@@ -243,8 +247,9 @@ impl ConnectionFacts {
         self.route.load(Ordering::Relaxed) == route as u8
     }
 
-    /// Tells the keeper whether this session's socket belongs to a holder, and if so how to wait
-    /// for it when the daemon dies. This makes no system call.
+    /// Tells the *keeper*, the process that keeps the locks after a crash, whether this session's
+    /// socket belongs to a holder, and if so how to wait for it when the daemon dies. This makes no
+    /// system call.
     fn tell_keeper(&self) {
         let delay_ms = self.delay_ms.load(Ordering::Relaxed);
         let is_direct = self.has_route(Route::Direct);

@@ -34,6 +34,9 @@ pub(crate) enum FileCheck {
 impl Locks {
     /// Grants a name to a session exclusively, if it is free and nobody else wants it. Returns
     /// `None` if nothing was granted: the caller then has to take the slow path.
+    ///
+    /// This is the fast path: the calling thread locks the file itself, under the mutex of the
+    /// name's shard, and no notice goes through the session's mailbox.
     pub(crate) fn grant_at_once(
         self: &Arc<Self>,
         name: &LockName,

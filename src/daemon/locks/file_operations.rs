@@ -53,8 +53,9 @@ impl Locks {
     }
 
     /// Runs an exclusive try with a fence without blocking, and so without a storage thread. That
-    /// is possible if the open file has a reserved block of fences (decision 38). Returns the fence
-    /// of the locked file, or `None` if the task has to be run in the usual way.
+    /// is possible if the open file has a *block* of fencing tokens that were reserved in advance,
+    /// so that nothing has to be written (decision 38). Returns the fence of the locked file, or
+    /// `None` if the task has to be run in the usual way.
     fn try_with_reserved_fence(&self, task: &mut Task) -> Option<u64> {
         if task.op != FileOp::TryFence(Mode::Exclusive) {
             return None;
@@ -251,9 +252,9 @@ impl Locks {
         }
     }
 
-    /// Makes the file calls of an operation once. A take from a pool has a `plan`, and the engine
-    /// learns which members it found held by other processes. A lock file that somebody has deleted
-    /// while it was locked is logged.
+    /// Makes the file calls of an operation once. An operation that locks a part of a pool has a
+    /// `plan`, which says what it may choose, and the engine learns which members it found held by
+    /// other processes. A lock file that somebody has deleted while it was locked is logged.
     #[inline]
     fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
         let search = plan.map(Search::new);

@@ -15,8 +15,8 @@ impl Locks {
     }
 
     /// Puts a lock that the previous process has handed over into the engine, and runs the effects
-    /// that follow. Sessions leave the lock unless their mailboxes are open, so reopen those
-    /// first.
+    /// that follow. A session without an open mailbox counts as ended, and loses the lock, so
+    /// reopen the mailboxes first.
     pub(crate) fn take_over(self: &Arc<Self>, lock: Handed<OpenFile>) {
         // If holders have members of a pool, their release has to wake other daemons.
         for holder in &lock.holders {

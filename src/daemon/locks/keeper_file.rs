@@ -12,8 +12,10 @@ use crate::daemon::storage::keeper_file::KeeperFile;
 use crate::daemon::telemetry::problem::Problem;
 
 impl Locks {
-    /// Creates the keeper file when the daemon starts. `delay` is the lock delay that holders need
-    /// by default. A failure is reported as a problem, and the daemon starts nevertheless.
+    /// Creates the *keeper file* when the daemon starts. It tells other daemons how long to wait
+    /// for this one's holders, should it be killed together with the process that keeps its locks
+    /// after a crash. `delay` is the lock delay that holders need by default. A failure is reported
+    /// as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay: Millis) {
         let own = Arc::new(KeeperFile::new(&self.storage.files, delay.0));
         let created = own.create(&self.storage.files);
@@ -26,8 +28,9 @@ impl Locks {
         }
     }
 
-    /// Creates the keeper file again: in place of the existing one, or because earlier attempts
-    /// have failed. This may wait for the disk or a file server.
+    /// Creates the *keeper file*, which tells other daemons how long this one's holders may outlive
+    /// it, again: in place of the existing one, or because earlier attempts have failed. This may
+    /// wait for the disk or a file server.
     pub(crate) fn renew_keeper_file(self: &Arc<Self>) {
         let Some(own) = self.keeper_file.get() else { return };
         let created = self.with_room(|| own.create(&self.storage.files));
@@ -37,8 +40,9 @@ impl Locks {
         }
     }
 
-    /// Reports a failure to create the keeper file as a problem of the daemon, or clears that
-    /// problem after a success. Of several failures in a row, only the first gets a warning.
+    /// Reports a failure to create the *keeper file*, which tells other daemons how long this one's
+    /// holders may outlive it, as a problem of the daemon, or clears that problem after a success.
+    /// Of several failures in a row, only the first gets a warning.
     fn report_keeper_file_creation(&self, created: &io::Result<()>) {
         let Err(error) = created else {
             self.telemetry.problems.set(Problem::KeeperFile, None);

@@ -8,8 +8,10 @@ use crate::daemon::storage::Promise;
 use crate::daemon::storage::roster;
 
 impl Locks {
-    /// Records that a session may keep working for `delay` after this daemon has died. Both the
-    /// roster and the keeper file get that lock delay, unless they have a longer one.
+    /// Records that a session may keep working for `delay` after this daemon has died. Other
+    /// daemons learn that time from two files in the lock directory, the shared *roster* and this
+    /// daemon's *keeper file*, and withhold its names for that long. Both get this delay, unless
+    /// they have a longer one.
     pub(crate) fn raise_lock_delay(&self, delay: Millis) {
         roster::raise_delay(&self.storage.files, delay.0);
         if let Some(keeper_file) = self.keeper_file.get() {
@@ -17,8 +19,9 @@ impl Locks {
         }
     }
 
-    /// Makes other daemons wait until the moment `until` if this one is killed with its keeper.
-    /// Call it before telling a session that it keeps its locks that long.
+    /// Makes other daemons wait until the moment `until` if this one is killed together with its
+    /// *keeper*, the process that otherwise keeps its locks after a crash. Call it before telling a
+    /// session that it keeps its locks that long.
     ///
     /// Dropping the result withdraws the promise. Returns `None` if they would wait that long
     /// anyway.

@@ -186,8 +186,9 @@ impl Locks {
         }
     }
 
-    /// Makes every later grant and release consult the other daemons. Until then, they cost one
-    /// atomic load and no call. Call this before recording a remote waiter.
+    /// Makes every later grant check for earlier waiters at other daemons, and every release wake
+    /// them. Until then, they cost one atomic load and no call. Call this before recording a remote
+    /// waiter.
     pub(crate) fn consult_peers(&self) {
         // Every session thread reads this cache line, so write it only once.
         if self.consulted_peers().is_none() {
@@ -272,8 +273,9 @@ impl Locks {
         }
     }
 
-    /// Tells the engine if the settings restrict a name, for example by a pause. Lifting the last
-    /// restriction is left to [`Locks::set_name_settings`], which goes through all names.
+    /// Tells the engine if the settings restrict a name, for example by a pause, so that it grants
+    /// nothing against them. Lifting the last restriction is left to [`Locks::set_name_settings`],
+    /// which goes through all names.
     fn feed_admission(&self, engine: &mut Shard, name: &LockName, effects: &mut Vec<LockEffect>) {
         let admission = self.name_settings.admission(name);
         if admission != Admission::Open {

@@ -293,7 +293,8 @@ impl Replacements {
     }
 
     /// Returns whether any session here has a replaceable request with exactly this key, sequence
-    /// number and arrival. That is how a daemon recognises its own request on a page of the queue.
+    /// number and arrival. That is how a daemon recognises its own request among those that it
+    /// reads from the queue file of all daemons.
     pub(crate) fn has(&self, key: u64, sequence: Option<u64>, since: Moment) -> bool {
         let first = Order { key, sequence, since, session: SessionId(0) };
         let last = Order { session: SessionId(u64::MAX), ..first };

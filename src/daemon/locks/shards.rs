@@ -185,7 +185,8 @@ impl Shards {
         self.is_frozen.load(Ordering::SeqCst)
     }
 
-    /// Locks and unlocks every shard. If this returns, no thread is stuck while holding one.
+    /// Locks and unlocks every shard. If this returns, no thread is stuck while holding one. The
+    /// watchdog relies on that.
     pub(crate) fn reach_all(&self) {
         for shard in self.each() {
             drop(shard);

@@ -33,8 +33,8 @@ impl Attempt {
         (passed, attempt)
     }
 
-    /// Records the attempt in the store, so that it counts as failed even if this process hangs or
-    /// crashes.
+    /// Records the attempt in systemd's file descriptor store, so that it counts as failed even if
+    /// this process hangs or crashes.
     pub(super) fn record_start(&self) {
         if let Self::WithStore { store, settings } = self {
             hand_over::record_start(store, settings);
@@ -47,8 +47,9 @@ impl Attempt {
         *self = Self::NothingAtStake;
     }
 
-    /// Ends the attempt because the process cannot start, and gives up a hand-over in the store as
-    /// far as that is due. `log` is the process's log, if it has started one. After
+    /// Ends the attempt because the process cannot start, and deals with sessions and locks that
+    /// the previous process has left in systemd's file descriptor store: they end once they have
+    /// waited long enough. `log` is the process's log, if it has started one. After
     /// [`Self::succeeded`], this does nothing.
     pub(super) fn failed(self, log: Option<Log>) {
         let Self::WithStore { store, settings } = self else { return };

@@ -63,8 +63,10 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Starts the keeper, unless lock delays are off. The process must have one thread. If the
-    /// system refuses, the daemon runs without a keeper, and [`watch`](Self::watch) reports that.
+    /// Starts the *keeper*, unless lock delays are off. That process shares the daemon's
+    /// descriptors, and keeps its locks after a crash until their holders have stopped. The process
+    /// must have one thread. If the system refuses, the daemon runs without a keeper, and
+    /// [`watch`](Self::watch) reports that.
     pub(super) fn start(settings: &Settings, descriptors_max: u64) -> Self {
         if settings.lock_delay_ms() == 0 || is_omitted("keeper") {
             return Self { process: None, refusal: None };
@@ -129,6 +131,9 @@ impl Drop for Keeper {
 
 /// Starts the thread that maintains the roster, unless lock delays are off. After each round, that
 /// thread also brings the keeper file up to date with the roster.
+///
+/// The *roster* is a shared file in which each daemon shows that it lives, and how long its holders
+/// may work on after its death. The *keeper file* is this daemon's own file with that time.
 pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io::Result<()> {
     if settings.lock_delay_ms() == 0 {
         return Ok(());
@@ -152,6 +157,10 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// This daemon joins the roster and creates its keeper file, so that others would wait for its
 /// holders. In turn, it withholds names for any such dead daemon whose names the roster lacks.
 /// Returns what dead daemons have left behind, for the caller to clean up.
+///
+/// A *keeper* is the process that keeps a daemon's locks after a crash. Without it, the locks are
+/// free while their holders may still work. The shared *roster* and each daemon's *keeper file* say
+/// for how long.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let files = &shared.locks.storage.files;
     let delay_max = Millis(shared.settings.inherited_delay_ms_max());
@@ -228,6 +237,9 @@ struct Descriptors {
 
 /// The keeper's whole work, once the daemon has died. It tells the holders that their locks are
 /// lost, keeps the lock files locked until the holders have stopped, and then cleans up.
+///
+/// The keeper is a process that shares the daemon's descriptors, so its lock files are still
+/// locked. The daemon has tagged each descriptor with what it is.
 fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     let died_at = clock::now();
     let Descriptors { holders, mut lock_files, keeper_file, boards, roster } = sort_and_notify(tagged, died_at);
@@ -314,8 +326,9 @@ fn stderr_has_room() -> bool {
     poll(&mut [PollFd::new(io::stderr().as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1)
 }
 
-/// Waits until every holder has stopped: it has closed its direct connection, or its time is over.
-/// Calls `idle` whenever nothing has happened for [`KICK_POLL_MS`].
+/// Waits until every holder has stopped: it has closed a *direct* connection (one without a proxy,
+/// whose end proves that), or its time is over. Calls `idle` whenever nothing has happened for
+/// [`KICK_POLL_MS`].
 fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     // The keeper does not know whose lock is which, so it waits for the last holder.
     while let Some(last_until) = holders.iter().map(|holder| holder.until).max() {
@@ -341,8 +354,8 @@ fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     }
 }
 
-/// Waits for up to `timeout` until a direct connection ends, and calls `idle` if none does. Returns
-/// for each direct holder, in order, whether its connection has ended.
+/// Waits for up to `timeout` until a *direct* connection (one without a proxy) ends, and calls
+/// `idle` if none does. Returns for each direct holder, in order, whether its connection has ended.
 fn poll_direct_connections(holders: &[OrphanedHolder], timeout: Millis, idle: &mut impl FnMut()) -> Vec<bool> {
     // nix has no name for POLLRDHUP. It reports FIN even behind bytes that nobody reads (poll(2)).
     let peer_has_closed = PollFlags::from_bits_retain(POLLRDHUP);

@@ -114,8 +114,10 @@ impl Daemon {
         hand_over::next_program_can_take_over(locks) && lease_watch::may_hand_over(locks)
     }
 
-    /// Ends the keeper, leaves the roster, and removes this daemon's own files from the lock
-    /// directory. This ends the protection of holders, so it may only follow [`Exit::Clean`].
+    /// Ends the *keeper* (the process that keeps the locks after a crash), leaves the *roster* (the
+    /// shared file by which other daemons would notice that crash), and removes this daemon's own
+    /// files from the lock directory. This ends the protection of holders, so it may only follow
+    /// [`Exit::Clean`].
     fn leave_directory(&self, keeper: &mut Keeper) {
         keeper.dismiss();
         roster::leave(&self.shared.locks.storage.files);
@@ -128,8 +130,9 @@ impl Daemon {
         }
     }
 
-    /// Takes the store for writing, if the service manager is known to keep it. Locks in a store
-    /// that nobody keeps would be free as soon as this process ends.
+    /// Takes this daemon's part of systemd's file descriptor store for writing a hand-over, if the
+    /// service manager is known to keep it. Locks in a store that nobody keeps would be free as
+    /// soon as this process ends.
     async fn take_store_writer(&mut self) -> Option<StoreWriter> {
         let store = self.store.take()?;
         match store.into_writer().await {
@@ -141,8 +144,9 @@ impl Daemon {
         }
     }
 
-    /// Hands all sessions to the next process. If that fails, they end with this process, and their
-    /// holders are left to the keeper.
+    /// Hands all sessions to the next process. If that fails, they end with this process, and the
+    /// *keeper*, the process that outlives the daemon, keeps their locks until the holders have
+    /// stopped.
     async fn hand_over(&self, store: StoreWriter) -> Exit {
         self.stop_accepting();
         self.end_background_tasks();

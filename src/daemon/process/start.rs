@@ -197,8 +197,9 @@ impl Daemon {
     }
 }
 
-/// Starts the threads for storage, deadlocks, boards, the settings of names, the history and the
-/// roster.
+/// Starts the threads whose work may block: file calls, the search for deadlocks, the status files
+/// for other daemons (*boards*), the settings of names, the history, and the watch for daemons that
+/// were killed (the *roster*).
 fn start_worker_threads(shared: &Shared) -> Result<(), StartError> {
     shared.locks.start_storage()?;
     let boards = Arc::clone(&shared.boards);

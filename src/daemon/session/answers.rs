@@ -80,8 +80,9 @@ impl Session {
 
 /// The queue of questions.
 impl Session {
-    /// Answers a question once the boards of the other daemons have been read. It answers with what
-    /// is known if the last reading is fresh, or if the session cannot wait.
+    /// Answers a question once the *boards* have been read: the files in which the other daemons
+    /// show their holders and waiters. It answers with what is known if the last reading is fresh,
+    /// or if the session cannot wait.
     pub(super) fn answer_from_boards(&mut self, question: Question, out: &mut Vec<u8>) {
         let may_wait = self.backlog() == Backlog::HasRoom && self.bye.is_none();
         match self.shared.boards.reading(question.runs().cloned()) {

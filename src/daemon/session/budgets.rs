@@ -39,6 +39,9 @@ impl Session {
     }
 
     /// Brings the session's part of its identity's quota and of the daemon's budgets up to date.
+    ///
+    /// The budgets limit the locks, waits and unanswered requests of all sessions together. Only
+    /// what exceeds a session's guaranteed minimum counts against them.
     pub(super) fn charge(&mut self) {
         let locks = self.locks();
         let waits = self.requests.waits();

@@ -66,8 +66,9 @@ pub(crate) enum Disconnect {
 }
 
 impl Session {
-    /// Handles `timing`: the client declares for how long its work may go on without contact, and
-    /// so asks for a lock delay. The reply has the key with which it can later send `stopped`.
+    /// Handles `timing`: the client declares for how long its work may go on without contact. It
+    /// thus asks for a *lock delay*: its locks stay held for that long if the connection or the
+    /// daemon is lost. The reply has the key with which it can later send `stopped`.
     pub(super) fn timing(&mut self, id: Option<&Id>, timing: &Timing, out: &mut Vec<u8>) {
         let settings = &self.shared.settings;
         let mut timing = timing.clone();
@@ -127,8 +128,9 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// Revokes the session. The time that the revocation gives is first extended to what the client
-    /// has declared that it needs, and the session keeps its locks until that time is over.
+    /// Revokes the session: tells its client to stop its work and give up its locks. The time that
+    /// the revocation gives is first extended to what the client has declared that it needs, and
+    /// the session keeps its locks until that time is over.
     pub(super) fn revoke(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         let timing = self.timing_unless_omitted("kick");
         let fitted = revocation.fitted(timing, Millis(self.shared.settings.lock_delay_ms()));
@@ -191,8 +193,9 @@ impl Session {
     }
 
     /// Returns the moment until which the client will rely on its locks, if a revocation tells it
-    /// more than its stop time. That needs a promise, because the usual lock delay after a crash of
-    /// the daemon covers only the stop time.
+    /// more than its stop time. The keeper and the other daemons then have to learn of that moment
+    /// (a *promise*), because the usual lock delay after a crash of the daemon covers only the stop
+    /// time.
     fn promised_until(&self, revocation: &Revocation, usual_delay: Millis) -> Option<Moment> {
         let can_be_told = self.codec.dialect() == Dialect::JsonV1 && revocation.cause != Cause::Connection;
         let covered = self.stop_time().min(usual_delay);
@@ -206,8 +209,9 @@ impl Session {
         Some(revocation.until())
     }
 
-    /// Updates the lock delay that the keeper applies if the daemon dies. That delay counts from
-    /// the death, so it is what is left of the promised time, and at least the usual delay.
+    /// Updates for how long a revoked session's locks stay held if the daemon dies. The *keeper*,
+    /// the process that outlives the daemon, counts that delay from the death. So it is what is
+    /// left of the time that the client was promised, and at least the usual delay.
     pub(super) fn renew_promise(&self) {
         let Some(revoked) = &self.revoked else { return };
         let time_left = match revoked.promised_until {
@@ -344,8 +348,8 @@ impl Session {
         }
     }
 
-    /// Handles the end of the connection. A holder that has asked for a lock delay keeps its locks
-    /// until its work must have stopped, unless that is known already.
+    /// Handles the end of the connection. A holder that has declared its times with `timing` keeps
+    /// its locks until its work must have stopped, unless that is known already.
     pub(crate) fn disconnected(&mut self, how: Disconnect) {
         let step = if self.end == Some(End::Stop) { "stop" } else { "connection" };
         let Some(timing) = self.timing_unless_omitted(step) else { return };
@@ -399,6 +403,9 @@ impl Session {
 
     /// Whether this end of the connection shows that the client's work has stopped, so that a
     /// session that keeps its locks may leave early.
+    ///
+    /// Only the client's own close of a *direct* connection, one without a proxy or NAT, proves
+    /// that.
     #[must_use]
     pub(crate) fn has_stopped(&self, how: Disconnect) -> bool {
         match self.mailbox.facts.timing() {

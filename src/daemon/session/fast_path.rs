@@ -10,8 +10,8 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Op, Request};
 
 impl Session {
-    /// Whether the session has nothing under way. Only its client's next message or a notice can
-    /// change that.
+    /// Whether the session has nothing under way: no unanswered request, unfinished work, watch or
+    /// revocation. Only its client's next message or a notice can change that.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_attentive()
             && self.requests.is_empty()

@@ -73,7 +73,9 @@ impl Session {
         self.shared.locks.jobs.set(self.id, member);
     }
 
-    /// Returns the holds that enclosing sessions at this daemon have on a lock.
+    /// Returns the holds that enclosing sessions at this daemon have on a lock. A session
+    /// *encloses* this one if this one runs within its job, as when one `distrilock run` starts
+    /// another.
     fn holds_around(&self, lock: &LockName) -> Vec<OuterHold> {
         let mut holds = Vec::new();
         if self.nesting != Nesting::Inner {
@@ -88,7 +90,7 @@ impl Session {
         holds
     }
 
-    /// Whether an enclosing session at this daemon holds a lock.
+    /// Whether a lock is held by a session at this daemon within whose job this session runs.
     pub(super) fn is_held_around(&self, lock: &LockName) -> bool {
         !self.holds_around(lock).is_empty()
     }

@@ -71,7 +71,7 @@ use watch::Watching;
 pub(crate) use work::Needs;
 use work::Work;
 
-/// A session and what is on its way between its client and the engine.
+/// The state of one client's connection: the locks that it holds, and its unanswered requests.
 #[derive(Debug)]
 pub(crate) struct Session {
     id: SessionId,
@@ -89,31 +89,35 @@ pub(crate) struct Session {
     last_cancelled: Option<RequestId>,
     /// Why the session is over. It may still keep its locks for a lock delay.
     end: Option<End>,
-    /// Its client has said goodbye, and has no answer yet.
+    /// Set while the client's `bye` is unanswered.
     bye: Option<Box<Bye>>,
-    /// What it could not do in one turn.
+    /// Work that did not fit into one time slice, and continues in the session's later turns.
     work: VecDeque<Work>,
-    /// The next process of the daemon will continue it.
+    /// Whether the daemon is restarting, and its next process will continue the session.
     hands_over: bool,
     reading: Reading,
     /// Whether the last reading of notices ran out of time and left some in the mailbox.
     unread: bool,
     /// How much of the daemon's budgets the session uses.
     charged: Charged,
-    /// What its client has been shown, if it watches the locks.
+    /// What the client has been shown so far, if it has sent `watch`.
     watching: Option<Watching>,
     rights: Rights,
-    /// Its client has given up every right but to keep and release what it holds.
+    /// Whether the client has sent `restrict`, after which it can only keep and release its locks.
     is_restricted: bool,
+    /// Whether the session runs within other sessions (the op `job`).
     nesting: Nesting,
+    /// Whether an acquire with `if_agreed`, sent right behind the handshake, counts.
     agreement: Agreement,
     /// Set once the session is revoked. It keeps its locks until its time to stop is over.
     revoked: Option<Box<Revoked>>,
-    /// The locks for which newer requests may replace its own.
+    /// The locks that it has asked for with `replace`, and so has agreed to give up to newer
+    /// requests.
     consents: BTreeMap<LockName, Consent>,
 }
 
-/// Whether the session handles its notices right now.
+/// Whether the session is in the middle of handling its notices. They must be handled in order, so
+/// that never starts a second time from within.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reading {
     /// It is not handling notices.
@@ -133,11 +137,11 @@ pub(crate) enum End {
     Violation(Violation),
     /// A lock is lost, and the peer's protocol has no other way to say so.
     LockLost,
-    /// Somebody has ended it.
+    /// It was revoked, for example by a kick or by a newer request.
     Revoked,
-    /// It has never asked anything, and others need its place.
+    /// It has never sent a request, and the daemon has reached its limit of sessions.
     Unused,
-    /// Its identity has as many sessions as it may have.
+    /// Its identity has reached its limit of sessions.
     Refused,
     /// The daemon stops.
     Stop,
@@ -182,13 +186,13 @@ impl Session {
         self.id
     }
 
-    /// What it shares with all sessions.
+    /// Returns the parts of the daemon that all sessions share.
     #[must_use]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// Its connection's framing and dialect.
+    /// Returns the codec, which knows the connection's framing and protocol version.
     #[must_use]
     pub(crate) fn codec(&self) -> &Codec {
         &self.codec
@@ -208,7 +212,8 @@ impl Session {
     }
 
     /// Whether the session is in normal service: it is not ending or being handed over, and it has
-    /// no notices left over from its last turn.
+    /// handled all notices from the engine that it began to read. Those have to reach the client
+    /// before any later reply.
     fn is_attentive(&self) -> bool {
         self.end.is_none() && self.bye.is_none() && !self.hands_over && !self.unread
     }
@@ -244,7 +249,8 @@ impl Session {
         Some(bytes)
     }
 
-    /// Counts a request for the metrics, and records the client's dialect for listings.
+    /// Counts a request for the metrics, and records the client's protocol version and encoding for
+    /// listings.
     fn count(&self, incoming: &Incoming) {
         let op = match incoming {
             Incoming::Nothing | Incoming::Closed => return,
@@ -298,8 +304,9 @@ impl Session {
         }
     }
 
-    /// Gives the engine an input, and handles the notices that follow from it. If the session is
-    /// already handling notices, the loop that does so picks them up instead.
+    /// Gives the engine an input, and handles its answers, which arrive as *notices* in the
+    /// session's mailbox. If the session is already handling notices, the loop that does so picks
+    /// them up instead.
     fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
         // The history marks a request that takes the place of one that it replaces. Without a
         // consent, an advance is only a batch that starts over and returns to its own place.
@@ -332,7 +339,8 @@ impl Session {
         self.submit(name, input(asked), out);
     }
 
-    /// Releases a lock without a reply to the client.
+    /// Releases a lock without a reply, because the client has not asked for this release: the lock
+    /// was granted to a request that has been refused, or the client has said goodbye.
     fn release_silently(&mut self, name: &LockName, out: &mut Vec<u8>) {
         self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
     }
@@ -350,7 +358,8 @@ impl Session {
         RequestId(self.next_request - 1)
     }
 
-    /// Marks the session as over, and drops its unfinished work. Its locks are not released yet.
+    /// Marks the session as over, and drops its unfinished work. Its locks are not released yet,
+    /// because its client may still be working: [`Session::leave`] does that later.
     fn end_by(&mut self, end: End) {
         self.end = Some(end);
         self.work.clear();

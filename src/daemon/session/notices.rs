@@ -130,7 +130,8 @@ impl Session {
         self.codec.send_v1(&event, out);
     }
 
-    /// Passes a verdict of the lock directory to its request: the op `sequence`, or an acquire.
+    /// Passes a *verdict*, the result of checking the lock directory's records for newer requests,
+    /// to the request that it is about: the op `sequence`, or an acquire.
     fn on_verdict(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
         let is_sequence_op = self.requests.get(request).is_some_and(|pending| pending.kind == RequestKind::Sequence);
         if is_sequence_op {

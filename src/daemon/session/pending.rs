@@ -112,7 +112,8 @@ impl PendingAcquire {
         Asked { name: self.machine.current().lock.clone(), session, request: self.engine_request }
     }
 
-    /// Publishes the locks that it still needs, for listings and pauses.
+    /// Registers this request for several locks with the daemon, with how many it has so far.
+    /// Listings then show which lock it waits for, and a change of the settings can find it.
     pub(super) fn publish(&mut self, session: SessionId, all: &Gatherings) {
         // Drop the old entry first: dropping it removes whatever is published under this number.
         self.gathering = None;
@@ -415,8 +416,9 @@ impl PendingRequests {
         self.index_if_many();
     }
 
-    /// Charges a batch for a lock that it wants and that the session has ceased to hold. Until
-    /// then, that lock was counted among the held ones.
+    /// Charges a *batch* (a request for several locks) against the limits for a lock that it wants
+    /// and that the session has ceased to hold. Until then, that lock was counted among the held
+    /// ones.
     pub(super) fn no_longer_held(&mut self, lock: &LockName) {
         let Some(acquire) = self.acquire_of(lock) else { return };
         if !acquire.machine.is_batch {

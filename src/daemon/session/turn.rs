@@ -51,8 +51,9 @@ impl WaitsFor {
 }
 
 impl Session {
-    /// Gives the session a turn: it deals with what has woken it, and then handles as many whole
-    /// messages from the front of `input` as it can. Returns what its connection has to do next.
+    /// Gives the session a *turn*, which is one bounded run on the thread that it shares with other
+    /// sessions. It deals with what has woken it, and then handles as many whole messages from the
+    /// front of `input` as it can. Returns what its connection has to do next.
     pub(crate) fn turn(&mut self, wake: Wake, input: &mut &[u8], slice: &mut TimeSlice, out: &mut Vec<u8>) -> Next {
         match wake {
             Wake::Input if self.mailbox.is_empty() => {}

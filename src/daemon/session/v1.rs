@@ -147,8 +147,9 @@ impl Session {
         self.codec.send_v1(&Reply::no(acquire.id.as_ref(), Refusal::new(ErrorWord::BadRequest, message)), out);
     }
 
-    /// Asks the engine to read or write the stamp of a lock. The stamps of a lock are read and
-    /// written one by one, so a session may have only one such request for it at a time.
+    /// Asks the engine to read or write the *stamp* of a lock, the record of its job's last run.
+    /// The stamps of a lock are read and written one by one, so a session may have only one such
+    /// request for it at a time.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
         if self.requests.asks_for_stamp(lock) {
             let message = format!("a request of this session already asks for the stamp of the lock {lock}");

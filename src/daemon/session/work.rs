@@ -85,7 +85,7 @@ impl Work {
 }
 
 impl Session {
-    /// Queues a piece of work, unless the session is over.
+    /// Queues a piece of work that may take longer than one time slice, unless the session is over.
     pub(super) fn begin(&mut self, work: Work) {
         if self.end.is_none() {
             self.work.push_back(work);

@@ -49,6 +49,9 @@ pub(crate) struct Announced {
 /// Creates and locks the daemon's presence file, and spawns the thread that will prove that lock.
 /// The thread stays idle until [`Prepared::start`], which therefore cannot fail.
 ///
+/// The *presence file* is a file of this daemon's own on the file server. As long as the server
+/// knows its lock, this host's lease has not expired.
+///
 /// # Errors
 /// If the file cannot be created or locked, or the system is short of resources.
 pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced)> {
@@ -80,8 +83,9 @@ fn watched_network(locks: &Locks) -> &Network {
 }
 
 impl Prepared {
-    /// Proves the presence lock once, and then lets the thread do so for as long as the daemon
-    /// lives. Returns the shared path of the presence file.
+    /// Asks the file server once whether it still knows the lock on this daemon's own *presence
+    /// file*, and then lets the thread do so for as long as the daemon lives. Returns the shared
+    /// path of the presence file.
     pub(crate) fn start(self) -> Arc<Mutex<PathBuf>> {
         let Self { prover, to_thread } = self;
         let presence_path = Arc::clone(&prover.presence_path);
@@ -96,8 +100,10 @@ impl Prepared {
 }
 
 impl Prover {
-    /// Alternates forever between proving the presence lock and a round of probes of held locks. A
-    /// round takes one probe interval even if no lock is held, and so paces the loop.
+    /// Alternates forever between two checks. It asks the file server whether it still knows the
+    /// lock on this daemon's own *presence file*, which shows that the host's lease holds. Then it
+    /// probes some of the held locks, since a server can also drop a single one. A round takes one
+    /// probe interval even if no lock is held, and so paces the loop.
     fn run(mut self) {
         let locks = Arc::clone(&self.locks);
         let network = watched_network(&locks);
@@ -128,8 +134,9 @@ impl Prover {
         let _ = self.forgotten.try_send(());
     }
 
-    /// Creates and locks a new presence file, and removes the old one. After a failure the old one
-    /// stays, and its lost lock leads to another attempt in the next round.
+    /// Creates and locks a new *presence file*, whose lock shows whether this host's lease holds,
+    /// and removes the old one. After a failure the old one stays, and its lost lock leads to
+    /// another attempt in the next round.
     fn replace_presence(&mut self, network: &Network) {
         let create = || Presence::announce(&self.locks.storage.files.dir, network, &self.identity);
         // If resources are short, close released lock files rather than go without a presence file.

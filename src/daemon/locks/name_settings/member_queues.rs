@@ -67,8 +67,9 @@ impl MemberQueues {
         }
     }
 
-    /// Records that this daemon has unlocked a range of places in a pool's file, and wakes the
-    /// daemons that wait for the members that it had locked there.
+    /// Records that this daemon has unlocked a range of *places* (bytes that each stand for a
+    /// member) in a pool's file, and wakes the daemons that wait for the members that it had locked
+    /// there.
     pub(in crate::daemon::locks) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, unlocked: Range<u32>) {
         let mut taken_by_pool = locked(&self.taken);
         let Some(taken_places) = taken_by_pool.get_mut(pool) else { return };
@@ -126,7 +127,7 @@ impl MemberQueues {
 /// operation has just `taken` from a pool, or `None` if nobody does.
 ///
 /// If somebody does, the engine may have to take other members. The input therefore also covers
-/// those that the `plan` would try first.
+/// those that the operation's `plan` offers first.
 pub(in crate::daemon::locks) fn remote_waiters<F>(
     peers: &dyn Peers,
     pool: &LockName,
@@ -151,8 +152,8 @@ pub(in crate::daemon::locks) fn remote_waiters<F>(
     Some(Input::RemoteMembers(pool.clone(), waiters))
 }
 
-/// Returns the first request that waits at other daemons in one queue of a pool. Call it during a
-/// take, when a request here is certain to want the pool.
+/// Returns the first request that waits at other daemons in one queue of a pool. Call it while a
+/// file operation locks members, when a request here is certain to want the pool.
 fn first_remote_waiter(peers: &dyn Peers, pool: &LockName, number: u32) -> Option<RemoteWaiter> {
     let is_wanted_here = || true;
     peers.remote_waiter(&queue_name(pool, number), &is_wanted_here)

@@ -27,8 +27,8 @@ impl Locks {
     }
 
     /// Gives the engine the pools of these settings. It admits the waiters for which they have
-    /// room, and parks those that they cannot serve. Returns the names of the pools that have
-    /// changed or are gone.
+    /// room, and moves those that they cannot serve behind all others. Returns the names of the
+    /// pools that have changed or are gone.
     pub(crate) fn set_pools(self: &Arc<Self>, table: &SettingsTable) -> BTreeSet<LockName> {
         // If the settings cannot be read, the last known pools stay. Nothing is granted meanwhile.
         if table.fault().is_some() {

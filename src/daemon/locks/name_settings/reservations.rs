@@ -65,8 +65,8 @@ impl Locks {
         member.within.len() > enclosing_here.len()
     }
 
-    /// Renews the passes of all requests on a background thread. Call it when sessions may have
-    /// gained or lost a verified name.
+    /// Works out again which pauses each waiting request may pass, on a background thread. Call it
+    /// when sessions may have gained or lost a verified name.
     pub(crate) fn identities_changed(self: &Arc<Self>) {
         let locks = Arc::clone(self);
         let table = self.name_settings.current();
@@ -76,8 +76,9 @@ impl Locks {
         }
     }
 
-    /// Gives each request the pass that follows from the current settings, if its name has a
-    /// reservation in those or in the `old` ones.
+    /// Tells the engine anew which pauses each waiting request may pass (its *pass*), under the
+    /// current settings. That concerns only names with a *reservation*, a pause that admits certain
+    /// identities, in those settings or in the `old` ones.
     pub(super) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
         // Renewals run one at a time and read the settings under this mutex, so that the passes of
         // older settings cannot arrive last.
@@ -104,7 +105,8 @@ impl Locks {
         }
     }
 
-    /// Gives each request for one name the pass that follows from `table`.
+    /// Tells the engine, for each request for one name, which pauses it may pass under the settings
+    /// `table`.
     fn renew_passes_of_name(self: &Arc<Self>, shard: ShardIndex, name: &LockName, table: &SettingsTable) {
         let sessions = self.shards.lock(shard).askers(name);
         for session in sessions {

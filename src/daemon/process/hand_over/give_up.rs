@@ -73,9 +73,10 @@ impl PendingHandOver {
     }
 }
 
-/// Records in the store that this process tries to start. If an earlier process has tried and has
-/// not emptied the store, that start has failed, even if the process was killed before it could say
-/// so. This process then does what the earlier one should have done.
+/// Records in the *store* (systemd's file descriptor store, where a hand-over waits) that this
+/// process tries to start. If an earlier process has tried and has not emptied the store, that
+/// start has failed, even if the process was killed before it could say so. This process then does
+/// what the earlier one should have done.
 pub(in crate::daemon::process) fn record_start(store: &Store, settings: &Settings) {
     let has_failed_before = store.record_start();
     if has_failed_before {
@@ -83,9 +84,10 @@ pub(in crate::daemon::process) fn record_start(store: &Store, settings: &Setting
     }
 }
 
-/// Gives up the hand-over in the store as far as that is due: it ends the sessions once they have
-/// waited long enough, and frees the locks once their holders have had their time to stop. It never
-/// waits, since the next process may be one that can start.
+/// After this process or an earlier one has failed to start, gives up the hand-over in systemd's
+/// file descriptor store as far as that is due: it ends the sessions once they have waited long
+/// enough, and frees the locks once their holders have had their time to stop. It never waits,
+/// since the next process may be one that can start.
 pub(in crate::daemon::process) fn after_failed_start(store: &Store, settings: &Settings) {
     let free_at = match store.contents() {
         Ok(Contents::Nothing) => return,
@@ -114,9 +116,9 @@ pub(in crate::daemon::process) fn after_failed_start(store: &Store, settings: &S
     }
 }
 
-/// Ends the sessions in the store, which this process cannot continue for the reason `why`. It then
-/// blocks until their holders have had their time to stop, and empties the store. That may take as
-/// long as the lock delay.
+/// Ends the sessions that the previous process has left in systemd's file descriptor store, which
+/// this process cannot continue for the reason `why`. It then blocks until their holders have had
+/// their time to stop, and empties the store. That may take as long as the lock delay.
 pub(super) fn end_sessions_and_wait(
     store: &Store,
     settings: &Settings,
@@ -145,8 +147,8 @@ pub(super) fn end_sessions_and_wait(
     store.clear();
 }
 
-/// Frees the locks in the store by emptying it, and logs that. Their holders must have had their
-/// time to stop.
+/// Frees the locks in systemd's file descriptor store by emptying it, which closes their files, and
+/// logs that. Their holders must have had their time to stop.
 fn free_locks(store: &Store) {
     store.clear();
     tracing::warn!(

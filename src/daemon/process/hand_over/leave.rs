@@ -44,8 +44,9 @@ pub(in crate::daemon::process) enum HandOverError {
     LeftBehind(usize),
 }
 
-/// Leaves all sessions and locks in the store for the next process. Afterwards, this process must
-/// not serve anyone.
+/// Leaves all sessions and locks in the *store* (systemd's file descriptor store) for the next
+/// process. The store keeps the lock files open, so no lock is free in between. Afterwards, this
+/// process must not serve anyone.
 ///
 /// `directory` is the [id](crate::daemon::storage::Files::directory_id) of the lock directory. The
 /// store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles out.
@@ -138,7 +139,8 @@ struct Packed {
 }
 
 /// Takes the `going` connections apart, takes all locks out of the engine, and describes both in a
-/// [`State`]. The caller adds the deadlines and the board.
+/// [`State`]. The caller adds the deadlines, and the name of the status file that shows the locks
+/// meanwhile.
 fn pack(shared: &Shared, going: Vec<Frozen>, directory: FileId) -> Packed {
     let mut connection_bytes = Vec::new();
     let mut descriptors = Vec::new();

@@ -37,7 +37,8 @@ pub(in crate::daemon::process) struct Taken {
     spare: Option<OwnedFd>,
 }
 
-/// Copies what the previous process left in the store, if anything.
+/// Copies the sessions and locks that the previous process left in systemd's file descriptor store,
+/// if any.
 ///
 /// If this process cannot continue those sessions, it ends them, and returns `None` only when their
 /// holders have had their time to stop.
@@ -51,9 +52,9 @@ pub(in crate::daemon::process) fn take(shared: &Shared, store: &Store, directory
     }
 }
 
-/// Copies and checks what is in the store, and adopts what the previous process knew of the file
-/// server. Returns `None` if the store is empty. The store keeps its contents, so an error or a
-/// crash here frees no lock.
+/// Copies and checks the sessions and locks in the *store* (systemd's file descriptor store), and
+/// adopts what the previous process knew of the file server. Returns `None` if the store is empty.
+/// The store keeps its contents, so an error or a crash here frees no lock.
 fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<Taken>, UnusableError> {
     let bytes = match store.contents().map_err(StoreError::from)? {
         Contents::Nothing => return Ok(None),
@@ -163,6 +164,10 @@ fn attach_lock_files(
 }
 
 /// Continues the sessions and locks where the previous process has stopped, and empties the store.
+///
+/// The *store* is systemd's file descriptor store, which has kept the locks so far. It is emptied
+/// only when two others protect the holders from a crash of this process: the *keeper*, a process
+/// that outlives it, and the *roster*, a file that tells other daemons how long to wait.
 pub(in crate::daemon::process) fn take_over(
     shared: &Arc<Shared>,
     threads: &Arc<SessionThreads>,

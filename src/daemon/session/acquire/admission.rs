@@ -129,8 +129,9 @@ impl Rules for Session {
         self.held.contains(lock) || self.is_held_around(lock)
     }
 
-    /// Whether a reserved share of a pool is no longer valid: the pool has shrunk since the grant,
-    /// or one of the members was paused, removed or given other labels.
+    /// Whether the slots or members that an unfinished acquire has been granted are no longer
+    /// valid: the pool has shrunk since the grant, or one of the members was paused, removed or
+    /// given other labels.
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
         let locks = &self.shared.locks;
@@ -162,8 +163,8 @@ impl Rules for Session {
         }
     }
 
-    /// Returns how to refuse an unfinished batch if the client has said goodbye, the session is
-    /// revoked, or the daemon is draining.
+    /// Returns how to refuse an unfinished request for several locks if the client has said
+    /// goodbye, the session is revoked, or the daemon is draining.
     fn closing(&self) -> Option<Answer> {
         if self.bye.is_some() {
             Some(Answer::Cancelled)
@@ -174,8 +175,9 @@ impl Rules for Session {
         }
     }
 
-    /// Returns why the session may not keep a part that was just granted. The access rules or the
-    /// allowed hosts may have changed during the wait, or the grant may not fit into a reply.
+    /// Returns why the session may not keep a *part* (one lock of an acquire) that the engine has
+    /// just granted. The access rules or the allowed hosts may have changed during the wait, or the
+    /// grant may not fit into a reply.
     fn veto_part(&self, part: &Part) -> Option<Reason> {
         let granted = Want { extent: Extent::new(part.mode, part.slots.count()), ..Want::PLAIN };
         if let Some(denial) = self.denial_of_lock(&part.lock, granted) {
@@ -193,8 +195,9 @@ impl Rules for Session {
         None
     }
 
-    /// Returns why the session may not keep a complete batch. All parts are checked again, since
-    /// the rules and settings may have changed after the first ones were granted.
+    /// Returns why the session may not keep a *batch* (a request for several locks) that has got
+    /// them all. All parts are checked again, since the rules and settings may have changed after
+    /// the first ones were granted.
     fn veto_batch(&self, batch: &Acquire) -> Option<Veto> {
         // A batch that waits has already started over if a part was stale or paused.
         if !batch.waits {

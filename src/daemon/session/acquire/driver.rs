@@ -75,9 +75,9 @@ impl Session {
         self.start_acquire(ReplyTo::V1(id), PendingAcquire::new(number, machine, deadline, &self.held), out);
     }
 
-    /// Records an admitted acquire, and asks the engine for its first part. One with a check goes
-    /// on to the lock directory only after the engine's immediate answers, so that a request which
-    /// is refused at once replaces nobody.
+    /// Records an admitted acquire, and asks the engine for its first part. One with `replace` or
+    /// `sequence` is checked against the lock directory's records of newer requests only after the
+    /// engine's immediate answers, so that a request which is refused at once replaces nobody.
     pub(in crate::daemon::session) fn start_acquire(
         &mut self,
         to: ReplyTo,
@@ -147,7 +147,8 @@ impl Session {
         acquire.machine.is_verifying(lock) && !self.held.contains(lock)
     }
 
-    /// Stops the verdicts that [`Effect::WatchSequence`] has subscribed an acquire to.
+    /// Stops watching for higher sequence numbers on behalf of an acquire that has ended. It undoes
+    /// [`Effect::WatchSequence`].
     pub(in crate::daemon::session) fn unwatch_sequence(&self, acquire: &PendingAcquire) {
         if let Some(check) = &acquire.machine.check {
             self.shared.newest.unwatch((self.id, acquire.number), &check.candidate);
@@ -203,8 +204,8 @@ impl Session {
         }
     }
 
-    /// Asks the engine for an acquire's current part, and notes whether that could close a cycle of
-    /// waiting sessions.
+    /// Asks the engine for the next lock of an acquire (its current *part*), and notes whether that
+    /// could close a cycle of waiting sessions.
     fn ask_for_part(&mut self, acquire: &mut PendingAcquire, want: Want, out: &mut Vec<u8>) {
         let machine = &acquire.machine;
         let part = machine.current();
@@ -231,7 +232,8 @@ impl Session {
         !self.held.is_empty() || self.requests.any_reserved() || self.nesting == Nesting::Inner
     }
 
-    /// Completes an acquire that has all its parts: records them as held, and sends the grant.
+    /// Completes an acquire that has all its locks (its *parts*): records them as held, and sends
+    /// the grant.
     fn grant(&mut self, acquire: &mut PendingAcquire, out: &mut Vec<u8>) {
         acquire.gathering = None;
         let machine = &acquire.machine;

@@ -146,7 +146,8 @@ impl Session {
         if consent.request == request { Some(consent) } else { None }
     }
 
-    /// The consents that a request has given for any of these locks.
+    /// Returns those of these locks for which a request has agreed to be replaced, each with the
+    /// description by which requests replace each other.
     pub(super) fn consents_of<'a>(
         &'a self,
         request: RequestId,
@@ -155,8 +156,8 @@ impl Session {
         locks.iter().filter_map(move |lock| Some((lock, &self.consent(lock, request)?.newer)))
     }
 
-    /// Ends the consent to be replaced that a request has given for a lock, if it has given one.
-    /// Newer requests then no longer find it.
+    /// Ends the *consent* to be replaced, which a request with `replace` gives for a lock, if it
+    /// has given one. Newer requests then no longer find it.
     pub(super) fn end_consent(&mut self, lock: &LockName, request: RequestId) {
         if let Some(consent) = self.consent(lock, request) {
             self.shared.locks.replacements.remove(self.id, &consent.newer);
@@ -164,8 +165,9 @@ impl Session {
         }
     }
 
-    /// Ends the consent that belongs to the hold of a lock, which the session gives up or has lost.
-    /// The consent of an unfinished acquire for the same lock stays.
+    /// Ends the *consent* to be replaced by newer requests that belongs to the hold of a lock,
+    /// which the session gives up or has lost. The consent of an unfinished acquire for the same
+    /// lock stays.
     pub(in crate::daemon::session) fn end_consent_of_holder(&mut self, lock: &LockName) {
         let Some(consent) = self.consents.get(lock) else { return };
         let is_unfinished = self.requests.get(consent.request).is_some();

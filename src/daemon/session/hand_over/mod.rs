@@ -103,7 +103,8 @@ impl Session {
         self.hands_over && self.is_open_or_keeping()
     }
 
-    /// Whether the session has not ended, or has ended but still keeps locks for a lock delay.
+    /// Whether the session has not ended, or has ended but keeps its locks because its client may
+    /// still be working.
     pub(super) fn is_open_or_keeping(&self) -> bool {
         self.end.is_none() || self.keeps_locks_until().is_some()
     }
@@ -259,7 +260,8 @@ impl Session {
         session
     }
 
-    /// Registers the acquires and consents of the previous process with this one.
+    /// Registers the session's unfinished acquires from the previous process with this one, and the
+    /// requests that have agreed to be replaced by newer ones (its *consents*).
     fn resume_requests(&mut self, requests: Vec<Pending>) {
         for mut pending in requests {
             if let Some(acquire) = &mut pending.acquire {

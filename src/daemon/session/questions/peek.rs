@@ -27,7 +27,8 @@ impl Scope {
 }
 
 /// Builds the reply to `peek`. It combines `view`, which the engine has just checked against the
-/// lock file, with the boards of other daemons and the settings of the name.
+/// lock file, with what other daemons show in their status files (their *boards*) and the settings
+/// of the name.
 pub(in crate::daemon::session) fn reply(
     caller: Caller<'_>,
     shared: &Shared,

@@ -28,8 +28,8 @@ pub(in crate::daemon::session) fn run_of_job(names: &[LockName], run: Option<Run
     }
 }
 
-/// Returns what has to be read to tell a caller the stamp of a lock. The caller need not hold the
-/// lock: anyone who may see it may read its stamp.
+/// Returns what has to be read to tell a caller the *stamp* of a lock, the record of its job's last
+/// run. The caller need not hold the lock: anyone who may see it may read its stamp.
 pub(in crate::daemon::session) fn start(
     caller: Caller<'_>,
     shared: &Shared,

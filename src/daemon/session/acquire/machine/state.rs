@@ -256,8 +256,8 @@ impl Acquire {
         self.parts[..self.granted].iter().filter(|part| !part.already)
     }
 
-    /// Whether the engine has granted this lock as the last part, and the second verdict of the
-    /// lock directory is still to come.
+    /// Whether the engine has granted this lock as the request's last one, and the lock directory's
+    /// records have yet to confirm that no newer request outdates it.
     pub(crate) fn is_verifying(&self, lock: &LockName) -> bool {
         matches!(self.stage, Stage::Verifying) && self.current().lock == *lock
     }
@@ -271,8 +271,9 @@ impl Acquire {
         matches!(self.stage, Stage::Done)
     }
 
-    /// Whether the request still needs the first verdict of the lock directory. It no longer does
-    /// once it awaits the second one, or is certain to be refused.
+    /// Whether the request, which has `replace` or `sequence`, still needs its first check against
+    /// the lock directory's records of newer requests. It no longer does once it awaits the second
+    /// check, which precedes its grant, or is certain to be refused.
     pub(super) fn is_arriving(&self) -> bool {
         let is_undecided = matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Deferring(_));
         is_undecided && self.check.as_ref().is_some_and(|check| check.is_arriving)
@@ -289,8 +290,8 @@ impl Acquire {
         self.locks().find(|lock| rules.is_paused(lock) && !rules.is_held_by_job(lock)).cloned()
     }
 
-    /// Returns the first lock whose pause a waiting batch has to sit out. For any other request, it
-    /// returns `None`.
+    /// For a waiting request for several locks, returns the first one that is paused for it. For
+    /// any other request, it returns `None`.
     pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
         if !self.is_waiting_batch() {
             return None;
@@ -298,8 +299,9 @@ impl Acquire {
         self.first_paused(rules)
     }
 
-    /// Returns the position of the first stale part among the first `count`, which must be granted.
-    /// A part that the session held before the request is never stale.
+    /// Returns the position of the first *stale* lock among the first `count`, which must be
+    /// granted: one whose pool has since shrunk, or changed a granted member. A part that the
+    /// session held before the request is never stale.
     pub(super) fn first_stale(&self, count: usize, rules: &impl Rules) -> Option<usize> {
         self.parts[..count].iter().position(|part| !part.already && rules.is_stale(part))
     }

@@ -46,8 +46,9 @@ impl Acquire {
         }
     }
 
-    /// Sorts the parts and asks for the first. A waiting batch with a paused lock asks for that one
-    /// first, so that it reserves nothing during the pause.
+    /// Sorts the request's locks (its *parts*) and asks for the first. All requests take their
+    /// locks in the same order, so no two wait for each other. A waiting request with a paused lock
+    /// asks for that one first, so that it reserves nothing during the pause.
     fn on_start(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
         self.sort();
         if let Some(paused) = self.paused_part(rules) {
@@ -69,8 +70,10 @@ impl Acquire {
         }
     }
 
-    /// Reacts to changed settings while a batch waits with parts reserved. It gives them back if
-    /// the lock that it waits for is paused, and goes back if one of them has become stale.
+    /// Reacts to changed settings while a request for several locks has some, and waits for the
+    /// next. If that one is paused, it releases the others, which nobody could use for the whole
+    /// pause. If the pool of one that it has was changed (it is *stale*), it withdraws its wait in
+    /// order to ask for that one again.
     fn on_settings(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
         // Track each pool's largest size, so that shrinking is noticed even after growth.
         for part in &mut self.parts[..self.granted] {
@@ -95,8 +98,9 @@ impl Acquire {
         }
     }
 
-    /// Handles the engine's answer for the current part. What the answer means depends on whether
-    /// the request has been withdrawn meanwhile, and why.
+    /// Handles the engine's answer for the current *part*, the one of the request's locks that it
+    /// has asked for. What the answer means depends on whether the request has been withdrawn
+    /// meanwhile, and why.
     fn on_answer(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let refusal = match answer {
             Answer::Granted { mode, already, slots, fence } => {
@@ -140,8 +144,10 @@ impl Acquire {
         }
     }
 
-    /// Handles the grant of the current part. A waiting batch first checks that the settings still
-    /// allow what it has. If the request has a check, its last part waits for the second verdict.
+    /// Handles the engine's grant of the current *part*, one of the request's locks. A waiting
+    /// request for several locks first checks that the settings still allow what it has. With
+    /// `replace` or `sequence`, the last part counts only once the lock directory's records show no
+    /// newer request.
     fn on_grant(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
         // A batch must not be granted a lock that it reserved before a pause, nor keep other locks
         // from everybody while the pause lasts.
@@ -205,11 +211,12 @@ impl Acquire {
         }
     }
 
-    /// Completes a request that the second verdict allows to hold its locks.
+    /// Completes a request that has all its locks (its *parts*), after the *verdict* of the lock
+    /// directory's records has shown that no newer request outdates it.
     ///
     /// The verdict may have waited for a slow disk, so the settings may have changed since the
-    /// engine granted the parts. If a part is paused or stale, the request asks again or is
-    /// refused.
+    /// engine granted the parts. If a part is paused, or its pool has changed, the request asks
+    /// again or is refused.
     fn on_verified(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let paused = self.first_paused(rules);
         let stale = self.first_stale(self.parts.len(), rules);
@@ -245,8 +252,9 @@ impl Acquire {
         }
     }
 
-    /// Counts the current part as granted, and asks for the next one. After the last part, it
-    /// grants the request. Rules that have changed during the wait can still refuse it here.
+    /// Counts the current *part* (one of the request's locks) as granted, and asks for the next
+    /// one. After the last part, it grants the request. Rules that have changed during the wait can
+    /// still refuse it here.
     fn accept_part(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let part = &self.parts[self.granted];
         // Count it first, so that each refusal below releases it (A4).
@@ -312,6 +320,9 @@ impl Acquire {
 
     /// Starts over: releases what is reserved, sorts the parts, and moves `first` to the front. It
     /// does not ask the engine for anything.
+    ///
+    /// `first` is a paused lock. The request waits for that one alone, so that it keeps no other
+    /// lock from anybody during the pause.
     fn restart(&mut self, first: Option<&LockName>, effects: &mut Vec<Effect>) {
         effects.push(Effect::Publish);
         // Release before sorting: the reserved parts are known by their positions.
@@ -326,8 +337,9 @@ impl Acquire {
         self.has_restarted = true;
     }
 
-    /// Releases the parts from this position on, and asks for the first of them at the request's
-    /// old place. It keeps the earlier ones, so it still takes all in their order.
+    /// Releases the request's locks from this position on, because the grant of the first of them
+    /// is no longer valid. It asks for that one again, at the request's old place in the queue. It
+    /// keeps the earlier ones, so it still takes all in their order.
     fn ask_again_from(&mut self, position: usize, effects: &mut Vec<Effect>) {
         for part in &self.parts[position..self.granted] {
             if !part.already {
