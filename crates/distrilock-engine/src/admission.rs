@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use distrilock_protocol::limits::PRIORITY_MAX;
 
+use crate::waiter::Waiter;
+
 /// What the settings of a name allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Admission {
@@ -35,23 +37,23 @@ pub struct Pass {
 }
 
 impl Admission {
-    /// Returns whether the name is paused, for all requests or for those without a [`Pass`].
+    /// Returns whether an operator has stopped new grants of the name: for all requests, or for
+    /// those that a reservation does not name (see [`Pass`]).
     pub(crate) fn is_paused(self) -> bool {
         matches!(self, Self::Closed | Self::Reserved)
     }
 
-    /// Returns whether a pause keeps a request out. `passes` says whether the name is reserved for
-    /// its session. No pause stops a request that joins the hold of an enclosing session, because
-    /// that holder could not finish without it.
-    pub(crate) fn stops(self, priority: i8, passes: bool) -> bool {
+    /// Returns whether a pause keeps a request out. No pause stops a request that joins the hold of
+    /// an enclosing session, because that holder could not finish without it.
+    pub(crate) fn stops(self, waiter: &Waiter) -> bool {
         // Only a request that joins an enclosing session has a priority this high.
-        if priority > PRIORITY_MAX {
+        if waiter.priority > PRIORITY_MAX {
             return false;
         }
         match self {
             Self::Open | Self::Checked => false,
             Self::Closed => true,
-            Self::Reserved => !passes,
+            Self::Reserved => !waiter.passes,
         }
     }
 }

@@ -17,15 +17,16 @@ use crate::limits::{DELETE_MS, DELETE_MS_AT_ONCE, LINGER_TICKS, RETIRED_PER_TICK
 use crate::message::{Answer, Effect, FileOp, Timer};
 use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
+use crate::pool::state::Announcement;
 use crate::record::Record;
 use crate::state::{Contention, Leftover};
+use crate::time::{Millis, Moment};
 
 /// The configuration of an engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// How long a released file stays open for the next acquire, in milliseconds. With 0, it is
-    /// closed at once.
-    pub linger_ms: u64,
+    /// How long a released file stays open for the next acquire. With zero, it is closed at once.
+    pub linger_time: Millis,
     /// The most released files that stay open.
     pub linger_files_max: usize,
     /// What happens to a released file when that many are open. If true, it evicts the oldest one.
@@ -49,11 +50,10 @@ pub struct Engine<F> {
     pub(crate) lists: Lists,
     /// `None` until the settings are known. Requests for pools wait until then.
     pub(crate) pools: Option<Arc<Pools>>,
-    /// The monotonic moment of the last [`Input::Now`](crate::Input::Now).
-    pub(crate) now_ms: u64,
-    /// The monotonic moment by which all holders that lost their locks to a silent storage will
-    /// have stopped.
-    pub(crate) stopped_at_ms: u64,
+    /// The moment of the last [`Input::Now`](crate::Input::Now).
+    pub(crate) now: Moment,
+    /// The moment by which all holders that lost their locks to a silent storage will have stopped.
+    pub(crate) stopped_at: Moment,
     /// Whether the daemon is stopping, so that nothing new is granted.
     pub(crate) closing: bool,
 }
@@ -94,15 +94,15 @@ impl<F> Engine<F> {
             records: BTreeMap::new(),
             lists: Lists::default(),
             pools: None,
-            now_ms: 0,
-            stopped_at_ms: 0,
+            now: Moment::BOOT,
+            stopped_at: Moment::BOOT,
             closing: false,
         }
     }
 
     /// Returns the context for decisions about `name`. They append their effects to `effects`.
     pub(crate) fn about<'a>(&self, name: &'a LockName, effects: &'a mut Vec<Effect<F>>) -> Context<'a, F> {
-        Context { name, now_ms: self.now_ms, tells_past: self.config.tells_past, effects }
+        Context { name, now: self.now, tells_past: self.config.tells_past, effects }
     }
 
     /// Returns the record of a name, and creates it if there is none. The caller has to settle the
@@ -121,16 +121,17 @@ impl<F> Engine<F> {
         self.settle_with_fallback(cx, None);
     }
 
-    /// Settles a name, and begins the operation `fallback` if the name needs no other. A caller may
-    /// pass a fallback only if no operation is in flight (I4).
+    /// Settles a name (answers what can be answered, and begins the next file operation). It begins
+    /// the operation `fallback` if the name needs no other. A caller may pass a fallback only if no
+    /// operation is in flight (I4).
     pub(crate) fn settle_with_fallback(&mut self, cx: &mut Context<'_, F>, fallback: Option<FileOp>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let follow_up = self.lists.settle(&self.config, cx, record, fallback);
         self.finish_settling(cx, follow_up);
     }
 
-    /// Takes the last step of settling a name, once its record is no longer borrowed, and checks
-    /// the name's invariants.
+    /// Finishes the handling of an input about a name, with the step that needs all records and so
+    /// could not be taken while one was borrowed. Then it checks the name's invariants.
     pub(crate) fn finish_settling(&mut self, cx: &mut Context<'_, F>, follow_up: FollowUp) {
         match follow_up {
             FollowUp::Nothing => {}
@@ -147,7 +148,7 @@ impl<F> Engine<F> {
         if cfg!(debug_assertions)
             && let Some(record) = self.records.get(name)
         {
-            check::record(name, record, &self.lists.contended, self.now_ms);
+            check::record(name, record, &self.lists.contended, self.now);
         }
     }
 
@@ -157,7 +158,7 @@ impl<F> Engine<F> {
     /// If an invariant does not hold. The message has its number.
     pub fn check_all(&self) {
         for (name, record) in &self.records {
-            check::record(name, record, &self.lists.contended, self.now_ms);
+            check::record(name, record, &self.lists.contended, self.now);
         }
         for name in self.lists.contended.names() {
             let is_contended = self.records.get(name).is_some_and(|record| record.contention.is_contended());
@@ -168,8 +169,9 @@ impl<F> Engine<F> {
 
 /// Closing files that nobody uses.
 impl<F> Engine<F> {
-    /// Handles a tick of the linger timer: every file in the linger queue grows older, and those
-    /// that have been idle for the whole linger time retire (they are deleted and closed).
+    /// Handles a tick of the linger timer. Released files *linger*: they stay open for the next
+    /// acquire. Every such file grows older, and those that have been idle for the whole linger
+    /// time retire (they are deleted and closed).
     ///
     /// Only a limited number retire in one tick, because a request for a name has to wait until the
     /// deletion of its file has ended.
@@ -193,8 +195,9 @@ impl<F> Engine<F> {
         self.lists.arm_linger_timer(&self.config, effects);
     }
 
-    /// Retires the oldest idle file of the linger queue, if there is one. Names before it that are
-    /// in use again only leave the queue.
+    /// Deletes and closes the released file that has been kept open longest, if there is one, to
+    /// free its descriptor. Names before it in the linger queue that are in use again only leave
+    /// the queue.
     pub(crate) fn retire_oldest(&mut self, effects: &mut Vec<Effect<F>>) {
         while let Some(name) = self.lists.lingering.pop_front() {
             if !self.records.contains_key(&name) {
@@ -232,7 +235,7 @@ impl<F> Engine<F> {
     pub(crate) fn drain(&mut self, effects: &mut Vec<Effect<F>>) {
         self.closing = true;
         // Without a linger time, settling a name retires its idle file.
-        self.config.linger_ms = 0;
+        self.config.linger_time = Millis::ZERO;
         for name in std::mem::take(&mut self.lists.lingering) {
             if let Some(record) = self.records.get_mut(&name) {
                 record.linger.unlist();
@@ -254,16 +257,17 @@ impl Lists {
     /// Decides whether the file of `record` stays open once it is released. It does if files linger
     /// at all, and the linger queue has room for it or can make room.
     pub(crate) fn retention<F>(&self, config: &Config, record: &Record<F>) -> Retention {
-        if config.linger_ms == 0 {
+        if config.linger_time == Millis::ZERO {
             return Retention::Retire;
         }
         let has_room = record.linger.is_listed() || self.lingering.len() < config.linger_files_max;
         if has_room || config.linger_evicts { Retention::KeepOpen } else { Retention::Retire }
     }
 
-    /// Settles a name whose record the caller has already found, which saves a second lookup. If
-    /// the name needs no file operation, it begins `fallback`, if there is one. The caller has to
-    /// pass the result to [`Engine::finish_settling`].
+    /// Settles a name: answers what can be answered, and begins the next file operation. The caller
+    /// has already found the record, which saves a second lookup. If the name needs no file
+    /// operation, it begins `fallback`, if there is one. The caller has to pass the result to
+    /// [`Engine::finish_settling`].
     pub(crate) fn settle<F>(
         &mut self,
         config: &Config,
@@ -287,8 +291,7 @@ impl Lists {
         if config.tells_heads {
             record.publish_head(cx);
             // A large pool collects its changes until its own timer expires.
-            let pool_timer_is_due = false;
-            record.tell_pool_heads(cx, pool_timer_is_due);
+            record.announce_pool_heads(cx, Announcement::MayWait);
         }
         if record.waiters.is_empty() {
             self.drop_queue_state(cx.name, record);
@@ -297,9 +300,10 @@ impl Lists {
 
         // If a file was left behind and nobody wants the name, schedule the next deletion.
         if record.is_closed_and_unused() {
-            let first_delay_ms = if config.linger_ms > 0 { DELETE_MS } else { DELETE_MS_AT_ONCE };
-            if let Some(delay_ms) = record.leftover.schedule(first_delay_ms) {
-                cx.arm(Timer::Delete(cx.name.clone()), delay_ms);
+            let first_delay =
+                if config.linger_time > Millis::ZERO { Millis(DELETE_MS) } else { Millis(DELETE_MS_AT_ONCE) };
+            if let Some(delay) = record.leftover.schedule(first_delay) {
+                cx.arm(Timer::Delete(cx.name.clone()), delay);
             }
         }
 
@@ -320,7 +324,7 @@ impl Lists {
     /// Drops the state that a name needs only while requests wait for it. The last one has left.
     fn drop_queue_state<F>(&mut self, name: &LockName, record: &mut Record<F>) {
         record.turn.stop_yielding();
-        record.place = None;
+        record.queue_order = None;
         // Holders need the pool's state for the index of their places, and a take in flight needs
         // it for its plan.
         let is_in_flight = record.file.is_in_flight();
@@ -338,10 +342,10 @@ impl Lists {
     /// is not contended out of those lists.
     fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
         let is_held_elsewhere = record.contention == Contention::Refused;
-        let expects_wake_up = record.place.as_ref().is_some_and(|order| order.expects_wake_up);
+        let expects_wake_up = record.queue_order.as_ref().is_some_and(|order| order.expects_wake_up);
         if is_held_elsewhere && expects_wake_up {
             self.contended.add_expecting(cx);
-        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now_ms) {
+        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now) {
             self.contended.add_calm(cx, config.pace);
         } else if record.contention.is_contended() {
             self.contended.add_polled(cx, record.contention, config.pace);
@@ -350,13 +354,14 @@ impl Lists {
         }
     }
 
-    /// Arms the linger timer for its next tick, if files linger and it is not armed already.
+    /// Arms the timer that ages the released files which are kept open, unless there are none or it
+    /// is armed already. One timer serves all of them.
     fn arm_linger_timer<F>(&mut self, config: &Config, effects: &mut Vec<Effect<F>>) {
-        let files_linger = config.linger_ms > 0 && !self.lingering.is_empty();
+        let files_linger = config.linger_time > Millis::ZERO && !self.lingering.is_empty();
         if files_linger && !self.linger_armed {
             self.linger_armed = true;
-            let tick_ms = config.linger_ms.div_ceil(u64::from(LINGER_TICKS));
-            effects.push(Effect::Arm(Timer::Linger, tick_ms));
+            let tick = Millis(config.linger_time.0.div_ceil(u64::from(LINGER_TICKS)));
+            effects.push(Effect::Arm(Timer::Linger, tick));
         }
     }
 }

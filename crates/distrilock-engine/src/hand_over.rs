@@ -44,7 +44,8 @@ pub struct HandedWaiter {
 }
 
 impl<F> Handed<F> {
-    /// The same with something else instead of the file.
+    /// Replaces the file with what `map` makes of it. A hand-over turns the open file into a
+    /// description in this way, and the next process turns it back.
     pub fn map_file<G>(self, map: impl FnOnce(F) -> G) -> Handed<G> {
         let Self { name, file, locked, holders, waiters } = self;
         Handed { name, file: file.map(map), locked, holders, waiters }
@@ -63,7 +64,7 @@ impl<F> Handed<F> {
 }
 
 impl<F, E> Handed<Result<F, E>> {
-    /// The name with its file, or why there is none.
+    /// Moves the result of restoring the file to the outside, like [`Option::transpose`].
     ///
     /// # Errors
     /// The error that is there instead of the file.
@@ -74,12 +75,12 @@ impl<F, E> Handed<Result<F, E>> {
 }
 
 impl<F> Engine<F> {
-    /// The names with a file operation in flight.
+    /// Returns the names with a file operation in flight, which a hand-over has to wait for.
     pub fn in_flight(&self) -> impl Iterator<Item = &LockName> {
         self.records.iter().filter(|(_, record)| record.file.is_in_flight()).map(|(name, _)| name)
     }
 
-    /// Whether this name is one of them.
+    /// Returns whether this name has a file operation in flight.
     #[must_use]
     pub fn is_in_flight(&self, name: &LockName) -> bool {
         self.records.get(name).is_some_and(|record| record.file.is_in_flight())
@@ -108,7 +109,7 @@ impl<F> Engine<F> {
         assert!(handed.is_sound(), "{} is held without a locked file (I2)", handed.name);
         let Handed { name, file, locked, holders, mut waiters } = handed;
         // They join the queue in the order of their arrival, as they did in the previous process.
-        waiters.sort_by_key(|waiter| waiter.claim.since_ms);
+        waiters.sort_by_key(|waiter| waiter.claim.since);
         let mut leftover = Leftover::Nothing;
         // A name with nothing else is handed over only because its file still has to be deleted.
         if file.is_none() && holders.is_empty() && waiters.is_empty() {
@@ -161,7 +162,9 @@ impl<F> Record<F> {
 }
 
 impl Waiter {
-    /// Converts the request for the next process. A deferred try goes as the try that it is.
+    /// Converts the request for the next process. A request that does not wait may be queued for a
+    /// moment behind a waiter at another daemon. It is handed over as one that does not wait,
+    /// because the timer that would end its wait is not.
     fn hand_over(self) -> HandedWaiter {
         HandedWaiter {
             claim: self.claim(),
@@ -175,7 +178,7 @@ impl Waiter {
     /// of its name is not handed over, and starts from its default.
     fn taken_over(handed: HandedWaiter) -> Self {
         let HandedWaiter { claim, request, waits, fence } = handed;
-        let Claim { session, extent, since_ms, priority, reserved: reserves, slots, .. } = claim;
+        let Claim { session, extent, since, priority, reserved: reserves, slots, .. } = claim;
         let wanted = match slots {
             Taken::Pool(wanted) => Some(Demand::new(wanted, None)),
             Taken::Slots(_) => None,
@@ -183,7 +186,7 @@ impl Waiter {
         Self {
             session,
             request,
-            since_ms,
+            since,
             extent,
             fence,
             waits,

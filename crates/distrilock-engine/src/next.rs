@@ -13,6 +13,7 @@ use crate::query::{ProbePriority, Query, Question, ReleaseKind};
 use crate::record::Record;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Quantum};
+use crate::time::Moment;
 use crate::waiter::Waiter;
 
 /// Whether sessions of this daemon hold slots through the file when a try begins.
@@ -24,14 +25,14 @@ enum OwnSlots {
     Held,
 }
 
-/// Whether the head can join the sessions that share the lock, and what it needs for that.
+/// Whether the first waiter can join the sessions that share the lock, and what it needs for that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Joiner {
     /// No waiter can join.
     None,
-    /// The head joins after a probe.
+    /// The first waiter joins after a probe.
     Plain,
-    /// The head joins after a probe that also takes a fence.
+    /// The first waiter joins after a probe that also takes a fence.
     Fenced,
 }
 
@@ -60,9 +61,9 @@ impl<F> Record<F> {
         if admission.is_paused() {
             // A request that does not wait cannot outlast a pause that applies to it.
             let answer = Answer::BusyHere(None);
-            self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter.priority, waiter.passes), &answer);
+            self.refuse_tries(cx, |waiter, _was_tried| admission.stops(waiter), &answer);
         }
-        if self.defers(cx.now_ms) {
+        if self.defers(cx.now) {
             // The name is not polled while its head defers, and is tried at once when that ends.
             self.contention.due();
         }
@@ -135,11 +136,11 @@ impl<F> Record<F> {
         if let Mode::Slots(of) = mode {
             return self.next_when_slots_held(cx, of);
         }
-        if self.joiner(mode, cx.now_ms) == Joiner::None {
+        if self.joiner(mode, cx.now) == Joiner::None {
             self.refuse_tries_as_held_here(cx);
         }
-        // The refusals may have changed the head, so ask again.
-        let joiner = self.joiner(mode, cx.now_ms);
+        // The refusals may have changed the first waiter, so ask again.
+        let joiner = self.joiner(mode, cx.now);
         self.next_probe(mode, joiner)
     }
 
@@ -153,14 +154,14 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns whether the head may join the sessions that hold the name in `mode`. Only a shared
-    /// request can join a shared lock, and only from the front of the queue (I5).
-    fn joiner(&self, mode: Mode, now_ms: u64) -> Joiner {
+    /// Returns whether the first waiter may join the sessions that hold the name in `mode`. Only a
+    /// shared request can join a shared lock, and only from the front of the queue (I5).
+    fn joiner(&self, mode: Mode, now: Moment) -> Joiner {
         if mode != Mode::Shared {
             return Joiner::None;
         }
         let Some(head) = self.waiters.front() else { return Joiner::None };
-        if head.extent != Extent::Shared || self.defers(now_ms) {
+        if head.extent != Extent::Shared || self.defers(now) {
             return Joiner::None;
         }
         if head.fence { Joiner::Fenced } else { Joiner::Plain }
@@ -183,8 +184,9 @@ impl<F> Record<F> {
         stamp
     }
 
-    /// Returns the operation for the oldest query about the stamp, if there is one. Such queries
-    /// are served one at a time, in the order of their arrival.
+    /// Returns the operation for the oldest query about the name's stamp (the record of its job's
+    /// last run), if there is one. Such queries are served one at a time, in the order of their
+    /// arrival.
     fn next_stamp(&self, mode: Mode) -> Option<FileOp> {
         for query in &self.queries {
             if let Question::Stamp(run) = query.question {
@@ -202,7 +204,7 @@ impl<F> Record<F> {
     }
 
     /// Returns the next operation for a name whose last holder has gone, but whose file is still
-    /// locked. It passes the lock on to the head if it may, and otherwise unlocks the file.
+    /// locked. It passes the lock on to the first waiter if it may, and otherwise unlocks the file.
     fn next_when_released(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> FileOp {
         debug_assert!(self.holders.is_empty(), "I2: the lock of a holder is neither unlocked nor passed on");
         debug_assert!(self.stopping.is_none(), "I1: the lock is kept while its former holders stop");
@@ -212,7 +214,7 @@ impl<F> Record<F> {
             return self.unlock_operation(retention);
         };
         // Other processes get their chance before the waiters here.
-        if self.turn == Quantum::Over || self.defers(cx.now_ms) {
+        if self.turn == Quantum::Over || self.defers(cx.now) {
             return FileOp::Unlock;
         }
         // The file is locked already, but a grant needs a fresh try all the same (I3).
@@ -242,8 +244,8 @@ impl<F> Record<F> {
     /// A failed try reveals such a disagreement only for the mode that it asked for, which is the
     /// head's. So the file has to be asked for requests in other modes, and for all of them if the
     /// head defers and makes no try. It is asked at most once for each request between two tries.
-    fn needs_mode_check(&self, now_ms: u64) -> bool {
-        let defers = self.defers(now_ms);
+    fn needs_mode_check(&self, now: Moment) -> bool {
+        let defers = self.defers(now);
         let Some(head) = self.waiters.front() else { return false };
         let is_blocked = self.contention == Contention::Refused || defers;
         let is_open = matches!(self.file, File::Idle(_));
@@ -269,10 +271,10 @@ impl<F> Record<F> {
     fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> Option<FileOp> {
         // The file is not tried for the moment, so requests that do not wait cannot be granted. For
         // a pool, `next_take` decides that.
-        if self.gives_way(cx.now_ms) && !self.head_wants_pool() {
+        if self.gives_way(cx.now) && !self.head_wants_pool() {
             self.refuse_all_tries(cx, &Answer::BusyHere(None));
         }
-        if self.needs_mode_check(cx.now_ms) {
+        if self.needs_mode_check(cx.now) {
             return Some(FileOp::Look);
         }
         if self.head_wants_pool()
@@ -280,10 +282,10 @@ impl<F> Record<F> {
         {
             return Some(take);
         }
-        // `next_take` may have refused the head, so this is not an `else`.
+        // `next_take` may have refused the first waiter, so this is not an `else`.
         if let Some(head) = self.waiters.front()
             && !self.head_wants_pool()
-            && !self.gives_way(cx.now_ms)
+            && !self.gives_way(cx.now)
         {
             if let Extent::Slots { of, .. } = head.extent {
                 return self.next_when_slots_wanted(cx, of);
@@ -315,7 +317,8 @@ impl<F> Record<F> {
     }
 
     /// Returns whether an unlocked file that nobody wants is to be deleted at once: it is open and
-    /// may not linger, or it was left behind earlier and the next attempt is due.
+    /// may not stay open for the next acquire, or it was left behind earlier and the next attempt
+    /// is due.
     fn is_due_to_retire(&self, retention: Retention) -> bool {
         if matches!(self.file, File::Idle(_)) {
             retention == Retention::Retire
@@ -329,7 +332,11 @@ impl<F> Record<F> {
 /// locked byte of the file. So each grant needs a file operation, and so does each release.
 impl<F> Record<F> {
     /// Returns the next operation for a name of which sessions here hold some of the `of` slots. It
-    /// unlocks released slots first, then takes slots for the head, and last probes for queries.
+    /// unlocks released slots first, then takes slots for the first waiter, and last probes for
+    /// queries.
+    ///
+    /// The order matters: a release is answered only once its slots are unlocked (I9), and the
+    /// first waiter may need those slots.
     fn next_when_slots_held(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         if !self.freed.is_empty() {
             return Some(self.give_back_freed_slots(cx, of));
@@ -347,7 +354,7 @@ impl<F> Record<F> {
                 self.refuse_head(cx, Answer::BusyHere(holder));
                 continue;
             }
-            let holds_back = head.waits && self.gives_way(cx.now_ms);
+            let holds_back = head.waits && self.gives_way(cx.now);
             if holds_back || self.head_awaits_retry() {
                 break;
             }
@@ -361,7 +368,8 @@ impl<F> Record<F> {
     }
 
     /// Returns the next operation for a name that nobody holds here, and whose head wants some of
-    /// `of` slots. That is a take, unless the head has to wait for its next retry.
+    /// `of` slots. That is the operation that locks slots (a *take*), unless the first waiter has
+    /// to wait for its next retry.
     fn next_when_slots_wanted(&mut self, cx: &mut Context<'_, F>, of: u16) -> Option<FileOp> {
         let head = self.waiters.front().expect("there is a first waiter");
         if !self.head_awaits_retry() {
@@ -372,14 +380,14 @@ impl<F> Record<F> {
         if self.queries.is_empty() { None } else { Some(FileOp::Peek) }
     }
 
-    /// Returns whether the last take was for the head and met another process, so that the next one
-    /// waits for a timer or a wake-up.
+    /// Returns whether the last attempt to lock slots was for the first waiter and met another
+    /// process, so that the next one waits for a timer or a wake-up.
     fn head_awaits_retry(&self) -> bool {
         self.contention.is_contended() && self.waiters.is_first_tried()
     }
 
     /// Refuses the requests that do not wait, because no slots can be taken for them at the moment.
-    /// The head stays if it wants some of the `of` slots and is going to be tried again.
+    /// The first waiter stays if it wants some of the `of` slots and is going to be tried again.
     fn refuse_tries_behind_head(&mut self, cx: &mut Context<'_, F>, of: u16, answer: &Answer) {
         // A process that holds nothing has blocked the last take. Nobody knows whether slots are
         // free, so "busy" could be false.

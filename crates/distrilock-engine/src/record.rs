@@ -21,6 +21,7 @@ use crate::query::{ProbePriority, Query, Question, Release};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
+use crate::time::{Millis, Moment};
 use crate::wait_list::{Entry, WaitList};
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
@@ -55,7 +56,7 @@ pub(crate) struct Record<F> {
     pub(crate) admission: Admission,
     /// Where the waiters here stand among those of all daemons. It is boxed because most names have
     /// no waiters.
-    pub(crate) place: Option<Box<QueueOrder>>,
+    pub(crate) queue_order: Option<Box<QueueOrder>>,
     pub(crate) linger: Linger,
     pub(crate) leftover: Leftover,
 }
@@ -87,7 +88,7 @@ impl<F> Default for Record<F> {
             turn: Quantum::default(),
             fence_is_busy: false,
             admission: Admission::Open,
-            place: None,
+            queue_order: None,
             linger: Linger::default(),
             leftover: Leftover::default(),
         }
@@ -128,7 +129,8 @@ impl<F> Record<F> {
     }
 
     /// Returns whether the record can be removed without losing anything (I10): the name is unused,
-    /// its file is closed, it is not in the linger queue, and no deletion is owed.
+    /// its file is closed, it is not in the queue of idle open files, and this daemon has no file
+    /// of it left to delete.
     pub(crate) fn is_empty(&self) -> bool {
         self.is_closed_and_unused() && !self.linger.is_listed() && self.leftover == Leftover::Nothing
     }
@@ -156,8 +158,8 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the places in the lock file that sessions hold as parts of a pool. It is empty if
-    /// the name is not held as a pool.
+    /// Returns the *places* (bytes of the lock file, one for each slot or member) that sessions
+    /// hold as parts of a pool. It is empty if the name is not held as a pool.
     pub(crate) fn places_held(&self) -> Spans {
         // All holders have the same mode (I1), so the first one in another mode ends the search.
         let pool_holders = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
@@ -189,15 +191,15 @@ impl<F> Record<F> {
     /// Returns whether the first waiter *defers*, which means that it may neither try the lock nor
     /// be granted it. It defers to an earlier waiter at another daemon, to a process that blocks
     /// its fence, and to a pause of the name.
-    pub(crate) fn defers(&self, now_ms: u64) -> bool {
-        self.head_is_behind_remote_waiter(now_ms) || self.head_awaits_fence() || self.head_is_paused()
+    pub(crate) fn defers(&self, now: Moment) -> bool {
+        self.head_is_behind_remote_waiter(now) || self.head_awaits_fence() || self.head_is_paused()
     }
 
     /// Returns whether a waiter at another daemon goes before the first waiter here.
-    fn head_is_behind_remote_waiter(&self, now_ms: u64) -> bool {
-        let Some(order) = &self.place else { return false };
+    fn head_is_behind_remote_waiter(&self, now: Moment) -> bool {
+        let Some(order) = &self.queue_order else { return false };
         let Some(head) = self.waiters.front() else { return false };
-        order.defers(head, now_ms)
+        order.defers(head, now)
     }
 
     /// Returns whether the name is paused, and the pause applies to the first waiter.
@@ -206,7 +208,7 @@ impl<F> Record<F> {
             return false;
         }
         let Some(head) = self.waiters.front() else { return false };
-        self.admission.stops(head.priority, head.passes)
+        self.admission.stops(head)
     }
 
     /// Returns whether the first waiter wants a fence that another process has just blocked. It
@@ -222,15 +224,15 @@ impl<F> Record<F> {
 
     /// Returns whether the waiters must leave the file alone for the moment: this daemon has used
     /// up its turn and yields to others, or the first waiter [defers](Self::defers).
-    pub(crate) fn gives_way(&self, now_ms: u64) -> bool {
-        self.turn == Quantum::Yielding || self.defers(now_ms)
+    pub(crate) fn gives_way(&self, now: Moment) -> bool {
+        self.turn == Quantum::Yielding || self.defers(now)
     }
 
     /// Returns whether the name is *calm*, and so is polled rarely. It is calm once its first
     /// waiter has been next among all daemons for a long time. A large pool is always calm, since
     /// each poll of it costs many calls.
-    pub(crate) fn is_calm(&self, pace: Pace, now_ms: u64) -> bool {
-        let has_waited_long = self.place.as_ref().is_some_and(|order| order.first_for_ms(now_ms) >= pace.calm_ms);
+    pub(crate) fn is_calm(&self, pace: Pace, now: Moment) -> bool {
+        let has_waited_long = self.queue_order.as_ref().is_some_and(|order| order.first_for(now) >= pace.calm_after);
         has_waited_long || self.pool().is_some_and(Pool::is_large)
     }
 }
@@ -369,35 +371,39 @@ impl<F> Record<F> {
 
 /// Taking turns with other daemons.
 impl<F> Record<F> {
-    /// Starts the timer of this daemon's turn with the name, unless it is armed or the turn is over
-    /// already. It is called when the lock or its slots are about to pass to sessions here, so that
-    /// they cannot keep other daemons out forever.
+    /// Starts the timer of this daemon's *turn*: the time for which it may pass the name on among
+    /// its own sessions. It does nothing if the timer is armed, or the turn is over already.
+    ///
+    /// Call it when the lock or its slots are about to pass to sessions here. The file is not
+    /// unlocked in between, so without a limit they could keep other daemons out forever.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context<'_, F>) {
         let has_begun = self.turn.begin();
         if has_begun {
-            cx.arm_turn(TURN_MS);
+            cx.arm_turn(Millis(TURN_MS));
         }
     }
 
-    /// Makes the waiters leave the file alone for [`YIELD_MS`] if this daemon's turn is over, so
-    /// that other daemons can take what has just been unlocked. Returns whether they yield.
+    /// Makes the waiters leave the file alone for [`YIELD_MS`] if this daemon has passed the name
+    /// among its own sessions for long enough (its *turn* is over), so that other daemons can take
+    /// what has just been unlocked. Returns whether they yield.
     pub(crate) fn yield_if_turn_is_over(&mut self, cx: &mut Context<'_, F>) -> bool {
         if self.turn != Quantum::Over || self.waiters.is_empty() {
             return false;
         }
         self.turn.start_yielding();
-        cx.arm_turn(YIELD_MS);
+        cx.arm_turn(Millis(YIELD_MS));
         true
     }
 
-    /// Reports the first waiter here for other daemons, if it has changed.
+    /// Reports the first waiter here if it has changed, so that other daemons can let it go before
+    /// their later requests.
     pub(crate) fn publish_head(&mut self, cx: &mut Context<'_, F>) {
         // A request whose first try is in flight does not wait yet: the name may well be free.
         let is_trying = self.file.is_in_flight() && self.holders.is_empty();
         let has_waiters = !self.waiters.is_empty() && !is_trying;
         // If there is a queue order already, an earlier report may have to be corrected.
-        if has_waiters || self.place.is_some() {
-            let order = self.place.get_or_insert_default();
+        if has_waiters || self.queue_order.is_some() {
+            let order = self.queue_order.get_or_insert_default();
             order.publish_head(cx, &self.waiters);
         }
     }
@@ -410,6 +416,10 @@ impl<F> Record<F> {
     /// It first records which waiters and queries the operation is for. The outcome may be older
     /// than a request that arrives later, so it must not be used to refuse or answer that one.
     pub(crate) fn begin_operation(&mut self, cx: &mut Context<'_, F>, op: FileOp) {
+        debug_assert!(
+            op.keeps_lock() || (self.holders.is_empty() && self.stopping.is_none()),
+            "I2: {op:?} does not keep the lock, on which a session relies"
+        );
         if op.tries() {
             // Other processes may hold the name in another mode by this time.
             self.mode_elsewhere = None;
@@ -442,8 +452,9 @@ impl<F> Record<F> {
         cx.start_operation(op, file);
     }
 
-    /// Takes out the queries that one probe or peek answers together. Those about stamps stay, and
-    /// get the next turn, so that a stream of other queries cannot starve them.
+    /// Takes out the queries that one file operation answers together. Those about the name's stamp
+    /// (the record of its job's last run) each need their own. They stay, and get the next
+    /// operation, so that a stream of other queries cannot starve them.
     fn take_queries_except_stamps(&mut self) -> Vec<Query> {
         let mut others = Vec::new();
         for query in std::mem::take(&mut self.queries) {

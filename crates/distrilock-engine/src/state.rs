@@ -3,6 +3,7 @@
 //! ([`Linger`]), and whether one was left behind ([`Leftover`]).
 
 use crate::limits::{DELETE_DOUBLINGS_MAX, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS};
+use crate::time::{Millis, Moment};
 
 /// The daemon's turn with a name that it passes on among its own sessions, so that it does not keep
 /// other daemons out.
@@ -32,8 +33,9 @@ pub(crate) enum Quantum {
 }
 
 impl Quantum {
-    /// Begins a turn, unless one is under way or its timer is still armed. Returns whether it has
-    /// begun, and the caller then has to arm the timer.
+    /// Begins a *turn*, the limited time for which this daemon passes a name on among its own
+    /// sessions, unless one is under way or its timer is still armed. Returns whether it has begun,
+    /// and the caller then has to arm the timer.
     #[must_use]
     pub(crate) fn begin(&mut self) -> bool {
         if *self != Self::Rested {
@@ -43,8 +45,8 @@ impl Quantum {
         true
     }
 
-    /// Makes the waiters leave the file to other daemons, after a turn that is over. The caller has
-    /// to arm the timer that ends this (I7).
+    /// Makes the waiters leave the file to other daemons, after this daemon has passed the name
+    /// among its own sessions for long enough. The caller has to arm the timer that ends this (I7).
     pub(crate) fn start_yielding(&mut self) {
         assert_eq!(*self, Self::Over, "only a turn that is over gives way");
         *self = Self::Yielding;
@@ -111,8 +113,8 @@ pub(crate) enum Contention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Disturbance {
     tries: u8,
-    /// The monotonic moment of the first of them.
-    since_ms: u64,
+    /// The moment of the first of them.
+    since: Moment,
 }
 
 impl Contention {
@@ -126,7 +128,8 @@ impl Contention {
         matches!(self, Self::Disturbed(_) | Self::Again(_))
     }
 
-    /// Allows the next try at once. A count of disturbances is kept.
+    /// Allows the next try of the file at once, without waiting for a timer. If the last tries met
+    /// a process that deletes the file, their count is kept, so that it can still reach its limit.
     pub(crate) fn due(&mut self) {
         *self = match *self {
             Self::Refused => Self::Clear,
@@ -138,15 +141,15 @@ impl Contention {
     /// Counts a try that was blocked by a process which is deleting the file. Returns whether that
     /// has gone on for both too many tries and too much time.
     #[must_use]
-    pub(crate) fn count_disturbance(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn count_disturbance(&mut self, now: Moment) -> bool {
         let mut disturbance = match *self {
-            Self::Clear | Self::Refused => Disturbance { tries: 0, since_ms: now_ms },
+            Self::Clear | Self::Refused => Disturbance { tries: 0, since: now },
             Self::Disturbed(disturbance) | Self::Again(disturbance) => disturbance,
         };
         disturbance.tries = (disturbance.tries + 1).min(DISTURBED_MAX + 1);
         *self = Self::Disturbed(disturbance);
         let has_tried_enough = disturbance.tries > DISTURBED_MAX;
-        has_tried_enough && disturbance.since_ms + DISTURBED_MS_MAX <= now_ms
+        has_tried_enough && disturbance.since + Millis(DISTURBED_MS_MAX) <= now
     }
 
     /// Forgets the disturbances, because an operation has shown that nobody is deleting the file.
@@ -196,12 +199,12 @@ impl Leftover {
     }
 
     /// Schedules the deletion of a file that was left behind, and returns the delay for the timer
-    /// that the caller has to arm. The delay is `first_delay_ms`, doubled for each failed attempt.
+    /// that the caller has to arm. The delay is `first_delay`, doubled for each failed attempt.
     /// Returns `None` if there is no such file or it is scheduled already.
-    pub(crate) fn schedule(&mut self, first_delay_ms: u64) -> Option<u64> {
+    pub(crate) fn schedule(&mut self, first_delay: Millis) -> Option<Millis> {
         let Self::Left(failed) = *self else { return None };
         *self = Self::Waits(failed);
-        Some((first_delay_ms << failed).min(DELETE_MS_MAX))
+        Some(first_delay.times(1 << failed).min(Millis(DELETE_MS_MAX)))
     }
 
     /// Makes the deletion of a file that was left behind due, if there is such a file.

@@ -11,6 +11,7 @@ use crate::claim::Claim;
 use crate::deadlock::Waiting;
 use crate::limits::BEHIND_ALL;
 use crate::pool::Pool;
+use crate::time::Moment;
 use crate::wait_list::Entry;
 
 /// A request that has not been granted yet.
@@ -18,8 +19,8 @@ use crate::wait_list::Entry;
 pub(crate) struct Waiter {
     pub(crate) session: SessionId,
     pub(crate) request: RequestId,
-    /// The monotonic moment at which it arrived.
-    pub(crate) since_ms: u64,
+    /// The moment at which it arrived.
+    pub(crate) since: Moment,
     pub(crate) extent: Extent,
     /// Whether the grant should carry a fence.
     pub(crate) fence: bool,
@@ -49,13 +50,13 @@ pub(crate) struct Demand {
     pub(crate) share: Arc<Share>,
     /// Who asks, if a reservation names that identity.
     pub(crate) identity: Option<Arc<str>>,
-    /// The monotonic moment at which it is refused, unless the pool can serve it again by then.
-    pub(crate) deadline_ms: Option<u64>,
+    /// The moment at which it is refused, unless the pool can serve it again by then.
+    pub(crate) deadline: Option<Moment>,
 }
 
 impl Demand {
     pub(crate) fn new(share: Arc<Share>, identity: Option<Arc<str>>) -> Arc<Self> {
-        Arc::new(Self { share, identity, deadline_ms: None })
+        Arc::new(Self { share, identity, deadline: None })
     }
 }
 
@@ -83,7 +84,7 @@ impl Waiter {
             reserves: self.reserves,
             ..Want::PLAIN
         };
-        let mut claim = Claim::new(self.session, want, self.since_ms);
+        let mut claim = Claim::new(self.session, want, self.since);
         if let Some(demand) = &self.wanted {
             claim.slots = Taken::Pool(Arc::clone(&demand.share));
         }
@@ -91,7 +92,8 @@ impl Waiter {
     }
 
     /// Describes the request for the search for deadlocks. Returns `None` for a request that does
-    /// not wait, and for a deferred try, which ends by itself after a moment.
+    /// not wait, even if it is queued for a moment behind a waiter at another daemon, since that
+    /// ends by itself.
     pub(crate) fn waiting(&self, pool: Option<&Pool>) -> Option<Waiting> {
         if !self.waits || self.is_deferred_try {
             return None;
@@ -126,8 +128,8 @@ impl Entry for Waiter {
     }
 
     /// Returns its position in the queue, lowest first (I5). The rank follows from its arrival and
-    /// its priority. A parked request goes behind all others, and one that may pass a pause goes
-    /// before those that the pause stops.
+    /// its priority. A request that its pool cannot serve at present (a *parked* one) goes behind
+    /// all others, and one that may pass a pause goes before those that the pause stops.
     fn rank(&self) -> i64 {
         /// More than any priority and any wait, and less than the lead of a nested request.
         const BEFORE_PAUSED: i64 = 1 << 33;
@@ -138,7 +140,7 @@ impl Entry for Waiter {
         if self.passes {
             shift -= BEFORE_PAUSED;
         }
-        rank(self.since_ms, self.priority).saturating_add(shift)
+        rank(self.since.0, self.priority).saturating_add(shift)
     }
 
     fn class(&self) -> Class {

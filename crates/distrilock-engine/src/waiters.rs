@@ -7,6 +7,7 @@ use distrilock_protocol::ids::SessionId;
 
 use crate::message::Asker;
 use crate::pool::state::PoolState;
+use crate::time::Moment;
 use crate::wait_list::WaitList;
 use crate::waiter::{Class, Waiter};
 
@@ -70,7 +71,8 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// The tickets of all requests, in their order.
+    /// Returns the *tickets* of all requests, in the order of the queue. A ticket identifies a
+    /// request even after others have come and gone.
     pub(crate) fn tickets(&self) -> Vec<u64> {
         self.list.with_tickets().map(|(ticket, _)| ticket).collect()
     }
@@ -108,9 +110,9 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Takes this request out if it waits, and arrived after the monotonic moment `since_ms`.
-    pub(crate) fn remove_if_later(&mut self, asker: Asker, since_ms: u64) -> Option<Waiter> {
-        let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since_ms > since_ms;
+    /// Takes this request out if it waits, and arrived after the moment `since`.
+    pub(crate) fn remove_if_later(&mut self, asker: Asker, since: Moment) -> Option<Waiter> {
+        let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since > since;
         let waiter = self.list.remove(asker.session, matches)?;
         Some(unindexed(&mut self.pool, waiter))
     }
@@ -213,7 +215,7 @@ impl Waiters {
         self.list.extract(count, classes, selects, |waiter| each(unindexed(&mut self.pool, waiter)));
     }
 
-    /// Checks the indexes.
+    /// Asserts that the list's indexes match its entries.
     pub(crate) fn check(&self) {
         self.list.check();
     }

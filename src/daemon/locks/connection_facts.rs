@@ -5,10 +5,11 @@
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::direct::is_direct;
 use crate::base::kept::{Kept, keep};
 use crate::daemon::stop_time::ClientTiming;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::Timing;
 
@@ -86,7 +87,7 @@ impl Default for ConnectionFacts {
     /// Describes a session that has connected just now, and of which nothing else is known yet.
     fn default() -> Self {
         Self {
-            since_ms: AtomicU64::new(now_ms()),
+            since_ms: AtomicU64::new(clock::now().0),
             locks: AtomicU32::new(0),
             dialect: AtomicU8::new(0),
             transport: AtomicU8::new(0),
@@ -113,34 +114,34 @@ impl ConnectionFacts {
     }
 
     /// Records how the session is connected.
-    pub(crate) fn connected(&self, transport: ConnectionKind) {
+    pub(crate) fn set_connection_kind(&self, transport: ConnectionKind) {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
-    /// Sets the monotonic moment at which the session connected, if the previous process has handed
-    /// it over.
-    pub(crate) fn connected_at(&self, since_ms: u64) {
-        self.since_ms.store(since_ms, Ordering::Relaxed);
+    /// Sets the moment at which the session connected, if the previous process has handed it over.
+    pub(crate) fn set_connected_at(&self, since: Moment) {
+        self.since_ms.store(since.0, Ordering::Relaxed);
     }
 
     /// Returns when the session connected, as a moment on the monotonic clock that all processes
     /// share.
     #[must_use]
-    pub(crate) fn since_ms(&self) -> u64 {
-        self.since_ms.load(Ordering::Relaxed)
+    pub(crate) fn connected_at(&self) -> Moment {
+        Moment(self.since_ms.load(Ordering::Relaxed))
     }
 
     /// Records which dialect of the protocol the client speaks.
-    pub(crate) fn speaks(&self, dialect: Dialect) {
+    pub(crate) fn set_dialect(&self, dialect: Dialect) {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
 
-    /// Records the session's socket, which has to stay open until the session holds nothing any
-    /// more. `delay_ms` is the lock delay that applies if the daemon dies, until the client sends
+    /// Records the session's socket, by which the *keeper* (the process that keeps the locks if the
+    /// daemon dies) knows this holder. The socket has to stay open until the session holds nothing
+    /// any more. `delay` says for how long the keeper waits for it, until the client sends
     /// `timing`.
-    pub(crate) fn has_socket(&self, socket: RawFd, delay_ms: u64) {
+    pub(crate) fn set_socket(&self, socket: RawFd, delay: Millis) {
         self.socket.store(socket, Ordering::Relaxed);
-        self.set_delay(delay_ms);
+        self.set_delay(delay);
     }
 
     /// Records that the session's socket has another descriptor. The old one must still be open.
@@ -153,8 +154,8 @@ impl ConnectionFacts {
     }
 
     /// Records the times that the client has declared with `timing`. Its lock delay is limited to
-    /// `delay_max_ms`. Returns whether the connection is direct, that is, without a proxy or NAT.
-    pub(crate) fn declare(&self, timing: &Timing, delay_max_ms: u64) -> bool {
+    /// `delay_max`. Returns whether the connection is direct, that is, without a proxy or NAT.
+    pub(crate) fn declare(&self, timing: &Timing, delay_max: Millis) -> bool {
         let socket = self.socket.load(Ordering::Relaxed);
         // If the client names no address, the connection counts as neither direct nor proxied.
         let is_direct = timing.address.as_ref().is_some_and(|address| is_direct(socket, address));
@@ -164,13 +165,14 @@ impl ConnectionFacts {
             stop_ms: timing.stop_ms,
             is_direct,
             is_proxied,
-            heard_ms: now_ms(),
-            delay_max_ms,
+            heard_at: clock::now(),
+            delay_max,
         });
         is_direct
     }
 
-    /// Stores a client's times, and sets the lock delay that follows from them.
+    /// Stores the times that a client has declared. From them follows its *lock delay*: for how
+    /// long its locks stay held if the daemon dies.
     pub(crate) fn set_timing(&self, timing: ClientTiming) {
         self.silence_ms.store(timing.silence_ms, Ordering::Relaxed);
         self.stop_ms.store(timing.stop_ms, Ordering::Relaxed);
@@ -184,15 +186,15 @@ impl ConnectionFacts {
         self.route.store(route as u8, Ordering::Relaxed);
         // This store publishes the three above to `timing`, so it comes after them and must differ
         // from `NO_TIMING`.
-        self.heard_ms.store(timing.heard_ms.max(NO_TIMING + 1), Ordering::Release);
-        let needed_delay_ms = timing.delay_ms(timing.stop_ms.into());
-        self.set_delay(needed_delay_ms.min(timing.delay_max_ms));
+        self.heard_ms.store(timing.heard_at.0.max(NO_TIMING + 1), Ordering::Release);
+        let needed_delay = timing.delay(timing.stop_time());
+        self.set_delay(needed_delay.min(timing.delay_max));
     }
 
-    /// Sets for how many milliseconds the session's locks stay held if the daemon dies, and tells
-    /// the keeper.
-    pub(crate) fn set_delay(&self, delay_ms: u64) {
-        self.delay_ms.store(u32::try_from(delay_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
+    /// Sets for how long the session's locks stay held if the daemon dies, and tells the *keeper*,
+    /// the process that keeps them then.
+    pub(crate) fn set_delay(&self, delay: Millis) {
+        self.delay_ms.store(u32::try_from(delay.0).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }
 
@@ -207,35 +209,36 @@ impl ConnectionFacts {
             stop_ms: self.stop_ms.load(Ordering::Relaxed),
             is_direct: self.has_route(Route::Direct),
             is_proxied: self.has_route(Route::Proxied),
-            heard_ms,
-            delay_max_ms: self.delay_ms(),
+            heard_at: Moment(heard_ms),
+            delay_max: self.delay(),
         })
     }
 
-    /// Returns for how many milliseconds the session's locks stay held if the daemon dies.
-    pub(crate) fn delay_ms(&self) -> u64 {
-        self.delay_ms.load(Ordering::Relaxed).into()
+    /// Returns for how long the session's locks stay held if the daemon dies.
+    pub(crate) fn delay(&self) -> Millis {
+        Millis(self.delay_ms.load(Ordering::Relaxed).into())
     }
 
     /// Records that bytes of the client have just arrived: its deadline is counted from then. This
     /// does nothing for a client that has not sent `timing`.
-    pub(crate) fn heard(&self) {
+    pub(crate) fn record_input(&self) {
         if self.heard_ms.load(Ordering::Relaxed) != NO_TIMING {
-            self.heard_ms.store(now_ms(), Ordering::Relaxed);
+            self.heard_ms.store(clock::now().0, Ordering::Relaxed);
         }
     }
 
-    /// Stops treating the connection as direct, for example because it has broken. Its end then no
-    /// longer proves that the client has stopped, so the keeper has to wait for the whole lock
-    /// delay.
-    pub(crate) fn is_no_longer_direct(&self) {
+    /// Stops treating the connection as *direct* (without a proxy or NAT), for example because it
+    /// has broken. Its end then no longer proves that the client has stopped. If the daemon dies,
+    /// the locks therefore stay held for the whole lock delay.
+    pub(crate) fn distrust_route(&self) {
         self.route.store(Route::Unknown as u8, Ordering::Relaxed);
         self.tell_keeper();
     }
 
     /// Records how many locks the session holds. Call it before the client learns of a grant, so
-    /// that the keeper waits for this holder if the daemon dies right afterwards.
-    pub(crate) fn holds(&self, locks: usize) {
+    /// that the *keeper*, the process that keeps the locks after a crash, waits for this holder if
+    /// the daemon dies right afterwards.
+    pub(crate) fn set_lock_count(&self, locks: usize) {
         self.locks.store(u32::try_from(locks).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
     }
@@ -244,8 +247,9 @@ impl ConnectionFacts {
         self.route.load(Ordering::Relaxed) == route as u8
     }
 
-    /// Tells the keeper whether this session's socket belongs to a holder, and if so how to wait
-    /// for it when the daemon dies. This makes no system call.
+    /// Tells the *keeper*, the process that keeps the locks after a crash, whether this session's
+    /// socket belongs to a holder, and if so how to wait for it when the daemon dies. This makes no
+    /// system call.
     fn tell_keeper(&self) {
         let delay_ms = self.delay_ms.load(Ordering::Relaxed);
         let is_direct = self.has_route(Route::Direct);

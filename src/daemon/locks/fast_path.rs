@@ -9,19 +9,38 @@ use super::mailbox::Mailbox;
 use super::shards::{Shard, ShardIndex};
 use super::storage_threads::Task;
 use super::{Locks, Source};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::OpenFile;
 use crate::daemon::storage::roster;
-use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
+use distrilock_engine::time::Moment;
+use distrilock_engine::{Admission, BegunRelease, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
+
+/// Whether a grant has to carry a fence (a fencing token).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fencing {
+    Unfenced,
+    Fenced,
+}
+
+/// Whether a release checks that the lock file still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileCheck {
+    Skip,
+    /// The client wants to know whether somebody has deleted the file, as in version 0.1.
+    ReportDeletion,
+}
 
 impl Locks {
     /// Grants a name to a session exclusively, if it is free and nobody else wants it. Returns
     /// `None` if nothing was granted: the caller then has to take the slow path.
+    ///
+    /// This is the fast path: the calling thread locks the file itself, under the mutex of the
+    /// name's shard, and no notice goes through the session's mailbox.
     pub(crate) fn grant_at_once(
         self: &Arc<Self>,
         name: &LockName,
-        wants_fence: bool,
+        fencing: Fencing,
         session: SessionId,
         mailbox: &Mailbox,
     ) -> Option<Locked> {
@@ -30,17 +49,17 @@ impl Locks {
         if self.has_remote_waiter(name) {
             return None;
         }
-        let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            engine.grant_at_once(name, session, now_ms, |file| {
+        let granted = self.decide_at_once(shard, name, session, |engine, now| {
+            engine.grant_at_once(name, session, now, |file| {
                 // An unread notice may say that the session has lost this lock, and has to reach
                 // the client before a new grant. None can arrive after this check: notices about a
                 // name are posted only under its shard's mutex, which is held here.
                 if !mailbox.is_empty() {
                     return None;
                 }
-                let locked = if wants_fence {
-                    Locked { fence: Some(file.lock_with_fence_at_once(now_ms)?) }
-                } else if file.lock_at_once(now_ms) {
+                let locked = if fencing == Fencing::Fenced {
+                    Locked { fence: Some(file.lock_with_fence_at_once(now.0)?) }
+                } else if file.lock_at_once(now.0) {
                     Locked { fence: None }
                 } else {
                     return None;
@@ -57,7 +76,7 @@ impl Locks {
             return granted;
         }
         // The name may be new. But a new file has no reserved fences, and getting one may block.
-        if wants_fence {
+        if fencing == Fencing::Fenced {
             return None;
         }
         self.grant_new(shard, name, session, mailbox)
@@ -81,7 +100,7 @@ impl Locks {
         // (I4) while the file is created without the shard's mutex.
         let op = self.shards.lock(shard).begin_new(name)?;
         let (mut file, outcome) = self.storage.files.perform(name, op, None);
-        let granted = self.decide_at_once(shard, name, session, |engine, now_ms| {
+        let granted = self.decide_at_once(shard, name, session, |engine, now| {
             if outcome != Outcome::Locked {
                 return None;
             }
@@ -91,7 +110,7 @@ impl Locks {
             if !is_still_allowed {
                 return None;
             }
-            let past = engine.grant_new(name, session, now_ms, &mut file)?;
+            let past = engine.grant_new(name, session, now, &mut file)?;
             Some((past, Locked { fence: None }))
         });
         if granted.is_none() {
@@ -103,14 +122,19 @@ impl Locks {
         granted
     }
 
-    /// Releases a name that a session holds exclusively, if nobody waits for it. `checks_file` says
-    /// that the client wants to know whether somebody has deleted the lock file. Returns false if
+    /// Releases a name that a session holds exclusively, if nobody waits for it. Returns false if
     /// nothing was released: the caller then has to take the slow path.
-    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
+    pub(crate) fn release_at_once(
+        self: &Arc<Self>,
+        name: &LockName,
+        session: SessionId,
+        file_check: FileCheck,
+    ) -> bool {
+        let checks_file = file_check == FileCheck::ReportDeletion;
         let Some(shard) = self.fast_shard(name) else { return false };
-        let released = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, checks_file);
-            let past = engine.release_at_once(name, session, now_ms, unlock)?;
+        let released = self.decide_at_once(shard, name, session, |engine, now| {
+            let unlock = |file: &mut OpenFile| file.unlock_at_once(now.0, checks_file);
+            let past = engine.release_at_once(name, session, now, unlock)?;
             Some((past, ()))
         });
         if released.is_some() {
@@ -129,8 +153,8 @@ impl Locks {
     /// Returns false if the session is not the name's only user.
     #[inline(never)]
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
-        let begun = self.shards.lock(shard).begin_release(name, session, now_ms());
-        let Some((past, holder, op, file)) = begun else { return false };
+        let begun = self.shards.lock(shard).begin_release(name, session, clock::now());
+        let Some(BegunRelease { past, holder, op, file }) = begun else { return false };
         self.record_and_log(name, past, || holder);
         // The file is unlocked before this returns, and so before the release is answered (I9).
         let done = self.run_file_operation(Task { shard, name: name.clone(), op, file });
@@ -166,15 +190,15 @@ impl Locks {
         shard: ShardIndex,
         name: &LockName,
         session: SessionId,
-        decide: impl FnOnce(&mut Shard, u64) -> Option<(Past, T)>,
+        decide: impl FnOnce(&mut Shard, Moment) -> Option<(Past, T)>,
     ) -> Option<T> {
         let mut engine = self.shards.lock(shard);
-        let now_ms = now_ms();
-        let decided = decide(&mut engine, now_ms);
+        let now = clock::now();
+        let decided = decide(&mut engine, now);
         drop(engine);
         self.shards.changed(shard);
         let (past, result) = decided?;
-        self.record_and_log(name, past, || exclusive_claim(session, past, now_ms));
+        self.record_and_log(name, past, || exclusive_claim(session, past, now));
         Some(result)
     }
 
@@ -188,13 +212,13 @@ impl Locks {
     }
 }
 
-/// Builds the history's description of an exclusive hold that has begun or ended at `now_ms`. On
-/// the fast path the engine returns only the event, from which the start of the hold follows.
-fn exclusive_claim(session: SessionId, past: Past, now_ms: u64) -> Claim {
-    let mut claim = Claim::new(session, Mode::Exclusive.into(), now_ms);
-    if let Past::Ended { held_ms, waited_ms, .. } = past {
-        claim.since_ms = now_ms.saturating_sub(held_ms);
-        claim.waited_ms = waited_ms;
+/// Builds the history's description of an exclusive hold that has begun or ended at `now`. On the
+/// fast path the engine returns only the event, from which the start of the hold follows.
+fn exclusive_claim(session: SessionId, past: Past, now: Moment) -> Claim {
+    let mut claim = Claim::new(session, Mode::Exclusive.into(), now);
+    if let Past::Ended { held_for, waited, .. } = past {
+        claim.since = now - held_for;
+        claim.waited = waited;
     }
     claim
 }
@@ -214,15 +238,19 @@ mod tests {
         let mut deleted = 0;
         for number in 0..500 {
             let name = LockName::parse(format!("n{number}").as_bytes()).unwrap();
-            let grants = |locks: &Arc<Locks>| locks.grant_at_once(&name, false, session, &mailbox).is_some();
+            let grants =
+                |locks: &Arc<Locks>| locks.grant_at_once(&name, Fencing::Unfenced, session, &mailbox).is_some();
             assert!(grants(&one) && !grants(&one) && !grants(&other));
             runtime.block_on(other.effects_done());
-            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, false));
-            assert!(!one.release_at_once(&name, SessionId(2), false) && one.release_at_once(&name, session, false));
+            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, FileCheck::Skip));
+            assert!(
+                !one.release_at_once(&name, SessionId(2), FileCheck::Skip)
+                    && one.release_at_once(&name, session, FileCheck::Skip)
+            );
             deleted += usize::from(!one.storage.files.path(name.as_str()).exists());
             other.shed();
             runtime.block_on(other.effects_done());
-            assert!(grants(&other) && other.release_at_once(&name, session, false));
+            assert!(grants(&other) && other.release_at_once(&name, session, FileCheck::Skip));
             other.shed();
         }
         assert!((1..500).contains(&deleted), "{deleted}");

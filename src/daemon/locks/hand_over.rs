@@ -15,8 +15,8 @@ impl Locks {
     }
 
     /// Puts a lock that the previous process has handed over into the engine, and runs the effects
-    /// that follow. Sessions leave the lock unless their mailboxes are open, so reopen those
-    /// first.
+    /// that follow. A session without an open mailbox counts as ended, and loses the lock, so
+    /// reopen the mailboxes first.
     pub(crate) fn take_over(self: &Arc<Self>, lock: Handed<OpenFile>) {
         // If holders have members of a pool, their release has to wake other daemons.
         for holder in &lock.holders {
@@ -24,7 +24,7 @@ impl Locks {
         }
         let shard = self.shards.index_of(&lock.name);
         self.run_effects(shard, Source::Daemon, |engine, effects| {
-            engine.input(Input::Now(clock::now_ms()), effects);
+            engine.input(Input::Now(clock::now()), effects);
             let name = lock.name.clone();
             engine.take_over(lock, |session| self.mailboxes.is_open(session), effects);
             // This comes second, because the engine ignores the admission of a name that it has no

@@ -48,7 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::access::Access;
-use crate::base::clock;
+use crate::base::clock::{self, millis};
 use crate::daemon::pools::current_settings::CurrentSettings;
 use crate::daemon::storage::OpenFile;
 pub(crate) use crate::daemon::storage::Promise;
@@ -57,8 +57,11 @@ use crate::daemon::telemetry::Telemetry;
 use crate::limits;
 use crate::settings::Settings;
 use distrilock_engine::limits::SHARDS;
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken};
 use distrilock_protocol::name::LockName;
+pub(crate) use draining::Drain;
+pub(crate) use fast_path::{Fencing, FileCheck};
 use gathering::Gatherings;
 use jobs::Jobs;
 use mailbox::{Mailbox, Mailboxes};
@@ -144,7 +147,7 @@ impl Locks {
         let linger = settings.linger.unwrap_or(default_linger);
         let config = Config {
             pace: if is_network { Pace::NETWORK } else { Pace::LOCAL },
-            linger_ms: clock::millis(linger),
+            linger_time: Millis(millis(linger)),
             linger_evicts: is_network,
             tells_past: true,
             tells_heads: true,
@@ -183,8 +186,9 @@ impl Locks {
         }
     }
 
-    /// Makes every later grant and release consult the other daemons. Until then, they cost one
-    /// atomic load and no call. Call this before recording a remote waiter.
+    /// Makes every later grant check for earlier waiters at other daemons, and every release wake
+    /// them. Until then, they cost one atomic load and no call. Call this before recording a remote
+    /// waiter.
     pub(crate) fn consult_peers(&self) {
         // Every session thread reads this cache line, so write it only once.
         if self.consulted_peers().is_none() {
@@ -221,7 +225,7 @@ impl Locks {
             if is_dropped_when_frozen && self.shards.is_frozen() {
                 return;
             }
-            engine.input(Input::Now(clock::now_ms()), effects);
+            engine.input(Input::Now(clock::now()), effects);
             self.feed(engine, input, effects);
         })
     }
@@ -269,8 +273,9 @@ impl Locks {
         }
     }
 
-    /// Tells the engine if the settings restrict a name, for example by a pause. Lifting the last
-    /// restriction is left to [`Locks::set_name_settings`], which goes through all names.
+    /// Tells the engine if the settings restrict a name, for example by a pause, so that it grants
+    /// nothing against them. Lifting the last restriction is left to [`Locks::set_name_settings`],
+    /// which goes through all names.
     fn feed_admission(&self, engine: &mut Shard, name: &LockName, effects: &mut Vec<LockEffect>) {
         let admission = self.name_settings.admission(name);
         if admission != Admission::Open {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use distrilock_engine::time::Millis;
 use tokio::signal::unix::Signal;
 use tokio::time::timeout;
 
@@ -113,8 +114,10 @@ impl Daemon {
         hand_over::next_program_can_take_over(locks) && lease_watch::may_hand_over(locks)
     }
 
-    /// Ends the keeper, leaves the roster, and removes this daemon's own files from the lock
-    /// directory. This ends the protection of holders, so it may only follow [`Exit::Clean`].
+    /// Ends the *keeper* (the process that keeps the locks after a crash), leaves the *roster* (the
+    /// shared file by which other daemons would notice that crash), and removes this daemon's own
+    /// files from the lock directory. This ends the protection of holders, so it may only follow
+    /// [`Exit::Clean`].
     fn leave_directory(&self, keeper: &mut Keeper) {
         keeper.dismiss();
         roster::leave(&self.shared.locks.storage.files);
@@ -127,8 +130,9 @@ impl Daemon {
         }
     }
 
-    /// Takes the store for writing, if the service manager is known to keep it. Locks in a store
-    /// that nobody keeps would be free as soon as this process ends.
+    /// Takes this daemon's part of systemd's file descriptor store for writing a hand-over, if the
+    /// service manager is known to keep it. Locks in a store that nobody keeps would be free as
+    /// soon as this process ends.
     async fn take_store_writer(&mut self) -> Option<StoreWriter> {
         let store = self.store.take()?;
         match store.into_writer().await {
@@ -140,8 +144,9 @@ impl Daemon {
         }
     }
 
-    /// Hands all sessions to the next process. If that fails, they end with this process, and their
-    /// holders are left to the keeper.
+    /// Hands all sessions to the next process. If that fails, they end with this process, and the
+    /// *keeper*, the process that outlives the daemon, keeps their locks until the holders have
+    /// stopped.
     async fn hand_over(&self, store: StoreWriter) -> Exit {
         self.stop_accepting();
         self.end_background_tasks();
@@ -201,8 +206,8 @@ impl Daemon {
         self.shared.history.close(Closing::Stop).await;
         // Daemons that stop at the same time can hold up each other's deletions. So a timeout is
         // worth a warning only if a file call is still under way.
-        let deleted = timeout(STORAGE_WAIT, self.shared.locks.deleted()).await;
-        if deleted.is_err() && !self.shared.locks.storage.rest(Duration::ZERO) {
+        let deleted = timeout(STORAGE_WAIT, self.shared.locks.await_deletions()).await;
+        if deleted.is_err() && !self.shared.locks.storage.wait_until_idle(Duration::ZERO) {
             tracing::warn!(
                 "the lock directory's storage did not answer in time; the kernel frees the locks now, and lock files may stay"
             );
@@ -220,9 +225,9 @@ impl Daemon {
         mailboxes.stop_all();
         // A session releases its locks before it says farewell, which may take a while. Twice the
         // longest farewell is enough for all sessions.
-        let wait_ms = self.shared.settings.lock_delay_ms() + 2 * FAREWELL_MS_MAX;
+        let wait_max = Millis(self.shared.settings.lock_delay_ms()) + Millis(FAREWELL_MS_MAX).times(2);
         // The wait is cut into seconds, so that systemd keeps hearing that the stop is going on.
-        for second in 0..wait_ms.div_ceil(1000) {
+        for second in 0..wait_max.0.div_ceil(1000) {
             if timeout(Duration::from_secs(1), mailboxes.emptied()).await.is_ok() {
                 return Exit::Clean;
             }
@@ -234,8 +239,8 @@ impl Daemon {
             }
             self.notifier.still_stopping();
         }
-        if let Some(left_ms) = mailboxes.longest_delay_left_ms() {
-            let seconds = left_ms.div_ceil(1000);
+        if let Some(time_left) = mailboxes.longest_delay_left() {
+            let seconds = time_left.0.div_ceil(1000);
             tracing::warn!("a holder has been promised {seconds} s more; the process lock-keeper waits for it");
             return Exit::LeavingHolders;
         }

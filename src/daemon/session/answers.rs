@@ -4,7 +4,7 @@
 //! (decision 47). A long answer takes several turns.
 
 use super::Session;
-use super::questions::admin::{self, Drain};
+use super::questions::admin;
 use super::questions::backlog::Backlog;
 use super::questions::configure::{self, Search};
 use super::questions::listing::{self, ListQuery};
@@ -13,8 +13,8 @@ use super::questions::question::{Question, Slot};
 use super::questions::{health, history, stamps};
 use super::work::Work;
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::locks::CountFrom;
 use crate::daemon::locks::mailbox::Ticket;
+use crate::daemon::locks::{CountFrom, Drain};
 use crate::limits::BOARD_QUESTIONS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Configure, Done, Drained, HistoryQuery, Id, Reply};
@@ -80,8 +80,9 @@ impl Session {
 
 /// The queue of questions.
 impl Session {
-    /// Answers a question once the boards of the other daemons have been read. It answers with what
-    /// is known if the last reading is fresh, or if the session cannot wait.
+    /// Answers a question once the *boards* have been read: the files in which the other daemons
+    /// show their holders and waiters. It answers with what is known if the last reading is fresh,
+    /// or if the session cannot wait.
     pub(super) fn answer_from_boards(&mut self, question: Question, out: &mut Vec<u8>) {
         let may_wait = self.backlog() == Backlog::HasRoom && self.bye.is_none();
         match self.shared.boards.reading(question.runs().cloned()) {

@@ -2,6 +2,7 @@
 //! when the access rules are reloaded. A session that may no longer hold one of its locks is
 //! revoked.
 
+use distrilock_engine::time::Millis;
 use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::caller::{Caller, Rights};
@@ -61,7 +62,7 @@ impl Session {
         if self.rights.generation == generation {
             return Ok(());
         }
-        self.mailbox.has_spoken();
+        self.mailbox.record_first_request();
         let identity = self.mailbox.identity();
         let description = self.mailbox.description();
         let peer = description.peer.as_deref().unwrap_or_default();
@@ -97,7 +98,7 @@ impl Session {
             Err(denial) => return Err(denial),
         };
         let has_place = self.rights.has_place && identity.token == before.token;
-        self.mailbox.identify(identity);
+        self.mailbox.set_identity(identity);
         self.rights = Rights { has_place, ..Rights::default() };
         Ok(())
     }
@@ -144,12 +145,13 @@ impl Session {
             let Some(lock) = self.held.next(last_checked.as_ref()) else { return };
             if !self.may_keep(&allowed, lock) {
                 let reason = format!("{identity} may not lock {lock} any more");
-                let revocation = Revocation::new(Cause::Order, "the access rules".into(), reason, KICK_AFTER_MS.into());
+                let revocation =
+                    Revocation::new(Cause::Order, "the access rules".into(), reason, Millis(KICK_AFTER_MS.into()));
                 return self.revoke(&revocation, out);
             }
             last_checked = Some(lock.clone());
         }
-        self.mailbox.leave(Notice::RulesChanged(last_checked));
+        self.mailbox.push_without_waking(Notice::RulesChanged(last_checked));
         self.reading = Reading::More;
     }
 

@@ -8,7 +8,7 @@ use super::Session;
 use super::acquire::machine::Input as AcquireInput;
 use super::agreement::Agreement;
 use super::pending::{Pending, ReleaseAll, ReplyTo, RequestKind};
-use super::questions::admin::{self, Drain};
+use super::questions::admin;
 use super::questions::listing::{ListQuery, PartialListing};
 use super::questions::peek::{self, Scope};
 use super::questions::question::Question;
@@ -16,7 +16,9 @@ use super::questions::{stamps, welcome};
 use super::refused::Refused;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
+use crate::daemon::locks::Drain;
 use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::sequence::SequenceOp;
 use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
@@ -24,13 +26,6 @@ use distrilock_protocol::v1::{
     Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply, Request,
     Stamped, Token, is_about_job,
 };
-
-/// What the op `sequence` does with a lock's sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SequenceOp {
-    Read,
-    Reset,
-}
 
 impl Session {
     /// Handles a request of version 1: on the fast path if possible, and otherwise after the checks
@@ -114,7 +109,7 @@ impl Session {
             Op::CheckHost(lock) => self.reply(id.as_ref(), peek::check_host(self.caller(), &self.shared, &lock), out),
             Op::Health => self.health(id, out),
             Op::Ping => {
-                let valid_ms = self.shared.locks.storage.valid_ms();
+                let valid_ms = self.shared.locks.storage.valid_for().map(|valid_for| valid_for.0);
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Pong { valid_ms }), out);
             }
             Op::Bye => {
@@ -135,7 +130,7 @@ impl Session {
         if let Err(limit) = self.refresh_rights() {
             return self.turn_away(id, &limit, out);
         }
-        self.mailbox.introduce(introduction);
+        self.mailbox.set_introduction(introduction);
         self.agreement = self.agreement.after_hello();
         let reply = welcome::reply(self.caller(), &self.shared);
         self.codec.send_v1(&Reply::yes(id, reply), out);
@@ -152,8 +147,9 @@ impl Session {
         self.codec.send_v1(&Reply::no(acquire.id.as_ref(), Refusal::new(ErrorWord::BadRequest, message)), out);
     }
 
-    /// Asks the engine to read or write the stamp of a lock. The stamps of a lock are read and
-    /// written one by one, so a session may have only one such request for it at a time.
+    /// Asks the engine to read or write the *stamp* of a lock, the record of its job's last run.
+    /// The stamps of a lock are read and written one by one, so a session may have only one such
+    /// request for it at a time.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
         if self.requests.asks_for_stamp(lock) {
             let message = format!("a request of this session already asks for the stamp of the lock {lock}");
@@ -241,7 +237,7 @@ impl Session {
         }
         let request = self.add_pending(&lock, RequestKind::Sequence, ReplyTo::V1(id)).request;
         self.charge();
-        self.shared.newest.look((self.id, request), lock, op == SequenceOp::Reset);
+        self.shared.newest.serve_sequence_op((self.id, request), lock, op);
     }
 
     /// Replies to the op `sequence` with the verdict from the lock directory.
@@ -283,7 +279,8 @@ impl Session {
                 let grant = Grant { fence, ..Grant::of(name) }.with_slots(&slots);
                 self.codec.send_v1(&Reply::yes(id, grant), out);
             }
-            Answer::Stamped(age_ms) => {
+            Answer::Stamped(age) => {
+                let age_ms = age.map(|age| age.0);
                 self.codec.send_v1(&Reply::yes(id, Stamped { lock: name.as_str().into(), age_ms }), out);
             }
             Answer::Peeked(view) => {

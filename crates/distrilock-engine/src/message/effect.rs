@@ -9,8 +9,9 @@ use super::input::Withdrawal;
 use super::queue_head::QueueHead;
 use super::timer::Timer;
 use crate::claim::Claim;
+use crate::time::{Millis, Moment};
 
-/// What the engine wants done.
+/// Something that the engine asks its caller to do. The engine does no I/O itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<F> {
     /// Carry out a file operation; it completes with [`Input::Done`].
@@ -41,7 +42,7 @@ pub enum Effect<F> {
         name: LockName,
         /// The session that held it.
         session: SessionId,
-        /// Why.
+        /// Why the lock is lost, as a message for the client.
         reason: &'static str,
     },
     /// Tell a session that a lock it holds is in doubt, or is no longer in doubt.
@@ -50,14 +51,14 @@ pub enum Effect<F> {
         name: LockName,
         /// The session that holds it.
         session: SessionId,
-        /// How many milliseconds it is certain for; `None`: the doubt is over.
-        valid_ms: Option<u64>,
+        /// For how much longer the lock is certain to be held. `None` means that the doubt is over.
+        valid_for: Option<Millis>,
     },
-    /// Something for counts and for the history of a name, which nobody has to answer.
+    /// Record a grant, or the end of a hold or a wait, in the metrics and the history.
     Past {
         /// The name.
         name: LockName,
-        /// Who held how much of the lock, or wanted it.
+        /// The session, and what it held or wanted.
         claim: Claim,
         /// What happened.
         past: Past,
@@ -65,15 +66,17 @@ pub enum Effect<F> {
     /// A try has shown that another process holds a name that sessions wait for: other daemons have
     /// to know of the waiter, to wake this one.
     Contended(LockName),
-    /// Another request is the first that waits for a name, or none does: other daemons may be told
+    /// The first waiter for a name has changed; `None` means that nobody waits any more. Tell the
+    /// other daemons, so that their later requests let it go first
     /// ([`Config::tells_heads`](crate::Config)).
     QueueHead(LockName, Option<QueueHead>),
-    /// Another request is the first in this queue of a pool, or none is.
+    /// Like [`Self::QueueHead`], for one of a pool's queues. Each member and each block of members
+    /// has a queue, which this number identifies.
     MemberHead(LockName, u32, Option<QueueHead>),
-    /// Send [`Input::Elapsed`] after this many milliseconds.
+    /// Send [`Input::Elapsed`] after this delay.
     ///
     /// [`Input::Elapsed`]: crate::Input::Elapsed
-    Arm(Timer, u64),
+    Arm(Timer, Millis),
 }
 
 /// Something that happened to a session and a name, and how long it took
@@ -83,21 +86,21 @@ pub enum Past {
     /// The session was granted the lock.
     Granted {
         /// How long it had waited.
-        waited_ms: u64,
+        waited: Millis,
     },
     /// The session holds the lock no longer.
     Ended {
         /// How long it held the lock.
-        held_ms: u64,
+        held_for: Millis,
         /// How long it had waited for it.
-        waited_ms: u64,
+        waited: Millis,
         /// How that ended.
         end: HoldEnd,
     },
     /// The session waits no longer, without a grant.
     GaveUp {
         /// How long it waited.
-        waited_ms: u64,
+        waited: Millis,
         /// Why it ended.
         why: WaitEnd,
     },
@@ -106,16 +109,16 @@ pub enum Past {
 impl Past {
     /// Returns the event for the grant that made this holder.
     pub(crate) fn granted(holder: &Claim) -> Self {
-        Self::Granted { waited_ms: holder.waited_ms }
+        Self::Granted { waited: holder.waited }
     }
 
-    /// Returns the event for a hold that ends at the monotonic moment `now_ms`.
-    pub(crate) fn ended(holder: &Claim, now_ms: u64, end: HoldEnd) -> Self {
-        Self::Ended { held_ms: now_ms.saturating_sub(holder.since_ms), waited_ms: holder.waited_ms, end }
+    /// Returns the event for a hold that ends at the moment `now`.
+    pub(crate) fn ended(holder: &Claim, now: Moment, end: HoldEnd) -> Self {
+        Self::Ended { held_for: now.since(holder.since), waited: holder.waited, end }
     }
 }
 
-/// How a session came not to hold a lock any more.
+/// How a hold has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HoldEnd {
     /// It released the lock.

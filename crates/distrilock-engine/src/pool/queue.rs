@@ -8,6 +8,7 @@ use distrilock_protocol::want::Mode;
 use super::gate::Gate;
 use super::member_queue::MemberQueue;
 use super::plan::{Candidate, Supply};
+use super::state::Announcement;
 use crate::contention::Pace;
 use crate::context::Context;
 use crate::fault::Fault;
@@ -16,16 +17,8 @@ use crate::message::{Answer, Asker, FileOp, Outcome, Timer};
 use crate::pool::{Plan, Pool, places_of};
 use crate::record::{File, Record};
 use crate::state::{Contention, Quantum};
+use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
-
-/// How soon a large pool has to announce the changes of its queues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Announcement {
-    /// It may collect them until [`Timer::Pool`] expires.
-    MayWait,
-    /// The time for collecting them is over.
-    Due,
-}
 
 impl<F> Record<F> {
     /// Returns whether the first waiter wants the name as a pool.
@@ -35,7 +28,11 @@ impl<F> Record<F> {
 
     /// Returns the conditions that a request for the pool must pass to be granted now, or `None`
     /// if no request may be granted.
-    pub(crate) fn gate(&self, now_ms: u64) -> Option<Gate> {
+    ///
+    /// Nothing is granted while requests still have to be checked against new settings, while
+    /// waiters are collected to share one file operation, or while the first waiter has to let
+    /// others go first.
+    pub(crate) fn gate(&self, now: Moment) -> Option<Gate> {
         let pool = self.waiters.pool.as_ref()?;
         if !pool.unchecked.is_empty() {
             return None;
@@ -44,10 +41,10 @@ impl<F> Record<F> {
         if pool.collects && !self.has_tries() {
             return None;
         }
-        if self.defers(now_ms) {
+        if self.defers(now) {
             return None;
         }
-        let rank_max = self.place.as_ref().and_then(|place| place.member_rank_max(now_ms));
+        let rank_max = self.queue_order.as_ref().and_then(|order| order.member_rank_max(now));
         Some(Gate {
             admission: self.admission,
             fence_is_busy: self.fence_is_busy,
@@ -56,14 +53,16 @@ impl<F> Record<F> {
         })
     }
 
-    /// Plans the next take of either kind of pool. Returns `None` if no request can be granted.
-    fn plan(&mut self, gate: Gate, now_ms: u64) -> Option<Plan> {
+    /// Decides which requests the next file operation on the pool is for, and which slots or
+    /// members each may get. Returns `None` if no request can be granted.
+    fn plan(&mut self, gate: Gate, now: Moment) -> Option<Plan> {
         let pool = self.waiters.pool.as_deref_mut()?;
-        if pool.members.is_some() { pool.plan_members(gate, now_ms) } else { self.plan_slots(gate) }
+        if pool.members.is_some() { pool.plan_members(gate, now) } else { self.plan_slots(gate) }
     }
 
-    /// Plans a take of a pool with a size, for the first request that fits beside what this daemon
-    /// holds. A try that does not fit is skipped, but nobody passes a request that waits (I5).
+    /// Decides which request the next file operation on a pool with a size is for: the first one
+    /// that `gate` admits and that fits beside what this daemon holds. A request that does not fit
+    /// is skipped if it does not wait, but nobody passes one that waits (I5).
     pub(crate) fn plan_slots(&self, gate: Gate) -> Option<Plan> {
         let pool = self.waiters.pool.as_ref()?;
         let size = pool.settings.as_ref()?.size();
@@ -91,8 +90,9 @@ impl<F> Record<F> {
         None
     }
 
-    /// Has the next take test members again that other processes held: all of them in a small pool,
-    /// and as many as the pace allows in a large one.
+    /// Has the next file operation test members again that other processes held, since a wake-up
+    /// for their release may be lost or never sent: all of them in a small pool, and as many as the
+    /// pace allows in a large one.
     pub(crate) fn poll_members(&mut self, pace: Pace) {
         let count_max = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
         if let Some(pool) = &mut self.waiters.pool
@@ -102,18 +102,12 @@ impl<F> Record<F> {
         }
     }
 
-    /// Announces to the other daemons who is first here in each queue of a pool. Unless that
-    /// `is_due`, a large pool may collect its changes for a moment.
-    pub(crate) fn tell_pool_heads(&mut self, cx: &mut Context<'_, F>, is_due: bool) {
-        self.announce_pool_heads(cx, if is_due { Announcement::Due } else { Announcement::MayWait });
-    }
-
     /// Announces to the other daemons who is first here in each queue of a pool with members, so
     /// that their later requests do not overtake. A large pool may arm a timer to do it later.
-    pub(super) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
+    pub(crate) fn announce_pool_heads(&mut self, cx: &mut Context<'_, F>, announcement: Announcement) {
         // After the last waiter has left, the pool's state may be gone before a timer expires.
         let is_due = announcement == Announcement::Due || self.waiters.is_empty();
-        let awaits_batch = self.awaits_batch(cx.now_ms);
+        let awaits_batch = self.awaits_batch(cx.now);
         let Some(pool) = self.waiters.pool.as_deref_mut() else { return };
         let Some(members) = &mut pool.members else { return };
 
@@ -133,35 +127,37 @@ impl<F> Record<F> {
         // Too many pending changes would make the step that announces them slow.
         let may_wait = !is_due || awaits_batch;
         if may_wait && pending < POOL_STEP_MAX {
-            pool.arm(cx, POOL_TELL_MS);
+            pool.arm(cx, Millis(POOL_TELL_MS));
         } else {
             members.announce(cx, &mut pool.order);
         }
     }
 
-    /// Returns whether the waiters of a busy pool have only just come, and the take for their batch
-    /// is under way or about to begin. They are then not announced yet: daemons that knew of them
-    /// would take turns with this one, with one member in each take.
-    fn awaits_batch(&self, now_ms: u64) -> bool {
+    /// Returns whether the waiters of a busy pool have only just come, and one file operation that
+    /// serves several of them (a *batch*) is under way or about to begin. They are then not
+    /// announced yet: daemons that knew of them would alternate with this one, and each operation
+    /// would serve only one waiter.
+    fn awaits_batch(&self, now: Moment) -> bool {
         let Some(pool) = &self.waiters.pool else { return false };
         if pool.order.has_announced() || self.holders.len() < COLLECT_FROM_HELD {
             return false;
         }
         let is_take_near = pool.collects || self.file.is_in_flight() || self.contention.is_disturbed();
-        is_take_near && self.waiters.front().is_some_and(|head| now_ms < head.since_ms + COLLECT_UNTOLD_MS)
+        is_take_near && self.waiters.front().is_some_and(|head| now < head.since + Millis(COLLECT_UNTOLD_MS))
     }
 
-    /// Returns the take to start now, and stores its plan. If there is none, this refuses the
-    /// requests that do not wait, unless their answer is still open.
+    /// Returns the *take* to start, which is the file operation that locks slots or members of the
+    /// pool. It stores the take's *plan*: which requests it is for, and what each may get. If there
+    /// is none, this refuses the requests that do not wait, unless their answer is still open.
     pub(crate) fn next_take(&mut self, cx: &mut Context<'_, F>) -> Option<FileOp> {
-        let gate = self.gate(cx.now_ms);
+        let gate = self.gate(cx.now);
         let is_contended = self.contention.is_contended();
         // While a process that holds nothing is in the way, nobody knows what is free.
         if is_contended && self.contention.is_disturbed() && gate.is_some() {
             return None;
         }
 
-        let plan = gate.and_then(|gate| self.plan(gate, cx.now_ms));
+        let plan = gate.and_then(|gate| self.plan(gate, cx.now));
         let fence = plan.as_ref().is_some_and(|plan| self.needs_fence(plan));
         let is_long = self.pool().is_some_and(Pool::is_large);
         if let Some(pool) = self.waiters.pool.as_deref_mut() {
@@ -202,20 +198,28 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns whether any request of a plan wants a fence, so that the take has to get one.
+    /// Returns whether any of the requests that a planned file operation is for wants a fence (a
+    /// fencing token), so that the operation has to take one.
     fn needs_fence(&self, plan: &Plan) -> bool {
         plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence))
     }
 
-    /// Handles the completion of a take: grants what it has locked, or refuses the requests that
-    /// its failure concerns. `joins` says whether sessions here held parts of the pool when the
-    /// take began, so that the file stays locked whatever the outcome.
-    pub(crate) fn took_of_pool(&mut self, cx: &mut Context<'_, F>, file: Option<F>, joins: bool, outcome: &Outcome) {
+    /// Completes `op`, a *take*: the file operation that locks slots or members of a pool. It
+    /// grants what the take has locked (I3), or refuses the requests that its failure concerns.
+    pub(crate) fn complete_pool_take(
+        &mut self,
+        cx: &mut Context<'_, F>,
+        file: Option<F>,
+        op: FileOp,
+        outcome: &Outcome,
+    ) {
+        // A take that joins holders keeps their parts locked, whatever its outcome.
+        let joins = op.joins();
         let is_locked = joins || matches!(outcome, Outcome::Taken { .. });
         self.file = if is_locked { File::locked(file, Mode::POOL) } else { File::idle(file) };
         // A take that joins nobody begins by dropping the locks of the previous holders (I9).
         if !joins {
-            self.answer_releases(cx, false);
+            self.answer_releases_unchecked(cx);
         }
 
         let plan = self.plan_of_completed_take(outcome);
@@ -235,7 +239,7 @@ impl<F> Record<F> {
             Outcome::Lost(reason) if joins => self.lose(cx, reason),
             Outcome::Refused => {
                 self.contention = Contention::Refused;
-                if let Some(asker) = plan.attempt() {
+                if let Some(asker) = plan.non_waiting_request() {
                     self.refuse_if_queued(cx, asker, Answer::BusyElsewhere);
                 }
             }
@@ -252,8 +256,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the plan of the take that has just completed. If other processes were in its way,
-    /// the plan also stays stored, so that [`Self::next_take`] does not repeat it at once.
+    /// Returns the *plan* of the file operation that has just completed: the requests that it was
+    /// for, and what each could get. If other processes were in its way, the plan also stays
+    /// stored, so that [`Self::next_take`] does not repeat it at once.
     fn plan_of_completed_take(&mut self, outcome: &Outcome) -> Arc<Plan> {
         let pool = self.waiters.pool.as_mut().expect("a take has its plan");
         let was_refused = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_));
@@ -263,15 +268,17 @@ impl<F> Record<F> {
         plan.expect("a take has its plan")
     }
 
-    /// Refuses a request of a completed take, unless it has left the queue in the meantime (I6).
+    /// Refuses a request for which a file operation has failed, unless it has left the queue in the
+    /// meantime (I6).
     fn refuse_if_queued(&mut self, cx: &mut Context<'_, F>, asker: Asker, answer: Answer) {
         if let Some(waiter) = self.waiters.remove(asker) {
             cx.answer(waiter.asker(), answer);
         }
     }
 
-    /// Delays the next take for a moment if this batch had room for more waiters. With many members
-    /// held, the kernel's list of locks makes each take slow, so fuller batches are worth the wait.
+    /// Delays the pool's next file operation for a moment, if the one that has just completed could
+    /// have served more waiters at once. With many members held, the kernel's list of locks makes
+    /// each operation slow, so it is worth waiting for more waiters to share it.
     fn collect_batch(&mut self, cx: &mut Context<'_, F>, plan: &Plan, taken: &Taken) {
         let had_room = plan.is_batch() && (taken.count() as usize) < BATCH_MAX;
         let takes_are_slow = self.holders.len() >= COLLECT_FROM_HELD;
@@ -280,14 +287,15 @@ impl<F> Record<F> {
             && let Some(pool) = &mut self.waiters.pool
         {
             pool.collects = true;
-            pool.arm(cx, POOL_TELL_MS);
+            pool.arm(cx, Millis(POOL_TELL_MS));
         }
     }
 
-    /// Returns the request for which a share was taken, if it may still have it. The request, the
-    /// queue and the settings can all have changed while the take was in flight.
-    fn recipient(&mut self, now_ms: u64, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
-        let gate = self.gate(now_ms)?;
+    /// Returns the request for which a file operation has locked `share`, if it may still have
+    /// those slots or members. The request, the queue and the settings can all have changed while
+    /// the operation was in flight.
+    fn recipient(&mut self, now: Moment, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
+        let gate = self.gate(now)?;
         // The holders that it was to join may have lost their shares, and be about to stop.
         if self.stopping.is_some() {
             return None;
@@ -321,10 +329,10 @@ impl<F> Record<F> {
         if may_have { Some(waiter) } else { None }
     }
 
-    /// Makes a try wait for a moment if it would overtake a waiter at another daemon, and returns
-    /// whether it does so. A large request needs much to be free at once, which a stream of tries
-    /// would never allow. Refusing the try would be wrong if that waiter is gone, and only a daemon
-    /// that queues behind it finds that out.
+    /// Makes a *try*, a request that does not wait, queue for a moment if granting it `taken` would
+    /// overtake a waiter at another daemon, and returns whether it does so. A large request needs
+    /// much to be free at once, which a stream of tries would never allow. Refusing the try would
+    /// be wrong if that waiter is gone, and only a daemon that queues behind it finds that out.
     fn defer_try(&mut self, cx: &mut Context<'_, F>, request: &Waiter, plan: &Plan, taken: &Taken) -> bool {
         if request.waits || request.overtakes {
             return false;
@@ -333,21 +341,21 @@ impl<F> Record<F> {
 
         // Only a request that waits can be behind a remote waiter, so ask as if this one did.
         let waiter = Waiter { waits: true, is_deferred_try: true, ..request.clone() };
-        let is_behind_for_name = self.place.as_ref().is_some_and(|place| place.defers(&waiter, cx.now_ms));
+        let is_behind_for_name = self.queue_order.as_ref().is_some_and(|order| order.defers(&waiter, cx.now));
         let is_behind =
             is_behind_for_name || plan.queues_of(taken).into_iter().any(|queue| !pool.order.is_first(queue, &waiter));
         if !is_behind {
             return false;
         }
-        cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), DEFERRED_TRY_MS);
+        cx.arm(Timer::DeferredTry(cx.name.clone(), waiter.session, waiter.request), Millis(DEFERRED_TRY_MS));
         self.waiters.remove(waiter.asker());
         self.enqueue(waiter);
         true
     }
 
-    /// Grants a share that a take has just locked (I3) to the request that it was taken for. If
-    /// that request cannot have it, the share is marked to be unlocked again. `fence` is the result
-    /// of taking a fence, if the take tried to.
+    /// Grants the slots or members that a file operation (a *take*) has just locked (I3) to the
+    /// request that it was taken for. If that request cannot have it, the share is marked to be
+    /// unlocked again. `fence` is the result of taking a fence, if the take tried to.
     fn grant_or_free(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -356,7 +364,7 @@ impl<F> Record<F> {
         share: Share,
         fence: Option<&Result<u64, Fault>>,
     ) {
-        let recipient = self.recipient(cx.now_ms, plan, asker, &share);
+        let recipient = self.recipient(cx.now, plan, asker, &share);
         let taken = Taken::Pool(Arc::new(share));
         let Some(recipient) = recipient else {
             self.free(&taken);

@@ -12,7 +12,7 @@ use super::give_up;
 use super::handed_lock::HandedLock;
 use super::settle::{Settled, Waits, await_frozen, settle};
 use super::state::{State, version_for};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::patience::stretched;
 use crate::daemon::boards::board_file::remove_board;
 use crate::daemon::process::STORAGE_WAIT;
@@ -44,8 +44,9 @@ pub(in crate::daemon::process) enum HandOverError {
     LeftBehind(usize),
 }
 
-/// Leaves all sessions and locks in the store for the next process. Afterwards, this process must
-/// not serve anyone.
+/// Leaves all sessions and locks in the *store* (systemd's file descriptor store) for the next
+/// process. The store keeps the lock files open, so no lock is free in between. Afterwards, this
+/// process must not serve anyone.
 ///
 /// `directory` is the [id](crate::daemon::storage::Files::directory_id) of the lock directory. The
 /// store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles out.
@@ -71,9 +72,9 @@ pub(in crate::daemon::process) async fn hand_over(
     let Settled { sessions: going, ended } = settle(shared, frozen, waits).await;
     let sessions = going.len();
 
-    let deadlines = Deadlines::new(&shared.settings, now_ms(), going.iter().filter_map(as_holder));
+    let deadlines = Deadlines::new(&shared.settings, clock::now(), going.iter().filter_map(as_holder));
     // The board is written before `pack` takes the locks out of the engine.
-    let board = shared.boards.hand_over(deadlines.latest_ms()).await;
+    let board = shared.boards.hand_over(deadlines.latest().0).await;
     let Packed { mut state, connection_bytes, descriptors } = pack(shared, going, directory);
     state.deadlines = Some(deadlines);
     state.board = board.as_ref().map(|board| board.name().to_owned());
@@ -121,7 +122,7 @@ fn as_holder(frozen: &Frozen) -> Option<Holder> {
         return None;
     }
     let holder = match (mailbox.delay(), mailbox.facts.timing()) {
-        (Some(delay), _) => Holder::Ending { until_ms: delay.until_ms },
+        (Some(delay), _) => Holder::Ending { until: delay.until },
         (None, Some(timing)) => Holder::Timed(timing),
         (None, None) => Holder::Untimed,
     };
@@ -138,7 +139,8 @@ struct Packed {
 }
 
 /// Takes the `going` connections apart, takes all locks out of the engine, and describes both in a
-/// [`State`]. The caller adds the deadlines and the board.
+/// [`State`]. The caller adds the deadlines, and the name of the status file that shows the locks
+/// meanwhile.
 fn pack(shared: &Shared, going: Vec<Frozen>, directory: FileId) -> Packed {
     let mut connection_bytes = Vec::new();
     let mut descriptors = Vec::new();

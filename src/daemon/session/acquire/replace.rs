@@ -2,13 +2,14 @@
 //! one lock, and ends when the request is refused or the lock is released or lost.
 
 use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::locks::mailbox::{Notice, Replacement, Verdict};
-use crate::daemon::locks::replacements::{Supersede, one_line};
+use crate::daemon::locks::replacements::{Replaces, Supersede, one_line};
 use crate::daemon::sequence::{Age, Candidate};
 use crate::daemon::session::Session;
 use crate::daemon::session::pending::RequestKind;
 use crate::daemon::stop_time::{Cause, Revocation};
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Mode, RequestId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Replace, Replacing};
@@ -68,7 +69,7 @@ impl Session {
         let Precedence { replacing, sequence, resources } = precedence;
         let mut own: Vec<LockName> = acquire.locks().filter(|lock| !resources.contains(lock)).cloned().collect();
         own.sort_unstable();
-        let since_ms = now_ms();
+        let since = clock::now();
         let by = one_line(&self.describe_to_replaced());
 
         let mut replaced = Vec::new();
@@ -76,11 +77,12 @@ impl Session {
         if let Some(Replacing { whom, stop_ms }) = *replacing {
             // A request that cannot start during a pause must not end the work that is under way.
             let replaces_holders = whom == Replace::All && !self.is_stopped_by_pause(acquire);
+            let replaces = if replaces_holders { Replaces::WaitersAndHolders } else { Replaces::Waiters };
             let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {
                 self.end_consent_of_holder(lock);
-                let newer = Supersede::new(lock, &identity, *sequence, since_ms, replaces_holders, &by);
+                let newer = Supersede::new(lock, &identity, *sequence, since, replaces, &by);
                 keys.push(newer.key);
                 self.consents.insert(lock.clone(), Consent { request, newer, stop_ms });
             }
@@ -91,12 +93,17 @@ impl Session {
         // Without a sequence number, only the locks for which it replaces others are checked.
         let candidate = match sequence {
             Some(sequence) => Candidate { own, age: Age::Number(*sequence), by, modes },
-            None => Candidate { own: replaced, age: Age::Arrival { since_ms, keys, ignored: Vec::new() }, by, modes },
+            None => Candidate {
+                own: replaced,
+                age: Age::Arrival { since_ms: since.0, keys, ignored: Vec::new() },
+                by,
+                modes,
+            },
         };
         if candidate.own.is_empty() {
             return None;
         }
-        Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place_ms: None }))
+        Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place: None }))
     }
 
     /// Whether one of an acquire's locks is paused, or a pool's member that it needs.
@@ -139,7 +146,8 @@ impl Session {
         if consent.request == request { Some(consent) } else { None }
     }
 
-    /// The consents that a request has given for any of these locks.
+    /// Returns those of these locks for which a request has agreed to be replaced, each with the
+    /// description by which requests replace each other.
     pub(super) fn consents_of<'a>(
         &'a self,
         request: RequestId,
@@ -148,8 +156,8 @@ impl Session {
         locks.iter().filter_map(move |lock| Some((lock, &self.consent(lock, request)?.newer)))
     }
 
-    /// Ends the consent to be replaced that a request has given for a lock, if it has given one.
-    /// Newer requests then no longer find it.
+    /// Ends the *consent* to be replaced, which a request with `replace` gives for a lock, if it
+    /// has given one. Newer requests then no longer find it.
     pub(super) fn end_consent(&mut self, lock: &LockName, request: RequestId) {
         if let Some(consent) = self.consent(lock, request) {
             self.shared.locks.replacements.remove(self.id, &consent.newer);
@@ -157,8 +165,9 @@ impl Session {
         }
     }
 
-    /// Ends the consent that belongs to the hold of a lock, which the session gives up or has lost.
-    /// The consent of an unfinished acquire for the same lock stays.
+    /// Ends the *consent* to be replaced by newer requests that belongs to the hold of a lock,
+    /// which the session gives up or has lost. The consent of an unfinished acquire for the same
+    /// lock stays.
     pub(in crate::daemon::session) fn end_consent_of_holder(&mut self, lock: &LockName) {
         let Some(consent) = self.consents.get(lock) else { return };
         let is_unfinished = self.requests.get(consent.request).is_some();
@@ -193,7 +202,7 @@ impl Session {
         let is_ending = self.revoked.is_some() || self.bye.is_some() || self.end.is_some();
         if replaces_holders && !is_ending {
             let reason = format!("replaced by a newer request for the lock {lock}");
-            let revocation = Revocation::new(Cause::Replacement, by.to_string(), reason, stop_ms.into());
+            let revocation = Revocation::new(Cause::Replacement, by.to_string(), reason, Millis(stop_ms.into()));
             self.shared.telemetry.history.revoked(self.id, &self.mailbox.description(), &revocation);
             self.revoke(&revocation, out);
         }

@@ -12,22 +12,23 @@ use distrilock_engine::{Mode, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{CauseWord, Obstacle, Peeked, WithDelay};
 
-/// Whose sessions a `peek` or a `watch` shows.
+/// Whose sessions a `peek`, a `watch` or a listing shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::daemon::session) enum Scope {
+pub(crate) enum Scope {
     ThisDaemon,
     AllDaemons,
 }
 
 impl Scope {
     /// Converts the field `all` of a request.
-    pub(in crate::daemon::session) fn of_flag(all: bool) -> Self {
+    pub(crate) fn of_flag(all: bool) -> Self {
         if all { Self::AllDaemons } else { Self::ThisDaemon }
     }
 }
 
 /// Builds the reply to `peek`. It combines `view`, which the engine has just checked against the
-/// lock file, with the boards of other daemons and the settings of the name.
+/// lock file, with what other daemons show in their status files (their *boards*) and the settings
+/// of the name.
 pub(in crate::daemon::session) fn reply(
     caller: Caller<'_>,
     shared: &Shared,

@@ -4,11 +4,12 @@ use super::state::RECHECKS_MAX;
 use super::*;
 use crate::fault::{Fault, Operation};
 use crate::message::Outcome;
+use crate::time::Millis;
 use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::want::Run;
 
 fn run(op: FileOp, open: bool, locked: Option<Mode>, script: &[(Call, CallResult)]) -> Outcome {
-    let (mut steps, mut next) = Steps::begin(op, open, locked);
+    let (mut steps, mut next) = Steps::begin(op, if open { Start::Open { locked } } else { Start::Closed });
     for (call, result) in script {
         assert_eq!(next, Next::Call(*call), "{script:?}");
         next = steps.returned(result.clone());
@@ -185,14 +186,16 @@ fn every_path_ends() {
         let takes = matches!(op, FileOp::Try(_) | FileOp::TryFence(_) | FileOp::Take { .. });
         let fresh = seed % 3 == 0 && !joins && (takes || op == FileOp::Peek);
         let locked = (joins || !fresh && seed % 3 == 1 && op != FileOp::Peek).then_some(Mode::Shared);
-        let (mut steps, mut next) = Steps::begin(op, !fresh, locked);
+        let (mut steps, mut next) = Steps::begin(op, if fresh { Start::Closed } else { Start::Open { locked } });
         let mut random = seed;
         for _ in 0..100_000 {
             let Next::Call(call) = &next else { break };
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let result = &results[usize::try_from(random >> 62).unwrap()];
             let possible = match call {
-                Call::Stamp(run) if *result != results[3] => &CallResult::Stamp(run.map(|run| run.age_ms.into())),
+                Call::Stamp(run) if *result != results[3] => {
+                    &CallResult::Stamp(run.map(|run| Millis(run.age_ms.into())))
+                }
                 Call::Fence(_) if *result != results[3] => &CallResult::Fence(7),
                 Call::LockSlots(..) if *result == CallResult::Yes => &CallResult::Slots([1, 3].into()),
                 Call::LockNumber(_) | Call::Uses if *result == CallResult::Gone => &CallResult::Uses(Mode::Slots(3)),

@@ -2,6 +2,7 @@
 
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::sequence::{Age, Candidate};
+use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Extent, Mode, Taken, Want};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -19,9 +20,9 @@ pub(crate) struct Acquire {
     pub(crate) is_batch: bool,
     /// Whether the client is willing to wait. Single parts may still be only tried.
     pub(crate) waits: bool,
-    /// The monotonic moment at which a batch, or a request with a check, arrived. When it starts
-    /// over, it takes this place in each queue.
-    pub(crate) since_ms: Option<u64>,
+    /// The moment at which a batch, or a request with a check, arrived. When it starts over, it
+    /// takes this place in each queue.
+    pub(crate) since: Option<Moment>,
     /// Whether it has given parts back in order to ask for them again.
     pub(crate) has_restarted: bool,
     pub(crate) check: Option<Box<NewestCheck>>,
@@ -56,7 +57,7 @@ pub(crate) struct NewestCheck {
     /// Whether the request has yet to replace the older ones.
     pub(crate) is_due_to_replace: bool,
     /// The place in the queues that it has inherited from them, as a moment of arrival.
-    pub(crate) place_ms: Option<u64>,
+    pub(crate) place: Option<Moment>,
 }
 
 /// Whether a request queues for a busy lock, or is refused at once.
@@ -114,7 +115,7 @@ pub(crate) enum Input {
     /// A newer request for this lock replaces it, with this message.
     Replaced(LockName, String),
     /// It takes the place of a request that arrived at this time.
-    Inherited(u64),
+    Inherited(Moment),
     /// The current part may have been paused, or a reserved one may be stale.
     SettingsChanged,
     /// A lock of the session is lost or released. If the acquire has it, this is the refusal.
@@ -129,7 +130,7 @@ pub(crate) enum Effect {
     /// Ask the engine for the current part.
     Ask(Want),
     /// Move that request to the place of one that arrived at this time.
-    Advance(u64),
+    Advance(Moment),
     /// Withdraw that request. Its answer is still an input.
     Withdraw,
     /// Withdraw that request, and release the lock if it is granted all the same.
@@ -216,15 +217,15 @@ impl Acquire {
         Self { is_batch: false, ..Self::batch([Part::new(0, lock, want, labels)].into(), waiting, None) }
     }
 
-    /// Creates a request for a list of different locks, which arrived at the moment `since_ms`.
-    pub(crate) fn batch(parts: Box<[Part]>, waiting: Waiting, since_ms: Option<u64>) -> Self {
+    /// Creates a request for a list of different locks, which arrived at the moment `since`.
+    pub(crate) fn batch(parts: Box<[Part]>, waiting: Waiting, since: Option<Moment>) -> Self {
         Self {
             parts,
             granted: 0,
             stage: Stage::Asking,
             is_batch: true,
             waits: waiting == Waiting::Yes,
-            since_ms,
+            since,
             has_restarted: false,
             check: None,
         }
@@ -255,8 +256,8 @@ impl Acquire {
         self.parts[..self.granted].iter().filter(|part| !part.already)
     }
 
-    /// Whether the engine has granted this lock as the last part, and the second verdict of the
-    /// lock directory is still to come.
+    /// Whether the engine has granted this lock as the request's last one, and the lock directory's
+    /// records have yet to confirm that no newer request outdates it.
     pub(crate) fn is_verifying(&self, lock: &LockName) -> bool {
         matches!(self.stage, Stage::Verifying) && self.current().lock == *lock
     }
@@ -270,8 +271,9 @@ impl Acquire {
         matches!(self.stage, Stage::Done)
     }
 
-    /// Whether the request still needs the first verdict of the lock directory. It no longer does
-    /// once it awaits the second one, or is certain to be refused.
+    /// Whether the request, which has `replace` or `sequence`, still needs its first check against
+    /// the lock directory's records of newer requests. It no longer does once it awaits the second
+    /// check, which precedes its grant, or is certain to be refused.
     pub(super) fn is_arriving(&self) -> bool {
         let is_undecided = matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Deferring(_));
         is_undecided && self.check.as_ref().is_some_and(|check| check.is_arriving)
@@ -288,8 +290,8 @@ impl Acquire {
         self.locks().find(|lock| rules.is_paused(lock) && !rules.is_held_by_job(lock)).cloned()
     }
 
-    /// Returns the first lock whose pause a waiting batch has to sit out. For any other request, it
-    /// returns `None`.
+    /// For a waiting request for several locks, returns the first one that is paused for it. For
+    /// any other request, it returns `None`.
     pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
         if !self.is_waiting_batch() {
             return None;
@@ -297,8 +299,9 @@ impl Acquire {
         self.first_paused(rules)
     }
 
-    /// Returns the position of the first stale part among the first `count`, which must be granted.
-    /// A part that the session held before the request is never stale.
+    /// Returns the position of the first *stale* lock among the first `count`, which must be
+    /// granted: one whose pool has since shrunk, or changed a granted member. A part that the
+    /// session held before the request is never stale.
     pub(super) fn first_stale(&self, count: usize, rules: &impl Rules) -> Option<usize> {
         self.parts[..count].iter().position(|part| !part.already && rules.is_stale(part))
     }
