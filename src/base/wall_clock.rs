@@ -2,7 +2,15 @@
 
 use std::time::SystemTime;
 
+use distrilock_engine::time::UnixTime;
+
 use super::clock::millis;
+
+/// The present time on this host's wall clock.
+#[must_use]
+pub(crate) fn now() -> UnixTime {
+    UnixTime(unix_ms())
+}
 
 /// Milliseconds since 1970.
 #[must_use]

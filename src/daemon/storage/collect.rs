@@ -6,21 +6,23 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
-use super::daemon_dir::{SharedFile, safe_options};
+use super::daemon_dir::{SharedFile, safe_options, timestamp_ms, unix_time};
 use super::fence::text::{Content, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::ranges::ALL;
+use crate::base::wall_clock;
 use distrilock_engine::FileOp;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::UnixTime;
 use distrilock_protocol::name::LockName;
 
 /// What a collector did with one lock file.
@@ -75,10 +77,9 @@ impl Files {
             crashed.outwait();
         }
         // Ages are measured on the clock that stamps the files, which may be a file server's.
-        let file_clock_ms = self.time_ms().map_err(|error| self.directory_fault(Operation::Write, &error))?;
-        let now_s = file_clock_ms.div_euclid(1000);
+        let now = self.dir.time().map_err(|error| self.directory_fault(Operation::Write, &error))?;
         self.for_each_lock_file(|name, metadata| {
-            if self.may_be_swept(name, metadata, now_s, idle) && self.delete_if_unused(name) {
+            if self.may_be_swept(name, metadata, now, idle) && self.delete_if_unused(name) {
                 report(name, Collected::Deleted);
             } else {
                 report(name, Collected::Used);
@@ -93,10 +94,9 @@ impl Files {
     /// # Errors
     /// If the directory cannot be read.
     pub(crate) fn survey(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
-        let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now_s = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
+        let now = wall_clock::now();
         self.for_each_lock_file(|name, metadata| {
-            if self.may_be_swept(name, metadata, now_s, idle) && !self.may_be_locked(name) {
+            if self.may_be_swept(name, metadata, now, idle) && !self.may_be_locked(name) {
                 report(name, Collected::Idle);
             } else {
                 report(name, Collected::Used);
@@ -124,12 +124,11 @@ impl Files {
     }
 
     /// Returns true if a sweep may try to delete a lock file: it has not changed for `idle` and, on
-    /// a local file system, contains nothing worth keeping. `now_s` is the wall-clock time in
-    /// seconds since 1970.
-    fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now_s: i64, idle: Duration) -> bool {
-        let idle_s = i64::try_from(idle.as_secs()).unwrap_or(i64::MAX);
-        let changed_at_s = metadata.mtime().max(metadata.ctime());
-        if changed_at_s > now_s.saturating_sub(idle_s) {
+    /// a local file system, contains nothing worth keeping. Ages count in whole seconds.
+    fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now: UnixTime, idle: Duration) -> bool {
+        let changed_at = unix_time(timestamp_ms(metadata.mtime().max(metadata.ctime()), 0));
+        let idle_from_second = (changed_at.0 / 1000).saturating_add(idle.as_secs());
+        if now.0 / 1000 < idle_from_second {
             return false;
         }
         // On a network file system only the engine's steps may open a lock file (`unlink_guard`),

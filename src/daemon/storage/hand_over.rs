@@ -15,6 +15,7 @@ use super::network::backend::Backend;
 use super::roster;
 use crate::base::kept::KeptUntilDropped;
 use distrilock_engine::Mode;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
 /// What the next process has to know about an open file, apart from its descriptor. The fields are
@@ -45,7 +46,7 @@ impl OpenFile {
             epoch,
             lost,
             low: _,
-            locked_ms: _,
+            locked_at: _,
             block: _,
             listing,
         } = self;
@@ -97,7 +98,7 @@ impl Files {
             epoch,
             lost,
             low: is_on_ceph,
-            locked_ms: 0,
+            locked_at: Moment::BOOT,
             block: None,
             listing: None,
         };

@@ -12,7 +12,8 @@ use super::keeper_file::{KeeperRecord, RECORD_NAMES_MAX};
 use super::kick_marker;
 use super::lock_directory::Files;
 use super::roster::table::Key;
-use crate::base::clock::now_ms;
+use crate::base::clock;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
 /// A lock file that stays locked until this is dropped.
@@ -43,7 +44,7 @@ fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
 pub(crate) struct KeptFile {
     file: File,
     /// The moment until which the locks are kept at most.
-    until_ms: u64,
+    until: Moment,
     /// Whether the daemon had an index in the roster.
     in_roster: bool,
     /// Whether the file has the names of the locks, and has been renamed.
@@ -51,10 +52,10 @@ pub(crate) struct KeptFile {
 }
 
 impl KeptFile {
-    /// Takes over the daemon's keeper file. Its locks are kept until the moment `until_ms` at most.
+    /// Takes over the daemon's keeper file. Its locks are kept until `until` at most.
     #[must_use]
-    pub(crate) fn new(file: OwnedFd, until_ms: u64, in_roster: bool) -> Self {
-        Self { file: file.into(), until_ms, in_roster, is_announced: false }
+    pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: bool) -> Self {
+        Self { file: file.into(), until, in_roster, is_announced: false }
     }
 
     /// Shows other daemons which locks are kept, unless that is done: it writes their names, and
@@ -83,8 +84,8 @@ impl KeptFile {
     fn write(&self, locks: &[KeptLock]) -> io::Result<()> {
         let names: Vec<&LockName> = locks.iter().filter_map(|lock| lock.name.as_ref()).collect();
         let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
-        let left_ms = self.until_ms.saturating_sub(now_ms());
-        let mut record = KeeperRecord::of_this_process(left_ms);
+        let time_left = self.until.since(clock::now());
+        let mut record = KeeperRecord::of_this_process(time_left);
         record.in_roster = self.in_roster;
         record.locks = first.iter().map(ToString::to_string).collect();
         if !further.is_empty() {
@@ -148,6 +149,7 @@ fn kept_path(keeper_path: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::time::Millis;
 
     /// The file cannot get its new name at first, and gets it at a later try.
     #[test]
@@ -155,7 +157,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old_path = directory.path().join(format!("{KEEPER_PREFIX}1"));
         let new_path = directory.path().join(format!("{KEPT_PREFIX}1"));
-        let mut kept = KeptFile::new(File::create(&old_path).unwrap().into(), now_ms() + 1000, false);
+        let mut kept = KeptFile::new(File::create(&old_path).unwrap().into(), clock::now() + Millis(1000), false);
         fs::create_dir(&new_path).unwrap();
         kept.announce(&[]);
         assert!(old_path.exists());

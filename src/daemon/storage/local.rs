@@ -10,7 +10,7 @@ use super::lock_directory::Files;
 use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
 use super::pool::Search;
 use super::ranges::{ALL, BEYOND_SHARED, DELETION, HELD, Range, SHARED};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
 use distrilock_engine::fault::Operation;
 use distrilock_engine::steps::call::CallResult;
@@ -45,7 +45,7 @@ impl<'a> LocalExecutor<'a> {
         // file was deleted meanwhile; the result goes into `self.before`.
         if op == FileOp::Unlock
             && let Some(file) = &self.file
-            && file.was_locked_for_long(now_ms())
+            && file.was_locked_for_long(clock::now())
         {
             self.check_linked();
         }
@@ -124,7 +124,7 @@ impl<'a> LocalExecutor<'a> {
 
     /// Locks a range of the file in `mode`, or unlocks it if `mode` is `None`.
     fn lock(&mut self, mode: Option<Mode>, range: Range) -> CallResult {
-        let answer = self.file().lock(mode, range, now_ms());
+        let answer = self.file().lock(mode, range, clock::now());
         let has_unlocked = mode.is_none() && answer == CallResult::Yes;
         if has_unlocked {
             // Once it is unlocked, any daemon may delete the file, so that is no longer an anomaly.

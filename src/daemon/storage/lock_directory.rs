@@ -98,7 +98,8 @@ impl Files {
     }
 
     /// Returns the wall-clock time, in milliseconds since 1970, on the clock that stamps the files
-    /// of this directory. It creates a temporary file to find that out.
+    /// of this directory. It creates a temporary file to find that out. The number is signed, as in
+    /// the file formats of the features that use it.
     ///
     /// # Errors
     /// If no file can be created.

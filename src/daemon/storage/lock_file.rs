@@ -20,6 +20,7 @@ use crate::limits::LOOK_AFTER_MS;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Mode, Outcome};
 
 /// The descriptor number that no lock file may keep, or [`NO_DESCRIPTOR`].
@@ -62,9 +63,9 @@ pub(crate) struct OpenFile {
     pub(super) lost: bool,
     /// The file is on CephFS, where every range is [`lowered`] before it is locked.
     pub(super) low: bool,
-    /// On a local file system: the moment at which the file was locked, on the monotonic clock of
-    /// [`crate::base::clock`]. It is 0 if the previous process of the daemon locked the file.
-    pub(super) locked_ms: u64,
+    /// On a local file system: the moment at which the file was locked. It is [`Moment::BOOT`] if
+    /// the previous process of the daemon locked the file.
+    pub(super) locked_at: Moment,
     /// On a local file system: the fences that this process has reserved in the file.
     pub(super) block: Option<Box<Block>>,
     /// The name's entry in the roster of names in use, from its first grant on.
@@ -205,7 +206,7 @@ impl OpenFile {
             epoch: 0,
             lost: false,
             low: false,
-            locked_ms: 0,
+            locked_at: Moment::BOOT,
             block: None,
             listing: None,
         };
@@ -260,9 +261,9 @@ impl OpenFile {
     ///
     /// Short holds skip the check. Somebody who deletes lock files by hand is slow, and one more
     /// system call would be felt where locks come and go ten thousand times a second.
-    pub(super) fn was_locked_for_long(&self, now_ms: u64) -> bool {
-        let locked_for_ms = now_ms.saturating_sub(self.locked_ms);
-        self.is_locked() && locked_for_ms >= LOOK_AFTER_MS
+    pub(super) fn was_locked_for_long(&self, now: Moment) -> bool {
+        let locked_for = now.since(self.locked_at);
+        self.is_locked() && locked_for >= Millis(LOOK_AFTER_MS)
     }
 
     /// Tells the keeper and the roster about the current state of the file's lock.
@@ -292,14 +293,14 @@ impl OpenFile {
 impl OpenFile {
     /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
     /// state of the whole file, which then has no slots, and tells the keeper.
-    pub(super) fn lock(&mut self, mode: Option<Mode>, range: Range, now_ms: u64) -> CallResult {
+    pub(super) fn lock(&mut self, mode: Option<Mode>, range: Range, now: Moment) -> CallResult {
         let answer = self.set(mode, range);
         if answer != CallResult::Yes {
             return answer;
         }
         // Converting a lock to another mode does not restart its time.
         if self.locked.is_none() {
-            self.locked_ms = now_ms;
+            self.locked_at = now;
         }
         self.locked = mode;
         self.slots = LockedSlots::default();
@@ -338,18 +339,18 @@ impl OpenFile {
     /// Locks an unlocked file exclusively on the fast path, and returns true if that has worked and
     /// the path still refers to the file. After false, the caller falls back to the full file
     /// operation, which finds out what is in the way.
-    pub(crate) fn lock_at_once(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn lock_at_once(&mut self, now: Moment) -> bool {
         if self.is_locked() {
             return false;
         }
-        if self.lock(Some(Mode::Exclusive), ALL, now_ms) != CallResult::Yes {
+        if self.lock(Some(Mode::Exclusive), ALL, now) != CallResult::Yes {
             return false;
         }
         // The check has to follow the lock: until then, another daemon may delete the file, and a
         // lock on a deleted file excludes nobody.
         if self.check() != CallResult::Yes {
             // If the unlock fails, `locked` stays set, and the full operation starts from that.
-            self.lock(None, ALL, now_ms);
+            self.lock(None, ALL, now);
             return false;
         }
         true
@@ -360,13 +361,13 @@ impl OpenFile {
     ///
     /// If the lock was held for long, or the client wants to know (`must_check`), this first checks
     /// that the file has not been deleted. The full operation reports a deletion.
-    pub(crate) fn unlock_at_once(&mut self, now_ms: u64, must_check: bool) -> bool {
-        let checks_file = must_check || self.was_locked_for_long(now_ms);
+    pub(crate) fn unlock_at_once(&mut self, now: Moment, must_check: bool) -> bool {
+        let checks_file = must_check || self.was_locked_for_long(now);
         // The check has to precede the unlock, after which any daemon may delete the file.
         if checks_file && self.linked() != CallResult::Yes {
             return false;
         }
-        self.lock(None, ALL, now_ms) == CallResult::Yes
+        self.lock(None, ALL, now) == CallResult::Yes
     }
 }
 
@@ -388,8 +389,9 @@ pub(super) fn failed(operation: Operation, path: &CStr, errno: Errno) -> CallRes
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::daemon::storage::Files;
-    use distrilock_engine::{FileOp, Mode, Outcome};
+    use distrilock_engine::FileOp;
     use distrilock_protocol::name::LockName;
 
     /// A file is locked at once if no other process locks it and the name still means it. Where
@@ -406,17 +408,20 @@ mod tests {
             file.unwrap()
         };
         let (mut one, mut other) = (opened(None), opened(None));
-        assert!(one.lock_at_once(0));
-        assert!(!other.lock_at_once(0) && !other.is_locked());
-        assert!(one.unlock_at_once(0, true) && !one.is_locked());
-        assert!(other.lock_at_once(0));
+        assert!(one.lock_at_once(Moment::BOOT));
+        assert!(!other.lock_at_once(Moment::BOOT) && !other.is_locked());
+        assert!(one.unlock_at_once(Moment::BOOT, true) && !one.is_locked());
+        assert!(other.lock_at_once(Moment::BOOT));
 
         std::fs::remove_file(files.path("n")).unwrap();
-        assert!(!other.unlock_at_once(0, true) && other.is_locked(), "the client is to learn that the file is gone");
-        assert!(other.unlock_at_once(0, false));
-        assert!(!one.lock_at_once(0) && !one.is_locked());
+        assert!(
+            !other.unlock_at_once(Moment::BOOT, true) && other.is_locked(),
+            "the client is to learn that the file is gone"
+        );
+        assert!(other.unlock_at_once(Moment::BOOT, false));
+        assert!(!one.lock_at_once(Moment::BOOT) && !one.is_locked());
         let mut new = opened(Some(one));
-        assert!(!other.lock_at_once(0), "the name means another file");
-        assert!(new.lock_at_once(0));
+        assert!(!other.lock_at_once(Moment::BOOT), "the name means another file");
+        assert!(new.lock_at_once(Moment::BOOT));
     }
 }

@@ -52,7 +52,7 @@ impl Files {
         // If a daemon died together with its keeper, its holders have no locks but may still be
         // working, on any member. As before a grant, we check this after the file: a daemon looks
         // dead before its locks become free (decision 45).
-        let is_known_withheld = self.withheld.left_ms(pool).is_some() || roster::is_delayed(self, pool);
+        let is_known_withheld = self.withheld.time_left(pool).is_some() || roster::is_delayed(self, pool);
         if is_known_withheld || !roster::admit(self, pool, None)? {
             return Ok(members.clone());
         }

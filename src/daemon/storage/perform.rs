@@ -62,7 +62,7 @@ impl Files {
 
         // The file of a delayed name is closed but not deleted: it shows a daemon that starts later
         // which name is delayed.
-        if op == FileOp::Retire && is_local && self.roster.withheld_ms(name).is_some() {
+        if op == FileOp::Retire && is_local && self.roster.withheld_for(name).is_some() {
             drop(file);
             return Performed::plain(None, Outcome::Unlocked { file_gone: false });
         }
@@ -119,7 +119,7 @@ impl Files {
     fn is_known_withheld(&self, name: &LockName, op: FileOp, file: Option<&OpenFile>) -> bool {
         // These names were withheld when this daemon started, for a dead daemon that the roster
         // does not show. That applies only while we do not have the name's file open.
-        if file.is_none() && self.withheld.left_ms(name).is_some() {
+        if file.is_none() && self.withheld.time_left(name).is_some() {
             return true;
         }
         // A refused try has to leave the file unlocked, unless it joins holders of slots. So a

@@ -7,6 +7,7 @@ use rustix::fs::statvfs;
 
 use super::lock_directory::Files;
 use distrilock_engine::fault::Fault;
+use distrilock_engine::time::Millis;
 
 impl Files {
     /// Checks that this process has the permission to create lock files. This may wait for a file
@@ -24,14 +25,14 @@ impl Files {
         reports_its_size && usage.f_bavail == 0
     }
 
-    /// Returns for how many more milliseconds this daemon withholds every name after a crash, or
+    /// Returns for how much longer this daemon withholds every name after a crash, or
     /// `None` if it withholds only some names or none.
-    pub(crate) fn all_withheld_ms(&self) -> Option<u64> {
-        let (names, left_ms) = self.withheld.now()?;
+    pub(crate) fn all_withheld_for(&self) -> Option<Millis> {
+        let (names, time_left) = self.withheld.now()?;
         if !names.all {
             return None;
         }
-        Some(left_ms)
+        Some(time_left)
     }
 
     /// Returns the damage that the latest attempt to raise the fence mark has found, if an operator

@@ -5,8 +5,9 @@
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// The names that this daemon withholds from its start on, if any.
@@ -21,8 +22,8 @@ pub(super) struct Withheld {
 #[derive(Debug)]
 struct Period {
     names: WithheldNames,
-    /// The moment at which it ends, on the clock of [`crate::base::clock`].
-    until_ms: u64,
+    /// The moment at which it ends.
+    until: Moment,
 }
 
 /// Which names are withheld.
@@ -39,45 +40,48 @@ pub(super) struct WithheldNames {
 pub(crate) struct KeptLocks {
     /// Their names, as far as they are known.
     pub locks: Vec<LockName>,
-    /// For how many more milliseconds at most.
-    pub left_ms: u64,
+    /// For how much longer at most.
+    pub time_left: Millis,
 }
 
 impl Withheld {
-    /// Withholds these names until the moment `until_ms`.
-    pub(super) fn begin(&self, names: WithheldNames, until_ms: u64) {
+    /// Withholds these names until `until`.
+    pub(super) fn begin(&self, names: WithheldNames, until: Moment) {
         // This cannot fail, since a daemon calls it only once, at its start.
-        let _ = self.period.set(Period { names, until_ms });
+        let _ = self.period.set(Period { names, until });
     }
 
-    /// What is withheld now, and for how many more milliseconds. That includes exempt names.
-    pub(super) fn now(&self) -> Option<(&WithheldNames, u64)> {
+    /// What is withheld now, and for how much longer. That includes exempt names.
+    pub(super) fn now(&self) -> Option<(&WithheldNames, Millis)> {
         let period = self.period.get()?;
-        let left_ms = period.until_ms.checked_sub(now_ms())?;
-        Some((&period.names, left_ms))
+        let now = clock::now();
+        if now > period.until {
+            return None;
+        }
+        Some((&period.names, period.until.since(now)))
     }
 
-    /// For how many more milliseconds this name is withheld, if it is.
-    pub(super) fn left_ms(&self, name: &LockName) -> Option<u64> {
-        let (names, left_ms) = self.now()?;
+    /// For how much longer this name is withheld, if it is.
+    pub(super) fn time_left(&self, name: &LockName) -> Option<Millis> {
+        let (names, time_left) = self.now()?;
         let is_affected = names.all || names.with_files.contains(name);
         if !is_affected || locked(&self.exempt).contains(name) {
             return None;
         }
-        Some(left_ms)
+        Some(time_left)
     }
 
     /// The withheld names that have lock files, to show to clients. Returns `None` if nothing is
     /// withheld.
     pub(super) fn kept_locks(&self) -> Option<KeptLocks> {
-        let (names, left_ms) = self.now()?;
-        let not_exempt = names.with_files.iter().filter(|name| self.left_ms(name).is_some());
-        Some(KeptLocks { locks: not_exempt.cloned().collect(), left_ms })
+        let (names, time_left) = self.now()?;
+        let not_exempt = names.with_files.iter().filter(|name| self.time_left(name).is_some());
+        Some(KeptLocks { locks: not_exempt.cloned().collect(), time_left })
     }
 
     /// Stops withholding a name, because an administrator has ended its delay.
     pub(super) fn exempt(&self, name: &LockName) {
-        if self.left_ms(name).is_some() {
+        if self.time_left(name).is_some() {
             locked(&self.exempt).insert(name.clone());
         }
     }

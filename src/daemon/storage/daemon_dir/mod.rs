@@ -31,7 +31,7 @@
 //!   [`ARRIVALS`]: when the last granted requests that replace others came (`sequence`).
 //! - `FOLDER`[`TALLY_SUFFIX`]: how many files one of those directories has, if many (`tally`).
 //! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
-//!   ([`DaemonDir::time_ms`]).
+//!   ([`DaemonDir::time`]).
 //! - [`DELEGATION_PREFIX`]`UUID-N`: exists for a moment, to find out whether an NFS server grants
 //!   delegations (`delegations`).
 //! - `PID-NUMBER`[`SOCKET_SUFFIX`]: where a daemon listens for the others of its host
@@ -61,6 +61,7 @@ pub(crate) use root::DaemonDir;
 pub(super) use root::file_mode;
 pub(crate) use shared_file::note_death;
 pub(crate) use shared_file::{SharedFile, modified_ms, timestamp_ms};
+pub(super) use shared_file::{modified_at, unix_time};
 
 /// The name of the directory. No lock file can have this name.
 pub(crate) const NAME: &str = ".distrilock";

@@ -11,11 +11,12 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use super::tally::Tally;
-use super::{DaemonDir, Folder, SharedFile, if_exists, is_no_file};
+use super::{DaemonDir, Folder, SharedFile, if_exists, is_no_file, timestamp_ms, unix_time};
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{STAMP_KEPT_MS, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX};
 use distrilock_engine::fault::{Cause, Operation};
+use distrilock_engine::time::{Millis, UnixTime};
 use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
 
@@ -30,7 +31,7 @@ pub(crate) struct NameFileKind {
     pub(crate) bytes_max: usize,
     /// Returns whether a file with this content may be deleted, at this time on the file system's
     /// clock.
-    pub(crate) is_expired: fn(&[u8], i64) -> bool,
+    pub(crate) is_expired: fn(&[u8], UnixTime) -> bool,
 }
 
 impl NameFileKind {
@@ -179,11 +180,11 @@ pub(crate) fn delete_old(files: &Files, kind: &'static NameFileKind, folder: &Fo
         return 0;
     }
     // Without the time, no file is known to have expired.
-    let Ok(now_ms) = files.time_ms() else {
+    let Ok(now) = files.dir.time() else {
         return 0;
     };
     // The time picks the starting point, so that each call examines different names.
-    let start = usize::try_from(now_ms.unsigned_abs()).unwrap_or_default() % names.len();
+    let start = usize::try_from(now.0).unwrap_or_default() % names.len();
     let rotated = names[start..].iter().chain(&names[..start]);
     let mut attempts = 0;
     let mut deleted = 0;
@@ -191,26 +192,26 @@ pub(crate) fn delete_old(files: &Files, kind: &'static NameFileKind, folder: &Fo
         if attempts == STAMPS_DELETED_AT_ONCE {
             break;
         }
-        if !was_written_long_ago(kind, folder, name, now_ms) {
+        if !was_written_long_ago(kind, folder, name, now) {
             continue;
         }
         attempts += 1;
-        if delete_if_expired(files, kind, folder, name, now_ms) {
+        if delete_if_expired(files, kind, folder, name, now) {
             deleted += 1;
         }
     }
     deleted
 }
 
-/// Returns whether a name's file was last modified more than [`STAMP_KEPT_MS`] away from `now_ms`.
+/// Returns whether a name's file was last modified more than [`STAMP_KEPT_MS`] away from `now`.
 /// This takes one stat(2), and spares locking the names whose files are recent.
-fn was_written_long_ago(kind: &NameFileKind, folder: &Folder, name: &LockName, now_ms: i64) -> bool {
+fn was_written_long_ago(kind: &NameFileKind, folder: &Folder, name: &LockName, now: UnixTime) -> bool {
     let Ok(stat) = folder.stat(&format!("{name}{}", kind.suffix)) else {
         return false;
     };
-    let modified_seconds: i64 = stat.st_mtime;
-    let age_ms = now_ms.saturating_sub(modified_seconds.saturating_mul(1000)).unsigned_abs();
-    age_ms > STAMP_KEPT_MS
+    let modified = unix_time(timestamp_ms(stat.st_mtime, 0));
+    let distance = Millis(now.0.abs_diff(modified.0));
+    distance > Millis(STAMP_KEPT_MS)
 }
 
 /// Deletes a name's file if its content has expired, and returns whether it did. A holder of the
@@ -220,7 +221,7 @@ fn delete_if_expired(
     kind: &'static NameFileKind,
     folder: &Folder,
     name: &LockName,
-    now_ms: i64,
+    now: UnixTime,
 ) -> bool {
     let (lock_file, outcome) = files.perform(name, FileOp::Try(Mode::Exclusive), None);
     let file = NameFile::of(files, kind, name);
@@ -229,7 +230,7 @@ fn delete_if_expired(
     // file that cannot be read or removed just stays.
     if outcome == Outcome::Locked
         && let Ok(Some(text)) = file.read()
-        && (kind.is_expired)(&text, now_ms)
+        && (kind.is_expired)(&text, now)
     {
         is_deleted = folder.remove(&file.file).is_ok();
     }

@@ -4,30 +4,32 @@ use std::ops::RangeInclusive;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
+use distrilock_engine::time::Millis;
 
-/// Calls `try_lock` until it returns true or fails, for a duration of `wait_ms`, with a random
-/// pause from `pause_ms` between the tries. Returns false if the time runs out.
+/// Calls `try_lock` until it returns true or fails, for as long as `wait`, with a random
+/// pause from `pauses` between the tries. Returns false if the time runs out.
 ///
 /// We poll because a lock that waits in the kernel could not be given up, and NFS polls such a lock
 /// slowly.
 pub(crate) fn poll<E>(
-    wait_ms: u64,
-    pause_ms: &RangeInclusive<u64>,
+    wait: Millis,
+    pauses: &RangeInclusive<Millis>,
     mut try_lock: impl FnMut() -> Result<bool, E>,
 ) -> Result<bool, E> {
-    let deadline_ms = now_ms() + wait_ms;
+    let deadline = clock::now() + wait;
     loop {
         // The clock is read before the try, so that we give up only after a try that began after
         // the deadline, however slow the earlier ones were.
-        let is_last_try = now_ms() >= deadline_ms;
+        let is_last_try = clock::now() >= deadline;
         if try_lock()? {
             return Ok(true);
         }
         if is_last_try {
             return Ok(false);
         }
-        sleep(Duration::from_millis(rand::random_range(pause_ms.clone())));
+        let pause = Millis(rand::random_range(pauses.start().0..=pauses.end().0));
+        sleep(clock::duration(pause));
     }
 }
 
@@ -54,7 +56,7 @@ mod tests {
     #[test]
     fn a_wait_ends_by_time() {
         let mut tries = 0;
-        let answer = poll::<()>(50, &(1..=1), || {
+        let answer = poll::<()>(Millis(50), &(Millis(1)..=Millis(1)), || {
             tries += 1;
             sleep(Duration::from_millis(30));
             Ok(false)
@@ -67,7 +69,7 @@ mod tests {
     fn a_wait_ends_with_the_lock_or_an_error() {
         for last in [Ok(true), Err(())] {
             let mut answers = [Ok(false), Ok(false), last].into_iter();
-            assert_eq!(poll(600_000, &(0..=0), || answers.next().unwrap()), last);
+            assert_eq!(poll(Millis(600_000), &(Millis::ZERO..=Millis::ZERO), || answers.next().unwrap()), last);
         }
     }
 

@@ -11,9 +11,10 @@ use rustix::fs::{CWD, OFlags};
 
 use super::errors::if_exists;
 use super::folder::{Folder, names_in, open_at, refresh, remove, unique_name};
-use super::shared_file::{SharedFile, modified_ms};
+use super::shared_file::{SharedFile, modified_ms, unix_time};
 use super::{CLOCK_PREFIX, NAME};
 use crate::daemon::storage::mount::Mount;
+use distrilock_engine::time::UnixTime;
 
 /// The permission bits of the lock directory that `.distrilock/` inherits, apart from the
 /// set-group-ID bit.
@@ -161,6 +162,12 @@ impl DaemonDir {
     /// [`remove`].
     pub(crate) fn remove(&self, name: &str) {
         remove(&self.path.join(name));
+    }
+
+    /// Returns the present time on the clock that stamps files, which may be a file server's. Ages
+    /// of files must be measured on that clock. This creates a temporary file.
+    pub(in crate::daemon::storage) fn time(&self) -> io::Result<UnixTime> {
+        Ok(unix_time(self.time_ms()?))
     }
 
     /// Returns the wall-clock time, in milliseconds since 1970, on the clock that stamps files. A

@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use crate::daemon::storage::ofd_lock;
 use crate::daemon::storage::ranges::Range;
 use distrilock_engine::Mode;
+use distrilock_engine::time::UnixTime;
 
 /// The mode bit (execute for the owner) that marks the file of a daemon that has died. The file's
 /// change time is then the time of the death.
@@ -127,6 +128,17 @@ pub(crate) fn timestamp_ms(seconds: impl Into<i64>, nanoseconds: impl TryInto<i6
 /// Returns a file's modification time in milliseconds since 1970.
 pub(crate) fn modified_ms(metadata: &Metadata) -> i64 {
     timestamp_ms(metadata.mtime(), metadata.mtime_nsec())
+}
+
+/// Converts signed milliseconds since 1970, as files have them, to a wall-clock time. Anything
+/// before 1970 counts as the start of that year.
+pub(in crate::daemon::storage) fn unix_time(since_1970_ms: i64) -> UnixTime {
+    UnixTime(u64::try_from(since_1970_ms).unwrap_or(0))
+}
+
+/// Returns when a file was last written, on the clock that stamps files.
+pub(in crate::daemon::storage) fn modified_at(metadata: &Metadata) -> UnixTime {
+    unix_time(modified_ms(metadata))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ use nix::sys::stat::{fstat, lstat};
 use rustix::fs::CWD;
 
 use super::text::{Content, TEXT_BYTES, content, content_of, text};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{
     DaemonDir, FENCE_MARK, FENCE_NOTE, SharedFile, if_exists, poll, refresh, sync_directory,
@@ -46,6 +46,7 @@ use crate::limits::{FENCE_WAIT_MS_MAX, MARK_WAIT_MS_MAX, MARK_WAIT_MS_MIN};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Reservation;
+use distrilock_engine::time::{Millis, Moment};
 
 /// The offset of the first copy of the mark in its file.
 const FIRST_COPY: u64 = 0;
@@ -54,7 +55,7 @@ const FIRST_COPY: u64 = 0;
 const SECOND_COPY: u64 = 4096;
 
 /// The pause between two tries of a lock under which a fence is written.
-pub(super) const PAUSE_MS: RangeInclusive<u64> = 1..=1;
+pub(super) const PAUSES: RangeInclusive<Millis> = Millis(1)..=Millis(1);
 
 /// The text of the note that records that fences were granted.
 const NOTE: &str = "Fences were granted in this lock directory. Without the file \"fence\" beside this one, the daemons refuse \
@@ -360,22 +361,22 @@ impl Mark {
             Some(UsedFile { file: Some(file), .. }) => Arc::clone(file),
             _ => Arc::new(self.open(used)?),
         };
-        let has_just_timed_out = now_ms() < self.paused_until_ms.load(Ordering::SeqCst);
-        let wait_ms = if has_just_timed_out {
+        let has_just_timed_out = clock::now() < Moment(self.paused_until_ms.load(Ordering::SeqCst));
+        let wait = if has_just_timed_out {
             // The process that has the lock seems to be paused. Waiting requests keep trying, and
             // must not tie up our threads for as long as that lasts.
-            MARK_WAIT_MS_MIN
+            Millis(MARK_WAIT_MS_MIN)
         } else if self.dir.is_remote {
             // The other process's raise takes several calls to the server.
-            FENCE_WAIT_MS_MAX
+            Millis(FENCE_WAIT_MS_MAX)
         } else {
-            MARK_WAIT_MS_MAX
+            Millis(MARK_WAIT_MS_MAX)
         };
 
-        let answer = poll(wait_ms, &PAUSE_MS, || file.lock_range(Mode::Exclusive, ALL));
+        let answer = poll(wait, &PAUSES, || file.lock_range(Mode::Exclusive, ALL));
         let has_timed_out = matches!(answer, Ok(false));
-        let paused_until_ms = if has_timed_out { now_ms() + MARK_WAIT_MS_MAX } else { 0 };
-        self.paused_until_ms.store(paused_until_ms, Ordering::SeqCst);
+        let paused_until = if has_timed_out { clock::now() + Millis(MARK_WAIT_MS_MAX) } else { Moment::BOOT };
+        self.paused_until_ms.store(paused_until.0, Ordering::SeqCst);
         match answer {
             Ok(true) => Ok(LockedFile(file)),
             Ok(false) => Err(Cause::MarkBusy.into()),

@@ -27,7 +27,8 @@ use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
-use mark::{Mark, PAUSE_MS};
+use distrilock_engine::time::{Millis, Moment};
+use mark::{Mark, PAUSES};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
@@ -40,7 +41,7 @@ impl OpenFile {
         }
         // Other daemons may hold the name too. Without a lock on the fence byte, two of them could
         // read the same last fence, and grant the same next one.
-        match poll(FENCE_WAIT_MS_MAX, &PAUSE_MS, || self.try_lock_fence_byte()) {
+        match poll(Millis(FENCE_WAIT_MS_MAX), &PAUSES, || self.try_lock_fence_byte()) {
             Ok(true) => {}
             Ok(false) => return self.fence_failed(Cause::FenceBusy),
             Err(failure) => return failure,
@@ -125,7 +126,7 @@ impl OpenFile {
     ///
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
-    pub(crate) fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn fence_at_once(&mut self, now: Moment) -> Option<u64> {
         let has_reserved_fence = self.block.as_ref().is_some_and(|block| block.has_more());
         if !has_reserved_fence {
             return None;
@@ -134,7 +135,7 @@ impl OpenFile {
             // I3: a grant needs a fresh check that the path still refers to the locked file.
             self.check() == CallResult::Yes
         } else {
-            self.lock_at_once(now_ms)
+            self.lock_at_once(now)
         };
         if !is_held {
             return None;
@@ -152,14 +153,14 @@ impl OpenFile {
     /// Unlike [`fence_at_once`](Self::fence_at_once), this undoes its lock if it gets no fence. The
     /// request may then be refused before any file operation begins, and nothing would unlock the
     /// file.
-    pub(crate) fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn lock_with_fence_at_once(&mut self, now: Moment) -> Option<u64> {
         if self.is_locked() {
             return None;
         }
-        let fence = self.fence_at_once(now_ms);
+        let fence = self.fence_at_once(now);
         if fence.is_none() && self.is_locked() {
             // If the unlock fails, `locked` stays set, and the next operation starts from that.
-            self.lock(None, ALL, now_ms);
+            self.lock(None, ALL, now);
         }
         fence
     }
@@ -206,28 +207,28 @@ mod tests {
         };
         let with_block = |file| {
             (0..FENCES_BEFORE_BLOCKS).fold(fenced(file), |(mut file, _), _| {
-                assert_eq!(file.fence_at_once(0), None);
+                assert_eq!(file.fence_at_once(Moment::BOOT), None);
                 fenced(Some(file))
             })
         };
         let (mut other, _) = fenced(None);
         let (mut one, last) = with_block(None);
-        assert!(other.lock_at_once(0));
-        assert_eq!(one.fence_at_once(0), None, "another process has the lock");
-        assert!(other.unlock_at_once(0, true));
-        assert_eq!(one.fence_at_once(0), Some(last + 1));
-        assert_eq!(one.fence_at_once(0), Some(last + 2), "it is locked already");
-        assert!(!other.lock_at_once(0) && one.unlock_at_once(0, true));
+        assert!(other.lock_at_once(Moment::BOOT));
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has the lock");
+        assert!(other.unlock_at_once(Moment::BOOT, true));
+        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 1));
+        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 2), "it is locked already");
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, true));
 
-        assert_eq!(one.lock_with_fence_at_once(0), Some(last + 3));
-        assert!(!other.lock_at_once(0) && one.unlock_at_once(0, true));
+        assert_eq!(one.lock_with_fence_at_once(Moment::BOOT), Some(last + 3));
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, true));
 
         fenced(Some(other));
-        assert!(one.lock_with_fence_at_once(0).is_none() && !one.is_locked());
-        assert_eq!(one.fence_at_once(0), None, "another process has taken a fence");
+        assert!(one.lock_with_fence_at_once(Moment::BOOT).is_none() && !one.is_locked());
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has taken a fence");
         let (mut one, _) = with_block(Some(one));
-        assert!(one.fence_at_once(0).is_some());
+        assert!(one.fence_at_once(Moment::BOOT).is_some());
         std::fs::remove_file(files.path("n")).unwrap();
-        assert_eq!(one.fence_at_once(0), None, "the file is deleted");
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "the file is deleted");
     }
 }

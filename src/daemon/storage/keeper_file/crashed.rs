@@ -4,17 +4,17 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rustix::io::Errno;
 
 use super::record::{BootMoment, KeeperRecord, OtherKeeperFile};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, is_no_file, is_one_of};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::roster::orphaned_name_lists;
 use crate::daemon::storage::withheld::WithheldNames;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS};
+use distrilock_engine::time::{Millis, Moment};
 
 /// What the daemons that were killed together with their keepers have left behind.
 #[derive(Debug)]
@@ -22,9 +22,9 @@ pub(crate) struct Crashed {
     /// The files to delete once their holders have stopped.
     paths: Vec<PathBuf>,
     /// The duration for which their holders may still work.
-    delay_ms: u64,
+    delay: Millis,
     /// The duration for which those holders may still work whose names the roster may lack.
-    pub unlisted_ms: u64,
+    pub unlisted_delay: Millis,
     /// A daemon with such holders may have run on this host, so this daemon may be its replacement.
     is_of_this_host: bool,
 }
@@ -32,8 +32,8 @@ pub(crate) struct Crashed {
 /// What is known of one such daemon. The fields mean the same as in [`Crashed`].
 #[derive(Clone, Copy, Debug)]
 struct Crash {
-    delay_ms: u64,
-    unlisted_ms: u64,
+    delay: Millis,
+    unlisted_delay: Millis,
     is_of_this_host: bool,
 }
 
@@ -50,7 +50,7 @@ impl Crashed {
     /// are none. A keeper file that cannot be read may be that of such a daemon, and counts as one.
     #[must_use]
     pub(crate) fn find(files: &Files) -> Option<Self> {
-        let own = KeeperRecord::of_this_process(0);
+        let own = KeeperRecord::of_this_process(Millis::ZERO);
         let mut roster = RosterState::Unreliable;
         let mut orphaned_lists = Vec::new();
         // After an error the roster counts as unreliable, which only withholds more names.
@@ -63,7 +63,8 @@ impl Crashed {
             orphaned_lists = lists;
         }
 
-        let mut crashed = Self { paths: Vec::new(), delay_ms: 0, unlisted_ms: 0, is_of_this_host: false };
+        let mut crashed =
+            Self { paths: Vec::new(), delay: Millis::ZERO, unlisted_delay: Millis::ZERO, is_of_this_host: false };
         let names = match files.dir.names(&[KEEPER_PREFIX, KEPT_PREFIX]) {
             Ok(names) => names,
             Err(error) => {
@@ -84,7 +85,7 @@ impl Crashed {
         }
 
         if crashed.paths.is_empty() {
-            if crashed.delay_ms == 0 {
+            if crashed.delay == Millis::ZERO {
                 return None;
             }
         } else {
@@ -98,9 +99,9 @@ impl Crashed {
     /// Adds a dead daemon. The longest delay counts, up to a limit: anyone who can write the
     /// directory can forge a keeper file.
     fn add(&mut self, crash: Crash) {
-        self.delay_ms = self.delay_ms.max(crash.delay_ms.min(CRASH_DELAY_MS_MAX));
-        self.unlisted_ms = self.unlisted_ms.max(crash.unlisted_ms.min(CRASH_DELAY_MS_MAX));
-        if crash.is_of_this_host && crash.unlisted_ms > 0 {
+        self.delay = self.delay.max(crash.delay.min(Millis(CRASH_DELAY_MS_MAX)));
+        self.unlisted_delay = self.unlisted_delay.max(crash.unlisted_delay.min(Millis(CRASH_DELAY_MS_MAX)));
+        if crash.is_of_this_host && crash.unlisted_delay > Millis::ZERO {
             self.is_of_this_host = true;
         }
     }
@@ -116,29 +117,29 @@ impl Crashed {
         }
         tracing::warn!("cannot tell whether holders of a killed daemon still work, so assuming it: {error}");
         self.add(Crash {
-            delay_ms: CRASH_DELAY_UNKNOWN_MS,
-            unlisted_ms: CRASH_DELAY_UNKNOWN_MS,
+            delay: Millis(CRASH_DELAY_UNKNOWN_MS),
+            unlisted_delay: Millis(CRASH_DELAY_UNKNOWN_MS),
             is_of_this_host: true,
         });
     }
 
-    /// Makes this daemon grant nothing that the dead ones may have held, for the duration
-    /// `delay_ms`. Call it before the first grant.
+    /// Makes this daemon grant nothing that the dead ones may have held, for the
+    /// `delay`. Call it before the first grant.
     ///
     /// The replacement of a dead daemon withholds every name, since others may have deleted its
     /// lock files by now. Other hosts may find its keeper file weeks later, so they withhold only
     /// the names whose lock files exist, unless those cannot be listed.
-    pub(crate) fn withhold(&self, files: &Files, delay_ms: u64) {
+    pub(crate) fn withhold(&self, files: &Files, delay: Millis) {
         let listed = files.lock_names().and_then(Iterator::collect);
         let all = self.is_of_this_host || listed.is_err();
         let names = WithheldNames { with_files: listed.unwrap_or_default(), all };
-        files.withheld.begin(names, now_ms() + delay_ms);
+        files.withheld.begin(names, clock::now() + delay);
     }
 
     /// Waits until the holders have stopped, and deletes the files of their daemons. No lock file
     /// may be collected before: a daemon that starts learns from them which names to withhold.
     pub(crate) fn outwait(self) {
-        std::thread::sleep(Duration::from_millis(self.delay_ms));
+        std::thread::sleep(clock::duration(self.delay));
         for path in &self.paths {
             daemon_dir::remove(path);
         }
@@ -152,27 +153,27 @@ impl Crash {
         let mut record = match found.content {
             Some(record) => record,
             // The file is damaged, or was written on a full disk.
-            None => KeeperRecord::of_this_process(CRASH_DELAY_UNKNOWN_MS),
+            None => KeeperRecord::of_this_process(Millis(CRASH_DELAY_UNKNOWN_MS)),
         };
         let is_local = files.network().is_none();
         let is_of_this_host = is_local || record.host == own.host;
 
-        let died_by_ms = date_death(&mut record, &found.file, &own.boot);
-        let dead_for_ms = now_ms().saturating_sub(died_by_ms);
-        let delay_ms = record.delay_ms.saturating_sub(dead_for_ms);
+        let died_by = date_death(&mut record, &found.file, &own.boot);
+        let dead_for = clock::now().since(died_by);
+        let delay = record.delay().saturating_sub(dead_for);
 
         let is_in_roster = record.in_roster && roster == RosterState::Complete;
         let may_have_lost_power = is_local && record.boot != own.boot;
-        let unlisted_ms = if !is_in_roster {
-            delay_ms
+        let unlisted_delay = if !is_in_roster {
+            delay
         } else if may_have_lost_power && !record.unused {
             // A local roster is not synced, so a loss of power may have cut it short. That would
-            // have been before this host's clock started, so the delay counts from the moment 0.
-            record.delay_ms.saturating_sub(now_ms())
+            // have been before this host's clock started, so the delay counts from the boot.
+            record.delay().saturating_sub(clock::now().since(Moment::BOOT))
         } else {
-            0
+            Millis::ZERO
         };
-        Self { delay_ms, unlisted_ms, is_of_this_host }
+        Self { delay, unlisted_delay, is_of_this_host }
     }
 }
 
@@ -181,15 +182,15 @@ impl Crash {
 ///
 /// A different boot ID in the record does not date the death: a container gets a new one while the
 /// host's clock goes on.
-fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> u64 {
+fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment {
     if let Some(found) = &record.found
         && found.boot == own_boot
         && !own_boot.is_empty()
     {
-        return found.at_ms;
+        return found.at;
     }
-    record.found = Some(BootMoment { boot: own_boot.to_owned(), at_ms: now_ms() });
+    record.found = Some(BootMoment { boot: own_boot.to_owned(), at: clock::now() });
     // If this fails, the next daemon that starts waits longer.
     let _ = record.write(file);
-    now_ms()
+    clock::now()
 }

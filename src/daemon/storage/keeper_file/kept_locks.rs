@@ -9,16 +9,17 @@ use crate::daemon::storage::daemon_dir::{DaemonDir, KEPT_PREFIX};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::withheld::KeptLocks;
 use crate::limits::KEPT_NAMES_MAX;
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
-/// For how many more milliseconds this daemon withholds a name, if it does. This makes no file
+/// For how much longer this daemon withholds a name, if it does. This makes no file
 /// call, and so does not know what keepers keep.
 #[must_use]
-pub(crate) fn withheld_ms(files: &Files, name: &LockName) -> Option<u64> {
-    let by_keeper_files_ms = files.withheld.left_ms(name);
-    let by_roster_ms = files.roster.withheld_ms(name);
+pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
+    let by_keeper_files = files.withheld.time_left(name);
+    let by_roster = files.roster.withheld_for(name);
     // `None` is less than any number.
-    by_keeper_files_ms.max(by_roster_ms)
+    by_keeper_files.max(by_roster)
 }
 
 /// What this daemon withholds, and what the keepers of dead daemons keep. This may wait for a file
@@ -57,9 +58,9 @@ fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
     }
     let record = found.content?;
     // The delay counts from the last write. Both times are on the clock of the file system.
-    let age_ms = match dir.time_ms() {
-        Ok(now_unix_ms) => u64::try_from(now_unix_ms - found.written_ms).unwrap_or(0),
-        Err(_) => 0,
+    let age = match dir.time() {
+        Ok(now) => now.since(found.written_at),
+        Err(_) => Millis::ZERO,
     };
 
     // Anyone who can write the directory can forge the number.
@@ -73,5 +74,5 @@ fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
     let first_names = record.locks.iter().map(String::as_bytes);
     let further_names = bytes.split(|byte| *byte == b'\n').skip(1).take(further_count);
     let locks = first_names.chain(further_names).filter_map(|name| LockName::parse(name).ok()).collect();
-    Some(KeptLocks { locks, left_ms: record.delay_ms.saturating_sub(age_ms) })
+    Some(KeptLocks { locks, time_left: record.delay().saturating_sub(age) })
 }

@@ -17,7 +17,7 @@ mod record;
 pub(crate) use super::withheld::KeptLocks;
 pub(crate) use crashed::Crashed;
 pub(super) use kept_locks::keepers_of;
-pub(crate) use kept_locks::{kept_locks, withheld_ms};
+pub(crate) use kept_locks::{kept_locks, withheld_for};
 pub(crate) use own::KeeperFile;
 pub(super) use record::RECORD_NAMES_MAX;
 pub(crate) use record::{KeeperRecord, OtherKeeperFile};

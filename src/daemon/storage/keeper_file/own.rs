@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::record::KeeperRecord;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::kept::Kept;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
 use crate::daemon::storage::lock_directory::Files;
+use distrilock_engine::time::{Millis, Moment};
 
-/// A write that has failed is tried again no earlier than this, in milliseconds.
-const RETRY_MS: u64 = 10_000;
+/// A write that has failed is tried again no earlier than this.
+const RETRY_AFTER: Millis = Millis(10_000);
 
 /// This daemon's own keeper file, and what it should say.
 #[derive(Debug, Default)]
@@ -37,11 +38,11 @@ pub(crate) struct KeeperFile {
 }
 
 impl KeeperFile {
-    /// Prepares the keeper file of a daemon whose holders may work on for the duration `delay_ms`.
+    /// Prepares the keeper file of a daemon whose holders may work on for `delay`.
     /// It exists only after [`create`](Self::create).
-    pub(crate) fn new(files: &Files, delay_ms: u64) -> Self {
+    pub(crate) fn new(files: &Files, delay: Millis) -> Self {
         Self {
-            delay_ms: AtomicU64::new(delay_ms),
+            delay_ms: AtomicU64::new(delay.0),
             in_roster: AtomicBool::new(files.roster.shows_own_names()),
             unused: AtomicBool::new(is_unused(files)),
             ..Self::default()
@@ -54,7 +55,7 @@ impl KeeperFile {
     /// # Errors
     /// If it cannot be created, locked or written.
     pub(crate) fn create(&self, files: &Files) -> io::Result<()> {
-        let fresh = create_locked_file(files, self.delay_ms.load(Ordering::Relaxed))?;
+        let fresh = create_locked_file(files, Millis(self.delay_ms.load(Ordering::Relaxed)))?;
         let mut current = locked(&self.file);
         let is_removed = self.is_removed.load(Ordering::SeqCst);
         // Another thread may have been faster, with a file of a later lease.
@@ -67,12 +68,12 @@ impl KeeperFile {
         Ok(())
     }
 
-    /// Records that a holder may work on for the duration `delay_ms` after the daemon's death.
+    /// Records that a holder may work on for `delay` after the daemon's death.
     ///
     /// If that is longer than before, a new thread writes the file: that is seldom needed, and may
     /// wait for a file server. If it fails, the call for a later holder tries again.
-    pub(crate) fn raise_to(self: &Arc<Self>, delay_ms: u64) {
-        let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
+    pub(crate) fn raise_to(self: &Arc<Self>, delay: Millis) {
+        let has_risen = self.delay_ms.fetch_max(delay.0, Ordering::Relaxed) < delay.0;
         let must_write = has_risen || self.take_due_retry();
         if must_write && self.spawn(Self::write_and_sync).is_err() {
             self.schedule_retry();
@@ -94,8 +95,8 @@ impl KeeperFile {
     /// more time than usual. If any of that has changed, this writes the file, which may wait for
     /// the disk or a file server.
     pub(crate) fn follow_roster(&self, files: &Files) {
-        let until_ms = files.roster.promised_until_ms();
-        let has_promise_changed = self.promised_until_ms.swap(until_ms, Ordering::Relaxed) != until_ms;
+        let until = files.roster.promised_until().unwrap_or(Moment::BOOT);
+        let has_promise_changed = self.promised_until_ms.swap(until.0, Ordering::Relaxed) != until.0;
 
         let in_roster = files.roster.shows_own_names();
         let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
@@ -113,14 +114,15 @@ impl KeeperFile {
     fn take_due_retry(&self) -> bool {
         let clear_if_due = |retry_at_ms: u64| {
             let is_scheduled = retry_at_ms > 0;
-            if is_scheduled && retry_at_ms <= now_ms() { Some(0) } else { None }
+            if is_scheduled && Moment(retry_at_ms) <= clock::now() { Some(0) } else { None }
         };
         self.retry_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
     }
 
-    /// Notes that the file may be out of date, and has to be written again after [`RETRY_MS`].
+    /// Notes that the file may be out of date, and has to be written again after [`RETRY_AFTER`].
     fn schedule_retry(&self) {
-        self.retry_at_ms.store(now_ms() + RETRY_MS, Ordering::Relaxed);
+        let retry_at = clock::now() + RETRY_AFTER;
+        self.retry_at_ms.store(retry_at.0, Ordering::Relaxed);
     }
 
     /// Brings the file up to date, and saves it. This may wait for the disk or a file server.
@@ -176,9 +178,9 @@ impl KeeperFile {
         let settings = self.settings.load(Ordering::Relaxed);
         let in_roster = self.in_roster.load(Ordering::Relaxed);
         let unused = self.unused.load(Ordering::Relaxed);
-        let promised_ms = self.promised_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms());
-        let delay_ms = self.delay_ms.load(Ordering::Relaxed).max(promised_ms);
-        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) }
+        let promised = Moment(self.promised_until_ms.load(Ordering::Relaxed)).since(clock::now());
+        let delay = Millis(self.delay_ms.load(Ordering::Relaxed)).max(promised);
+        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay) }
     }
 
     /// Checks that the next daemon would find the file. A write that has failed is repeated first,
@@ -221,13 +223,13 @@ fn is_unused(files: &Files) -> bool {
     files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
 }
 
-/// Creates a keeper file with the duration `delay_ms`, and gives it to the keeper. It is locked
+/// Creates a keeper file with `delay`, and gives it to the keeper. It is locked
 /// while it is still empty, and an empty one makes nobody wait.
-fn create_locked_file(files: &Files, delay_ms: u64) -> io::Result<OwnedFile> {
+fn create_locked_file(files: &Files, delay: Millis) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
     let in_roster = files.roster.shows_own_names();
     let unused = is_unused(files);
-    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) };
+    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay) };
     if record.write(&owned.file).is_err() {
         // Even on a full disk the file can get a length. It is then not empty and has no record,
         // which makes the next daemon wait for a default delay.
@@ -260,7 +262,7 @@ mod tests {
     fn a_confirmation_that_failed_is_written_again() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().into());
-        let own = KeeperFile::new(&files, 0);
+        let own = KeeperFile::new(&files, Millis::ZERO);
         own.create(&files).unwrap();
         let name = files.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
         let confirmed = || OtherKeeperFile::read(&files.dir, &name).unwrap().content.unwrap().settings;
@@ -268,7 +270,7 @@ mod tests {
         own.schedule_retry();
         own.confirm_settings(7);
         assert_eq!(confirmed(), 0);
-        own.retry_at_ms.store(now_ms(), Ordering::Relaxed);
+        own.retry_at_ms.store(clock::now().0, Ordering::Relaxed);
         own.confirm_settings(7);
         assert_eq!(confirmed(), 7);
     }

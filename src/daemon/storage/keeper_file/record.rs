@@ -8,8 +8,9 @@ use std::os::unix::fs::FileExt;
 use serde::{Deserialize, Serialize};
 
 use crate::base::host::host_name;
-use crate::daemon::storage::daemon_dir::{DaemonDir, SharedFile, modified_ms};
+use crate::daemon::storage::daemon_dir::{DaemonDir, SharedFile, modified_at};
 use crate::daemon::storage::ranges::ALL;
+use distrilock_engine::time::{Millis, Moment, UnixTime};
 
 /// How many names the record of a keeper has. Releases up to 0.5 cannot read a longer one.
 pub(in crate::daemon::storage) const RECORD_NAMES_MAX: usize = 1024;
@@ -57,31 +58,36 @@ pub(crate) struct KeeperRecord {
 #[serde(from = "(String, u64)", into = "(String, u64)")]
 pub(super) struct BootMoment {
     pub(super) boot: String,
-    pub(super) at_ms: u64,
+    pub(super) at: Moment,
 }
 
 impl From<(String, u64)> for BootMoment {
     fn from((boot, at_ms): (String, u64)) -> Self {
-        Self { boot, at_ms }
+        Self { boot, at: Moment(at_ms) }
     }
 }
 
 impl From<BootMoment> for (String, u64) {
     fn from(moment: BootMoment) -> Self {
-        (moment.boot, moment.at_ms)
+        (moment.boot, moment.at.0)
     }
 }
 
 impl KeeperRecord {
-    /// The record of this process, whose holders may work on for the duration `delay_ms`.
-    pub(in crate::daemon::storage) fn of_this_process(delay_ms: u64) -> Self {
+    /// The record of this process, whose holders may work on for `delay`.
+    pub(in crate::daemon::storage) fn of_this_process(delay: Millis) -> Self {
         let boot = match libsystemd::id128::get_boot() {
             Ok(id) => id.dashed_hex(),
             Err(_) => String::new(),
         };
         let pid = Some(std::process::id());
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Self { delay_ms, host: host_name(), pid, version, boot, ..Self::default() }
+        Self { delay_ms: delay.0, host: host_name(), pid, version, boot, ..Self::default() }
+    }
+
+    /// How long the daemon's holders may keep working after its death.
+    pub(super) fn delay(&self) -> Millis {
+        Millis(self.delay_ms)
     }
 
     /// The record as JSON, with a line feed.
@@ -111,7 +117,7 @@ pub(crate) struct OtherKeeperFile {
     /// What has been read of it: the record, and perhaps more.
     pub(super) bytes: Vec<u8>,
     /// When it was last written, as wall-clock time of the file system.
-    pub(super) written_ms: i64,
+    pub(super) written_at: UnixTime,
     /// `None` if the file is empty or damaged.
     pub(crate) content: Option<KeeperRecord>,
 }
@@ -128,8 +134,8 @@ impl OtherKeeperFile {
             // A daemon that starts in between has locked the file, and then written it.
             is_locked = file.is_locked(ALL)?;
         }
-        let written_ms = modified_ms(&file.metadata()?);
+        let written_at = modified_at(&file.metadata()?);
         let content = KeeperRecord::parse(&bytes);
-        Ok(Self { file, is_locked, bytes, written_ms, content })
+        Ok(Self { file, is_locked, bytes, written_at, content })
     }
 }

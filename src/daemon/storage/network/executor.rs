@@ -18,7 +18,7 @@ use distrilock_engine::{FileOp, Outcome};
 use super::backend::Backend;
 use super::unlink_helper;
 use super::{Network, Proof};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::daemon_dir::refresh;
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::Files;
@@ -26,6 +26,7 @@ use crate::daemon::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Perfo
 use crate::daemon::storage::ranges::{ALL, DELETION, FENCE, HELD, Range, TURN};
 use crate::limits::UNLINK_MS_MAX;
 use distrilock_engine::Mode;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// The offset of the anchor. The main lock ends before it.
@@ -51,8 +52,8 @@ const DEAD_BYTES: i64 = 57_005;
 /// The pause before a peek that has met a deletion is repeated.
 const PEEK_RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
-/// For how many milliseconds such a peek is repeated: twice as long as a deletion may take.
-const PEEK_RETRY_MS_MAX: u64 = 2 * UNLINK_MS_MAX;
+/// For how long such a peek is repeated: twice as long as a deletion may take.
+const PEEK_RETRY_TIME_MAX: Millis = Millis(2 * UNLINK_MS_MAX);
 
 /// Makes the calls of one operation.
 pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
@@ -61,9 +62,9 @@ pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
     name: &'a LockName,
     file: Option<OpenFile>,
     before: HeldBefore,
-    /// The monotonic moment at which the last call was sent that succeeded only because the server
+    /// The moment at which the last call was sent that succeeded only because the server
     /// knows our locks. A deletion has to be over soon after it.
-    proven_at_ms: u64,
+    proven_at: Moment,
     /// The lease's epoch just before the gate was locked. A deletion relies on that lock too.
     gate_epoch: u64,
     /// Whether the operation has made a call for slots, so that more than [`MAIN`] may be locked.
@@ -79,7 +80,7 @@ impl<'a> NetworkExecutor<'a> {
         file: Option<OpenFile>,
     ) -> Self {
         let before = HeldBefore::of(file.as_ref());
-        Self { files, network, name, file, before, proven_at_ms: 0, gate_epoch: 0, has_touched_slots: false }
+        Self { files, network, name, file, before, proven_at: Moment::BOOT, gate_epoch: 0, has_touched_slots: false }
     }
 
     /// Runs a file operation to its end: makes each call that the steps ask for, and passes the
@@ -92,7 +93,7 @@ impl<'a> NetworkExecutor<'a> {
         }
         let start = self.start();
         let (mut steps, mut next) = Steps::begin(op, start);
-        let mut disturbed_since_ms = None;
+        let mut disturbed_since = None;
         loop {
             match next {
                 Next::Call(call) => {
@@ -101,9 +102,9 @@ impl<'a> NetworkExecutor<'a> {
                 }
                 // The peek has met a deletion. The engine repeats only tries, so we repeat it here.
                 Next::End(Outcome::Disturbed) if op == FileOp::Peek => {
-                    let checked_at_ms = now_ms();
-                    let since_ms = *disturbed_since_ms.get_or_insert_with(now_ms);
-                    if checked_at_ms > since_ms + PEEK_RETRY_MS_MAX {
+                    let checked_at = clock::now();
+                    let since = *disturbed_since.get_or_insert_with(clock::now);
+                    if checked_at > since + PEEK_RETRY_TIME_MAX {
                         let stalled = Fault { cause: Cause::StalledDeletion, path: self.name.as_str().into() };
                         next = Next::End(Outcome::Failed(stalled));
                     } else {
@@ -253,10 +254,10 @@ impl<'a> NetworkExecutor<'a> {
     /// Makes a call that succeeds only if the server knows our locks. On success it records when
     /// the call was sent, since the deadline of a deletion counts from that moment.
     fn record_as_proof(&mut self, call: impl FnOnce(&mut Self) -> CallResult) -> CallResult {
-        let sent_at_ms = now_ms();
+        let sent_at = clock::now();
         let result = call(self);
         if result == CallResult::Yes {
-            self.proven_at_ms = sent_at_ms;
+            self.proven_at = sent_at;
         }
         result
     }
@@ -442,8 +443,8 @@ impl<'a> NetworkExecutor<'a> {
     fn unlink(&self) -> CallResult {
         // The kernel turns the deletion of an open file into a rename that outlives the helper.
         debug_assert!(self.file.is_none(), "the steps close a file before they delete it");
-        let deadline_ms = self.proven_at_ms + self.network.unlink_ms();
-        unlink_helper::unlink(&self.files.c_path(self.name), deadline_ms, self.network.share_gate(self.name))
+        let deadline = self.proven_at + self.network.unlink_time_max();
+        unlink_helper::unlink(&self.files.c_path(self.name), deadline, self.network.share_gate(self.name))
     }
 
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This

@@ -8,12 +8,12 @@
 //!
 //! An **epoch** is a stretch of time in which the lease certainly did not expire. A proof of a lock
 //! holds only within its epoch.
-//!
-//! `now_ms` and every `_at_ms` and `_until_ms` are monotonic moments of [`crate::base::clock`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
+
+use distrilock_engine::time::{Millis, Moment};
 
 /// What is known of this host's lease on the file server of one lock directory.
 #[derive(Debug)]
@@ -33,49 +33,49 @@ pub(crate) struct Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct HandedLease {
-    /// The monotonic moment at which the latest read that the server has answered was sent.
-    pub heard_ms: u64,
+    /// The moment at which the latest read that the server has answered was sent.
+    pub heard_at: Moment,
     /// The epoch at the time of the hand-over.
     pub epoch: u64,
 }
 
 impl From<(u64, u64)> for HandedLease {
     fn from((heard_ms, epoch): (u64, u64)) -> Self {
-        Self { heard_ms, epoch }
+        Self { heard_at: Moment(heard_ms), epoch }
     }
 }
 
 impl From<HandedLease> for (u64, u64) {
     fn from(lease: HandedLease) -> Self {
-        (lease.heard_ms, lease.epoch)
+        (lease.heard_at.0, lease.epoch)
     }
 }
 
 impl Lease {
-    /// Starts a lease whose server has just answered. `silence_ms`, the tolerated silence, has to
+    /// Starts a lease whose server has just answered. `silence`, the tolerated silence, has to
     /// be less than the server's lease time, by a margin that docs/internals/mechanisms.md gives.
     #[must_use]
-    pub(crate) fn new(now_ms: u64, silence_ms: u64) -> Self {
+    pub(crate) fn new(now: Moment, silence: Millis) -> Self {
         Self {
-            heard_at_ms: AtomicU64::new(now_ms),
+            heard_at_ms: AtomicU64::new(now.0),
             epoch: AtomicU64::new(0),
-            silence_ms: AtomicU64::new(silence_ms),
+            silence_ms: AtomicU64::new(silence.0),
             doubted_until_ms: AtomicU64::new(0),
         }
     }
 
-    /// Returns after how many milliseconds of silence the lease is no longer relied on.
+    /// Returns after how much silence the lease is no longer relied on.
     #[must_use]
-    pub(crate) fn silence_ms(&self) -> u64 {
-        self.silence_ms.load(Ordering::SeqCst)
+    pub(crate) fn tolerated_silence(&self) -> Millis {
+        Millis(self.silence_ms.load(Ordering::SeqCst))
     }
 
     /// Changes the tolerated silence, and invalidates all earlier proofs, which rest on the old
-    /// timing. With 0, the lease is not relied on at all.
-    pub(crate) fn set_silence_ms(&self, silence_ms: u64) {
+    /// timing. With zero, the lease is not relied on at all.
+    pub(crate) fn set_tolerated_silence(&self, silence: Millis) {
         // A longer time must not revive a proof that has expired.
         self.start_new_epoch();
-        self.silence_ms.store(silence_ms, Ordering::SeqCst);
+        self.silence_ms.store(silence.0, Ordering::SeqCst);
         // A proof that another thread has made in between must not outlast a shorter time.
         self.start_new_epoch();
     }
@@ -84,32 +84,32 @@ impl Lease {
     /// short or unknown.
     #[must_use]
     pub(crate) fn is_relied_on(&self) -> bool {
-        self.silence_ms() > 0
+        self.tolerated_silence() > Millis::ZERO
     }
 
     /// Continues the lease of the previous process, so that the proofs of its files stay valid. If
     /// the lease can have expired in between, the next answer starts a new epoch.
     pub(crate) fn take_over(&self, handed: HandedLease) {
-        self.heard_at_ms.store(handed.heard_ms, Ordering::SeqCst);
+        self.heard_at_ms.store(handed.heard_at.0, Ordering::SeqCst);
         self.epoch.store(handed.epoch, Ordering::SeqCst);
     }
 
     /// Returns what the next process needs to [continue](Self::take_over) this lease.
     #[must_use]
     pub(crate) fn hand_over(&self) -> HandedLease {
-        HandedLease { heard_ms: self.heard_at_ms.load(Ordering::SeqCst), epoch: self.epoch() }
+        HandedLease { heard_at: Moment(self.heard_at_ms.load(Ordering::SeqCst)), epoch: self.epoch() }
     }
 
     /// Records that the server has answered a read through a locked descriptor. If more than the
     /// tolerated silence went before it, the lease may have expired, and a new epoch starts.
-    pub(crate) fn record_answer(&self, sent_at_ms: u64) {
+    pub(crate) fn record_answer(&self, sent_at: Moment) {
         // The new epoch comes first: a thread that sees the end of a silence must also see that
         // earlier proofs are invalid.
-        if self.silent_ms(sent_at_ms) > self.silence_ms() {
+        if self.silent_for(sent_at) > self.tolerated_silence() {
             self.start_new_epoch();
         }
         // A late answer to an older read must not turn the time back.
-        self.heard_at_ms.fetch_max(sent_at_ms, Ordering::SeqCst);
+        self.heard_at_ms.fetch_max(sent_at.0, Ordering::SeqCst);
     }
 
     /// Invalidates all proofs made so far: each lock has to be proven again before it is trusted.
@@ -117,17 +117,17 @@ impl Lease {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Trusts no lock before `until_ms`, because the server may give a lock to two hosts until
+    /// Trusts no lock before `until`, because the server may give a lock to two hosts until
     /// then. Afterwards, locks from before this call have to be proven again.
-    pub(crate) fn doubt_until(&self, until_ms: u64) {
-        self.doubted_until_ms.fetch_max(until_ms, Ordering::SeqCst);
+    pub(crate) fn doubt_until(&self, until: Moment) {
+        self.doubted_until_ms.fetch_max(until.0, Ordering::SeqCst);
         self.start_new_epoch();
     }
 
-    /// Returns for how many more milliseconds no lock is trusted, whatever the server answers.
+    /// Returns for how much longer no lock is trusted, whatever the server answers.
     #[must_use]
-    pub(crate) fn doubted_ms(&self, now_ms: u64) -> u64 {
-        self.doubted_until_ms.load(Ordering::SeqCst).saturating_sub(now_ms)
+    pub(crate) fn doubted_for(&self, now: Moment) -> Millis {
+        Moment(self.doubted_until_ms.load(Ordering::SeqCst)).since(now)
     }
 
     /// Returns the number of the current stretch of time in which the lease did not expire.
@@ -136,25 +136,25 @@ impl Lease {
         self.epoch.load(Ordering::SeqCst)
     }
 
-    /// Returns how many milliseconds ago the latest read that the server has answered was sent.
+    /// Returns how long ago the latest read that the server has answered was sent.
     #[must_use]
-    pub(crate) fn silent_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.heard_at_ms.load(Ordering::SeqCst))
+    pub(crate) fn silent_for(&self, now: Moment) -> Millis {
+        now.since(Moment(self.heard_at_ms.load(Ordering::SeqCst)))
     }
 
-    /// Returns for how many more milliseconds the locks proven in this epoch are certainly held.
+    /// Returns for how much longer the locks proven in this epoch are certainly held.
     #[must_use]
-    pub(crate) fn valid_ms(&self, now_ms: u64) -> u64 {
-        if self.doubted_ms(now_ms) > 0 {
-            return 0;
+    pub(crate) fn valid_for(&self, now: Moment) -> Millis {
+        if self.doubted_for(now) > Millis::ZERO {
+            return Millis::ZERO;
         }
-        self.silence_ms().saturating_sub(self.silent_ms(now_ms))
+        self.tolerated_silence().saturating_sub(self.silent_for(now))
     }
 
-    /// Returns whether a lock that was proven in `epoch` is certainly still held at `now_ms`.
+    /// Returns whether a lock that was proven in `epoch` is certainly still held at `now`.
     #[must_use]
-    pub(crate) fn is_unbroken_since(&self, epoch: u64, now_ms: u64) -> bool {
-        if self.valid_ms(now_ms) == 0 {
+    pub(crate) fn is_unbroken_since(&self, epoch: u64, now: Moment) -> bool {
+        if self.valid_for(now) == Millis::ZERO {
             return false;
         }
         // The epoch is read last. `record_answer` starts a new one before it ends a silence, so we
@@ -171,29 +171,37 @@ mod tests {
     /// have to be proven again.
     #[test]
     fn a_doubt_ends_by_itself() {
-        let lease = Lease::new(0, 60_000);
+        let lease = Lease::new(Moment(0), Millis(60_000));
         let epoch = lease.epoch();
-        lease.doubt_until(90_000);
-        lease.record_answer(80_000);
-        assert_eq!((lease.valid_ms(80_000), lease.doubted_ms(80_000)), (0, 10_000));
-        assert!(!lease.is_unbroken_since(lease.epoch(), 80_000));
-        assert_eq!((lease.valid_ms(90_000), lease.doubted_ms(90_000)), (50_000, 0));
-        assert!(!lease.is_unbroken_since(epoch, 90_000) && lease.is_unbroken_since(lease.epoch(), 90_000));
+        lease.doubt_until(Moment(90_000));
+        lease.record_answer(Moment(80_000));
+        assert_eq!(
+            (lease.valid_for(Moment(80_000)), lease.doubted_for(Moment(80_000))),
+            (Millis::ZERO, Millis(10_000))
+        );
+        assert!(!lease.is_unbroken_since(lease.epoch(), Moment(80_000)));
+        assert_eq!(
+            (lease.valid_for(Moment(90_000)), lease.doubted_for(Moment(90_000))),
+            (Millis(50_000), Millis::ZERO)
+        );
+        assert!(
+            !lease.is_unbroken_since(epoch, Moment(90_000)) && lease.is_unbroken_since(lease.epoch(), Moment(90_000))
+        );
     }
 
     /// Silence invalidates earlier proofs, even if the server is heard again afterwards.
     #[test]
     fn silence_breaks() {
-        let lease = Lease::new(1000, 100);
+        let lease = Lease::new(Moment(1000), Millis(100));
         let epoch = lease.epoch();
-        assert!(lease.is_unbroken_since(epoch, 1099));
-        assert!(!lease.is_unbroken_since(epoch, 1100));
-        lease.record_answer(1080);
-        assert!(lease.is_unbroken_since(epoch, 1170));
-        assert_eq!(lease.valid_ms(1170), 10);
-        lease.record_answer(1181);
-        assert!(!lease.is_unbroken_since(epoch, 1182), "101 ms lie between the two reads");
-        assert!(lease.is_unbroken_since(lease.epoch(), 1182));
+        assert!(lease.is_unbroken_since(epoch, Moment(1099)));
+        assert!(!lease.is_unbroken_since(epoch, Moment(1100)));
+        lease.record_answer(Moment(1080));
+        assert!(lease.is_unbroken_since(epoch, Moment(1170)));
+        assert_eq!(lease.valid_for(Moment(1170)), Millis(10));
+        lease.record_answer(Moment(1181));
+        assert!(!lease.is_unbroken_since(epoch, Moment(1182)), "101 ms lie between the two reads");
+        assert!(lease.is_unbroken_since(lease.epoch(), Moment(1182)));
     }
 
     /// A thread that looks while the first read after a silence is noted sees the silence or the
@@ -201,11 +209,11 @@ mod tests {
     #[test]
     fn no_moment_hides_a_break() {
         for _ in 0..2000 {
-            let lease = Lease::new(1000, 100);
+            let lease = Lease::new(Moment(1000), Millis(100));
             std::thread::scope(|scope| {
-                let noted = scope.spawn(|| lease.record_answer(1200));
+                let noted = scope.spawn(|| lease.record_answer(Moment(1200)));
                 while !noted.is_finished() {
-                    assert!(!lease.is_unbroken_since(0, 1200), "a lock of before the silence counts as held");
+                    assert!(!lease.is_unbroken_since(0, Moment(1200)), "a lock of before the silence counts as held");
                 }
             });
         }
@@ -215,19 +223,22 @@ mod tests {
     /// time back.
     #[test]
     fn counts_from_the_sending() {
-        let lease = Lease::new(1000, 100);
-        lease.record_answer(1050);
-        lease.record_answer(1020);
-        assert_eq!(lease.silent_ms(1100), 50);
+        let lease = Lease::new(Moment(1000), Millis(100));
+        lease.record_answer(Moment(1050));
+        lease.record_answer(Moment(1020));
+        assert_eq!(lease.silent_for(Moment(1100)), Millis(50));
         lease.start_new_epoch();
-        assert!(!lease.is_unbroken_since(0, 1100));
+        assert!(!lease.is_unbroken_since(0, Moment(1100)));
     }
 
     /// Daemons of older versions read what goes to the next process, and write it.
     #[test]
     fn is_handed_over_as_an_array() {
-        let handed = Lease::new(1000, 100).hand_over();
+        let handed = Lease::new(Moment(1000), Millis(100)).hand_over();
         assert_eq!(serde_json::to_string(&handed).unwrap(), "[1000,0]");
-        assert_eq!(serde_json::from_str::<HandedLease>("[7,3]").unwrap(), HandedLease { heard_ms: 7, epoch: 3 });
+        assert_eq!(
+            serde_json::from_str::<HandedLease>("[7,3]").unwrap(),
+            HandedLease { heard_at: Moment(7), epoch: 3 }
+        );
     }
 }

@@ -13,10 +13,11 @@ use super::timing::Timing;
 use crate::base::clock::millis;
 use crate::base::sync::locked;
 use crate::systemd::ids;
+use distrilock_engine::time::{Millis, Moment};
 
-/// For how long the last reading of the lease time counts when there is no new one, in
-/// milliseconds: less than any lease that a daemon accepts with its defaults.
-const READING_AGE_MS_MAX: u64 = 5000;
+/// For how long the last reading of the lease time counts when there is no new one: less than any
+/// lease that a daemon accepts with its defaults.
+const READING_AGE_MAX: Millis = Millis(5000);
 
 /// The timing that is in force.
 #[derive(Debug)]
@@ -31,8 +32,8 @@ pub(super) struct LeaseTime {
 struct LeaseTimeState {
     /// The server's lease time, or `None` if it can no longer be read.
     lease: Option<Duration>,
-    /// The monotonic moment at which the kernel last showed the lease time, if it ever did.
-    read_at_ms: Option<u64>,
+    /// The moment at which the kernel last showed the lease time, if it ever did.
+    read_at: Option<Moment>,
     /// The longest stop time that a session may have been told.
     stop: Duration,
     /// The last timing that was safe.
@@ -42,7 +43,7 @@ struct LeaseTimeState {
 impl LeaseTime {
     /// Begins with the timing that the daemon has checked at its start.
     pub(super) fn new(start: Timing) -> Self {
-        let state = LeaseTimeState { lease: Some(start.lease), read_at_ms: None, stop: start.stop, timing: start };
+        let state = LeaseTimeState { lease: Some(start.lease), read_at: None, stop: start.stop, timing: start };
         Self { start, state: Mutex::new(state) }
     }
 
@@ -52,16 +53,16 @@ impl LeaseTime {
         Timing { stop: state.stop, ..state.timing }
     }
 
-    /// Records the lease time that the kernel shows at the monotonic moment `now_ms`, or that it
+    /// Records the lease time that the kernel shows at `now`, or that it
     /// shows none. If that is a change, this adapts the silence that `lease` tolerates.
-    pub(super) fn record(&self, shown: Option<Duration>, now_ms: u64, lease: &Lease) {
+    pub(super) fn record(&self, shown: Option<Duration>, now: Moment, lease: &Lease) {
         let mut state = locked(&self.state);
         if shown.is_some() {
-            state.read_at_ms = Some(now_ms);
+            state.read_at = Some(now);
         } else {
             // If the kernel has never shown a lease time, `--storage-lease` counts.
-            let Some(read_at_ms) = state.read_at_ms else { return };
-            let is_last_reading_recent = now_ms.saturating_sub(read_at_ms) < READING_AGE_MS_MAX;
+            let Some(read_at) = state.read_at else { return };
+            let is_last_reading_recent = now.since(read_at) < READING_AGE_MAX;
             if is_last_reading_recent {
                 return;
             }
@@ -87,7 +88,7 @@ impl LeaseTime {
     /// there is no such timing, `lease` tolerates no silence, so that all locks count as lost.
     fn recompute(&self, state: &mut LeaseTimeState, lease: &Lease) {
         let Some(lease_time) = state.lease else {
-            lease.set_silence_ms(0);
+            lease.set_tolerated_silence(Millis::ZERO);
             tracing::error!(
                 MESSAGE_ID = ids::STORAGE_FAULT,
                 "/proc/self/mountstats does not show the file server's lease time any more: all locks count as lost, \
@@ -96,7 +97,7 @@ impl LeaseTime {
             return;
         };
         let Some(timing) = self.start.within(lease_time, state.stop) else {
-            lease.set_silence_ms(0);
+            lease.set_tolerated_silence(Millis::ZERO);
             tracing::error!(
                 MESSAGE_ID = ids::STORAGE_FAULT,
                 "the file server's lease time, {} s, is too short for sessions that may take {} s to stop: all locks \
@@ -106,7 +107,7 @@ impl LeaseTime {
             );
             return;
         };
-        lease.set_silence_ms(millis(timing.silence));
+        lease.set_tolerated_silence(Millis(millis(timing.silence)));
         state.timing = timing;
         tracing::info!("the times follow the file server's lease: {timing}");
     }
@@ -122,39 +123,40 @@ mod tests {
 
     fn started(seconds: u64) -> (LeaseTime, Lease) {
         let timing = Timing::of(s(seconds), None, None, s(45));
-        (LeaseTime::new(timing), Lease::new(0, millis(timing.silence)))
+        (LeaseTime::new(timing), Lease::new(Moment(0), Millis(millis(timing.silence))))
     }
 
     /// A session that was told 10 s to stop at a lease of 90 s still stops within one of 30 s.
     #[test]
     fn a_shorter_lease_keeps_the_time_to_stop() {
         let (time, lease) = started(90);
-        time.record(Some(s(90)), 0, &lease);
-        assert_eq!((lease.valid_ms(0), lease.epoch()), (60_000, 0));
-        time.record(Some(s(30)), 0, &lease);
-        assert!((18_000..19_000).contains(&lease.valid_ms(0)), "{}", lease.valid_ms(0));
+        time.record(Some(s(90)), Moment(0), &lease);
+        assert_eq!((lease.valid_for(Moment(0)).0, lease.epoch()), (60_000, 0));
+        time.record(Some(s(30)), Moment(0), &lease);
+        assert!((18_000..19_000).contains(&lease.valid_for(Moment(0)).0), "{}", lease.valid_for(Moment(0)).0);
         assert_eq!((time.timing().lease, time.timing().stop), (s(30), s(10)));
-        assert!(!lease.is_unbroken_since(0, 0), "earlier proofs rest on the longer lease");
-        time.record(Some(s(120)), 0, &lease);
-        assert_eq!(lease.valid_ms(0), 60_000);
+        assert!(!lease.is_unbroken_since(0, Moment(0)), "earlier proofs rest on the longer lease");
+        time.record(Some(s(120)), Moment(0), &lease);
+        assert_eq!(lease.valid_for(Moment(0)).0, 60_000);
     }
 
     /// No lock is believed while the lease leaves no time to stop, or cannot be read for long.
     #[test]
     fn a_lease_that_is_too_short_or_unknown() {
         let (time, lease) = started(90);
-        time.record(None, 60_000, &lease);
+        time.record(None, Moment(60_000), &lease);
         assert!(lease.is_relied_on(), "it was never shown, so the option counts");
-        for (shown, now_ms, is_relied_on) in [
+        for (shown, at_ms, is_relied_on) in [
             (Some(10), 60_000, false),
             (Some(90), 61_000, true),
             (None, 65_999, true),
             (None, 66_000, false),
             (Some(90), 67_000, true),
         ] {
-            time.record(shown.map(s), now_ms, &lease);
-            lease.record_answer(now_ms);
-            assert_eq!((lease.is_relied_on(), lease.valid_ms(now_ms) > 0), (is_relied_on, is_relied_on), "{now_ms}");
+            let now = Moment(at_ms);
+            time.record(shown.map(s), now, &lease);
+            lease.record_answer(now);
+            assert_eq!((lease.is_relied_on(), lease.valid_for(now).0 > 0), (is_relied_on, is_relied_on), "{at_ms}");
         }
     }
 
@@ -163,8 +165,8 @@ mod tests {
     fn a_hand_over_keeps_the_time_to_stop() {
         let (time, lease) = started(30);
         time.promise(s(5), &lease);
-        assert_eq!((lease.valid_ms(0), lease.epoch()), (20_000, 0));
+        assert_eq!((lease.valid_for(Moment(0)).0, lease.epoch()), (20_000, 0));
         time.promise(s(10), &lease);
-        assert!(lease.valid_ms(0) < 19_000 && time.timing().stop == s(10));
+        assert!(lease.valid_for(Moment(0)).0 < 19_000 && time.timing().stop == s(10));
     }
 }

@@ -34,13 +34,14 @@ use super::daemon_dir::{DaemonDir, file_mode};
 use super::mount::{Ceph, Mount};
 use super::ofd_lock;
 use super::ranges::{Range, lowered};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::limits::{STORAGE_CHECK_MS, UNLINK_MS_MAX};
 use crate::systemd::ids;
 use backend::Backend;
 use distrilock_engine::Mode;
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 use lease::Lease;
 use lease_time::LeaseTime;
@@ -96,7 +97,7 @@ impl Network {
         let deletes = timing.is_some() && backend != Backend::Nfs4(0);
         let permissions = file_mode(directory_mode);
         Self {
-            lease: timing.map(|timing| Lease::new(now_ms(), millis(timing.silence))),
+            lease: timing.map(|timing| Lease::new(clock::now(), Millis(millis(timing.silence)))),
             lease_time: timing.map(LeaseTime::new),
             restarts,
             backend,
@@ -194,7 +195,7 @@ impl Network {
         if let Some(lease_time) = &self.lease_time
             && let Some(lease) = &self.lease
         {
-            lease_time.record(shown, now_ms(), lease);
+            lease_time.record(shown, clock::now(), lease);
         }
     }
 
@@ -234,12 +235,12 @@ impl Network {
         self.deletes
     }
 
-    /// Returns how many milliseconds a deletion may last, counted from the last proof that the
+    /// Returns how long a deletion may last, counted from the last proof that the
     /// server knows the lock under which it deletes. After that, the deleting process is killed.
-    pub(super) fn unlink_ms(&self) -> u64 {
+    pub(super) fn unlink_time_max(&self) -> Millis {
         match &self.lease {
-            Some(lease) => timing::unlink_ms(lease.silence_ms()),
-            None => UNLINK_MS_MAX,
+            Some(lease) => timing::unlink_time_max(lease.tolerated_silence()),
+            None => Millis(UNLINK_MS_MAX),
         }
     }
 
@@ -268,7 +269,7 @@ impl Network {
         // The server may have come back with a longer lease, on which other hosts rely. If that
         // cannot be read, the longest one seen so far counts.
         restarts.read_lease();
-        lease.doubt_until(now_ms() + millis(restarts.longest_lease()));
+        lease.doubt_until(clock::now() + Millis(millis(restarts.longest_lease())));
         // The doubt must be set first. Otherwise another thread could find neither a restart nor a
         // doubt, and trust a lock.
         let is_first_to_handle = restarts.mark_handled(restart);
@@ -295,7 +296,7 @@ impl Network {
     #[must_use]
     pub(crate) fn is_in_doubt(&self) -> bool {
         let Some(lease) = &self.lease else { return false };
-        !lease.is_relied_on() || lease.doubted_ms(now_ms()) > 0
+        !lease.is_relied_on() || lease.doubted_for(clock::now()) > Millis::ZERO
     }
 
     /// Returns whether a lock that was proven in `epoch` is certainly still held. After a restart
@@ -310,7 +311,7 @@ impl Network {
         // check catches that before the lock is trusted.
         self.check_for_restart();
         match &self.lease {
-            Some(lease) => lease.is_unbroken_since(epoch, now_ms()),
+            Some(lease) => lease.is_unbroken_since(epoch, clock::now()),
             // Where no lease can be watched, locks are never declared lost (decision 9).
             None => true,
         }
@@ -326,11 +327,11 @@ impl Network {
         // Both are taken before the call. If the epoch ends while the call is under way, the answer
         // must not count for the next one: the server may have given it earlier.
         let epoch = self.epoch();
-        let sent_at_ms = now_ms();
+        let sent_at = clock::now();
         match self.read_through_lock(file, mode, range) {
             Ok(()) => {
                 if let Some(lease) = &self.lease {
-                    lease.record_answer(sent_at_ms);
+                    lease.record_answer(sent_at);
                 }
                 Ok(Proof::Held { epoch })
             }

@@ -18,10 +18,12 @@ use super::{Network, Proof};
 use crate::base::host::host_name;
 use crate::base::shortage::{is_shortage, unless_short};
 use crate::daemon::storage::daemon_dir::{
-    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, names_in, refresh, unique_name,
+    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, modified_at, names_in, refresh,
+    unique_name,
 };
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
+use distrilock_engine::time::UnixTime;
 
 /// How many times a daemon creates its file if other daemons keep removing it.
 const ATTEMPTS_MAX: u8 = 20;
@@ -36,12 +38,12 @@ const SCANS_MAX: u8 = 10;
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
 
 /// A file younger than this belongs to a running daemon, whether it is locked or not.
-const YOUNG_SECONDS: i64 = 60;
+const YOUNG_SECONDS: u64 = 60;
 
 /// A file that stays empty for this long belongs to a process that ended or stalled while creating
 /// it. If that process serves at all, it still has its previous file. A change of the settings
 /// waits longer than this.
-const UNWRITTEN_SECONDS: i64 = 4;
+const UNWRITTEN_SECONDS: u64 = 4;
 
 /// The longest content of a file that is read.
 const PRESENCE_BYTES_MAX: u64 = 4096;
@@ -255,7 +257,7 @@ pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> 
 /// it can judge to `judged`, and each running daemon to `running`. Returns whether it could judge
 /// them all.
 fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonInfo>) -> io::Result<bool> {
-    let server_time_seconds = dir.time_ms()?.div_euclid(1000);
+    let server_time = dir.time()?;
     let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
     let names = names.collect::<io::Result<Vec<_>>>()?;
     let mut is_complete = true;
@@ -263,7 +265,7 @@ fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonI
         if judged.contains(&name) {
             continue;
         }
-        match judge_file(dir, &name, server_time_seconds)? {
+        match judge_file(dir, &name, server_time)? {
             DaemonState::Runs(info) => running.push(info),
             DaemonState::Ended | DaemonState::Foreign => {}
             DaemonState::Unknown => {
@@ -312,12 +314,12 @@ enum DaemonState {
 }
 
 /// Finds out whether the daemon of the presence file `name` runs, and removes the file if it is old
-/// and unlocked. `server_time_seconds` is the wall-clock time of the file system, by which it also
+/// and unlocked. `server_time` is the wall-clock time of the file system, by which it also
 /// dates the file.
 ///
 /// # Errors
 /// If the system is short of resources.
-fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Result<DaemonState> {
+fn judge_file(dir: &DaemonDir, name: &str, server_time: UnixTime) -> io::Result<DaemonState> {
     let file = match dir.open(name) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
@@ -334,7 +336,7 @@ fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Resu
 
     // A daemon whose lock was dropped creates a new file at once. So a daemon with a young file
     // runs, even if the file is not locked.
-    let age_seconds = server_time_seconds - metadata.mtime();
+    let age_seconds = (server_time.0 / 1000).saturating_sub(modified_at(&metadata).0 / 1000);
     let is_young = age_seconds < YOUNG_SECONDS;
     // If the lock call fails, nothing shows that the daemon has ended, and its file stays.
     if !is_young && file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
@@ -353,6 +355,7 @@ fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::time::Millis;
     use nix::errno::Errno;
 
     fn daemon(instance: &str, mount: &str) -> DaemonInfo {
@@ -400,8 +403,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let dir = DaemonDir::new(directory.path(), &crate::daemon::storage::mount::Mount::Local);
         dir.create().unwrap();
-        let created = fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap().mtime();
-        let after = |seconds| judge_file(&dir, "node-1", created + seconds).unwrap();
+        let created = modified_at(&fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap());
+        let after = |seconds| judge_file(&dir, "node-1", created + Millis(1000).times(seconds)).unwrap();
         assert!(matches!([1, UNWRITTEN_SECONDS].map(after), [DaemonState::Unknown, DaemonState::Ended]));
     }
 

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use crate::limits::UNLINK_MS_MAX;
+use distrilock_engine::time::Millis;
 
 /// ρ: how much the rates of two hosts' clocks may differ. A thousandth is ten times the error of
 /// quartz clocks.
@@ -162,10 +163,10 @@ impl std::fmt::Display for Timing {
     }
 }
 
-/// Returns how many milliseconds a deletion may last, given the tolerated silence. That is well
+/// Returns how long a deletion may last, given the tolerated silence. That is well
 /// below what is left of the lease when the tolerated silence ends.
-pub(super) fn unlink_ms(silence_ms: u64) -> u64 {
-    UNLINK_MS_MAX.min(silence_ms / 3)
+pub(super) fn unlink_time_max(silence: Millis) -> Millis {
+    Millis(UNLINK_MS_MAX.min(silence.0 / 3))
 }
 
 #[cfg(test)]
@@ -181,9 +182,9 @@ mod tests {
     #[test]
     fn a_deletion_ends_within_the_lease() {
         for lease_ms in [6000, 8000, 10_000, 90_000] {
-            let silence_ms = lease_ms * 2 / 3;
-            assert!(silence_ms + unlink_ms(silence_ms) < lease_ms, "{lease_ms}");
-            assert!(unlink_ms(silence_ms) > 1000, "{lease_ms}");
+            let silence = Millis(lease_ms * 2 / 3);
+            assert!(silence + unlink_time_max(silence) < Millis(lease_ms), "{lease_ms}");
+            assert!(unlink_time_max(silence) > Millis(1000), "{lease_ms}");
         }
     }
 

@@ -23,10 +23,11 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{alarm, unlink as delete};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::lock_file::failed;
 use distrilock_engine::fault::Operation;
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::{Millis, Moment};
 
 /// The helper's first argument, by which the program recognises that it is the helper. The deadline
 /// and the path follow.
@@ -44,16 +45,16 @@ pub(crate) fn run_as_unlink_helper() -> Option<ExitCode> {
     if arguments.next()? != HELPER_FLAG {
         return None;
     }
-    // A monotonic moment, on the clock that the helper shares with the daemon.
-    let deadline_ms: u64 = arguments.next()?.to_str()?.parse().ok()?;
+    // The helper runs on the daemon's host, so both have the same monotonic clock.
+    let deadline = Moment(arguments.next()?.to_str()?.parse().ok()?);
     let path = arguments.next()?;
 
-    let left_ms = deadline_ms.saturating_sub(now_ms());
-    if left_ms == 0 {
+    let time_left = deadline.since(clock::now());
+    if time_left == Millis::ZERO {
         return Some(ExitCode::FAILURE);
     }
     // Rounding up matters: an alarm of 0 seconds is no alarm.
-    let left_seconds = u32::try_from(left_ms.div_ceil(1000)).unwrap_or(u32::MAX);
+    let left_seconds = u32::try_from(time_left.0.div_ceil(1000)).unwrap_or(u32::MAX);
     // SIGALRM has no handler, so it kills the helper, and a fatal signal ends a request to the
     // server (nfs(5), "intr").
     alarm::set(left_seconds);
@@ -69,14 +70,13 @@ fn exit_code_of(errno: Errno) -> ExitCode {
     ExitCode::from(ERRNO_BASE.saturating_add(errno))
 }
 
-/// Deletes a file through the helper, or gives up with `ETIMEDOUT` at `deadline_ms`, a monotonic
-/// moment of [`crate::base::clock`]. After that the deletion never takes effect. Returns `Gone` if
-/// the file was deleted already.
+/// Deletes a file through the helper, or gives up with `ETIMEDOUT` at `deadline`. After that the
+/// deletion never takes effect. Returns `Gone` if the file was deleted already.
 ///
 /// `gate` is the file through which the name's byte of the gate is locked. If it is an error,
 /// nothing is deleted, and that error is reported.
-pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline_ms: u64, gate: io::Result<File>) -> CallResult {
-    let errno = match run_helper(path, deadline_ms, gate) {
+pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline: Moment, gate: io::Result<File>) -> CallResult {
+    let errno = match run_helper(path, deadline, gate) {
         Ok(Some(0)) => return CallResult::Yes,
         Ok(Some(status)) if status > i32::from(ERRNO_BASE) => Errno::from_raw(status - i32::from(ERRNO_BASE)),
         // The helper was killed, or started only after its deadline.
@@ -91,10 +91,10 @@ pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline_ms: u64, gate: io
 
 /// Runs this program again as the helper that deletes `path`, with the gate as its standard input.
 /// Returns its exit status, or `None` if a signal ended it.
-fn run_helper(path: &CStr, deadline_ms: u64, gate: io::Result<File>) -> io::Result<Option<i32>> {
+fn run_helper(path: &CStr, deadline: Moment, gate: io::Result<File>) -> io::Result<Option<i32>> {
     let gate = gate?;
-    let deadline = deadline_ms.to_string();
-    let arguments = [OsStr::new(HELPER_FLAG), OsStr::new(&deadline), OsStr::from_bytes(path.to_bytes())];
+    let deadline_text = deadline.0.to_string();
+    let arguments = [OsStr::new(HELPER_FLAG), OsStr::new(&deadline_text), OsStr::from_bytes(path.to_bytes())];
     let helper = Command::new("/proc/self/exe")
         .args(arguments)
         .env_clear()
@@ -102,16 +102,16 @@ fn run_helper(path: &CStr, deadline_ms: u64, gate: io::Result<File>) -> io::Resu
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    wait_or_kill(helper, deadline_ms)
+    wait_or_kill(helper, deadline)
 }
 
-/// Waits for the helper to end, and kills it at the monotonic moment `deadline_ms`. Returns its
+/// Waits for the helper to end, and kills it at `deadline`. Returns its
 /// exit status, or `None` if a signal ended it.
-fn wait_or_kill(mut helper: Child, deadline_ms: u64) -> io::Result<Option<i32>> {
+fn wait_or_kill(mut helper: Child, deadline: Moment) -> io::Result<Option<i32>> {
     if let Some(output) = &helper.stdout {
         // The helper writes nothing, so the pipe becomes readable only when the helper ends.
         let mut ends = [PollFd::new(output.as_fd(), PollFlags::POLLIN)];
-        let left_ms = u16::try_from(deadline_ms.saturating_sub(now_ms())).unwrap_or(u16::MAX);
+        let left_ms = u16::try_from(deadline.since(clock::now()).0).unwrap_or(u16::MAX);
         // Whatever poll returns, the helper is killed next. Killing it early is safe.
         let _ = poll(&mut ends, PollTimeout::from(left_ms));
     }

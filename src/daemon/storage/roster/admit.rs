@@ -17,6 +17,7 @@ use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::lock_file::OpenFile;
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::steps::crash::Step;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
 /// [`admit`] for the fast path, which has just locked a local file exclusively. If the name may not
@@ -27,7 +28,7 @@ pub(crate) fn admit_at_once(files: &Files, name: &LockName, file: &mut OpenFile)
     let is_admitted = admit(files, name, Some(file)).unwrap_or(false);
     if !is_admitted {
         file.listing = None;
-        file.lock(None, ALL, 0);
+        file.lock(None, ALL, Moment::BOOT);
     }
     is_admitted
 }

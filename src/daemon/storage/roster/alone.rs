@@ -6,30 +6,30 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use super::access::with_table;
 use super::state::{OpenTable, Roster};
 use super::table::Entry;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{ALONE_MS, ALONE_NETWORK_MS};
+use distrilock_engine::time::{Millis, Moment};
 
 /// What a new daemon adds to its wait: clocks count whole milliseconds, and their rates differ.
-const CLOCK_MARGIN_MS: u64 = 2;
+const CLOCK_MARGIN: Millis = Millis(2);
 
 /// Whether it is certain that no other daemon has granted anything. Call it after the lock file was
 /// locked. In a daemon that has just joined others, it first sleeps until they know of it.
 #[inline]
 pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
-    let alone_until_ms = files.roster.alone_until_ms.load(Ordering::SeqCst);
+    let alone_until = Moment(files.roster.alone_until_ms.load(Ordering::SeqCst));
     // An earlier reading of the clock would not do: the daemon may have been frozen since then.
-    let now_ms = now_ms();
-    if now_ms < alone_until_ms {
+    let now = clock::now();
+    if now < alone_until {
         return Ok(true);
     }
-    await_known(&files.roster, now_ms);
-    if alone_until_ms == 0 {
+    await_known(&files.roster, now);
+    if alone_until == Moment::BOOT {
         // There were others at the last reading. The roster's thread notices when they are gone.
         return Ok(false);
     }
@@ -41,13 +41,13 @@ pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
 
 /// Reads the records of all daemons, and notes until when this one may assume that it is alone.
 pub(super) fn read_entries(files: &Files, open: &OpenTable) -> io::Result<Vec<Entry>> {
-    let duration_ms = if files.network().is_some() { ALONE_NETWORK_MS } else { ALONE_MS };
+    let duration = if files.network().is_some() { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) };
     // The time counts from before the read: a daemon that the read misses joins after this moment,
     // and waits for as long before it grants.
-    let until_ms = now_ms() + duration_ms;
+    let until = clock::now() + duration;
     let entries = open.table.entries()?;
-    let alone_until_ms = if has_no_peer(open, &entries) { until_ms } else { 0 };
-    files.roster.alone_until_ms.store(alone_until_ms, Ordering::SeqCst);
+    let alone_until = if has_no_peer(open, &entries) { until } else { Moment::BOOT };
+    files.roster.alone_until_ms.store(alone_until.0, Ordering::SeqCst);
     Ok(entries)
 }
 
@@ -66,18 +66,20 @@ fn has_no_peer(open: &OpenTable, entries: &[Entry]) -> bool {
 /// believe that it is alone. Call it after this daemon's record was written at `own_index`.
 pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_index: usize) {
     let others = entries.iter().filter(|entry| entry.index != own_index && entry.record.is_active());
-    let durations_ms = others.map(|other| if other.record.is_remote { ALONE_NETWORK_MS } else { ALONE_MS });
-    if let Some(wait_ms) = durations_ms.max() {
-        roster.known_from_ms.store(now_ms() + wait_ms + CLOCK_MARGIN_MS, Ordering::SeqCst);
+    let durations =
+        others.map(|other| if other.record.is_remote { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) });
+    if let Some(wait) = durations.max() {
+        let known_from = clock::now() + wait + CLOCK_MARGIN;
+        roster.known_from_ms.store(known_from.0, Ordering::SeqCst);
     }
 }
 
 /// Sleeps until no other daemon can still believe that it is alone. That takes time only just after
 /// this daemon has joined.
 #[inline]
-pub(super) fn await_known(roster: &Roster, now_ms: u64) {
-    let known_from_ms = roster.known_from_ms.load(Ordering::SeqCst);
-    if let Some(left_ms) = known_from_ms.checked_sub(now_ms) {
-        std::thread::sleep(Duration::from_millis(left_ms));
+pub(super) fn await_known(roster: &Roster, now: Moment) {
+    let known_from = Moment(roster.known_from_ms.load(Ordering::SeqCst));
+    if now <= known_from {
+        std::thread::sleep(clock::duration(known_from.since(now)));
     }
 }

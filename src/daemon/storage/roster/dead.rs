@@ -8,13 +8,14 @@ use super::access::with_table;
 use super::name_list;
 use super::state::{DeadDaemon, NamesInUse};
 use super::table::{Key, ROWS, Record, Table};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir};
 use crate::daemon::storage::kick_marker;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::Network;
 use crate::systemd::ids;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// Starts the delay for the names of the daemon at an index, which had no liveness lock a moment
@@ -45,28 +46,22 @@ pub(super) fn note_death(files: &Files, table: &Table, index: usize) -> io::Resu
         Some(keys) if !record.lacks_list => NamesInUse::Listed(keys),
         _ => NamesInUse::Buckets(Box::new(table.buckets(index)?)),
     };
-    let stopped_ms = if names.is_empty() { 0 } else { holders_stopped_ms(files, index, record) };
-    let delay_max_ms = roster.delay_max_ms.load(Ordering::SeqCst);
-    let until_ms = stopped_ms.min(now_ms().saturating_add(delay_max_ms));
+    let stopped_by = if names.is_empty() { Moment::BOOT } else { holders_stopped_by(files, index, record) };
+    let delay_max = Millis(roster.delay_max_ms.load(Ordering::SeqCst));
+    let until = stopped_by.min(clock::now() + delay_max);
 
     let mut all_dead = locked(&roster.dead);
     // Another thread may have recorded the same death during the file calls.
     if all_dead.iter().any(|dead| dead.is(index, record.id)) {
         return Ok(());
     }
-    all_dead.push(DeadDaemon {
-        index,
-        id: record.id,
-        stopped_ms,
-        until_ms,
-        names,
-        kicked: HashSet::new(),
-        shown: None,
-    });
+    all_dead.push(DeadDaemon { index, id: record.id, stopped_by, until, names, kicked: HashSet::new(), shown: None });
     drop(all_dead);
 
     roster.sweeper.wake();
-    if let Some(delay_ms) = until_ms.checked_sub(now_ms()) {
+    let now = clock::now();
+    if now <= until {
+        let delay_ms = until.since(now).0;
         tracing::warn!(
             MESSAGE_ID = ids::LOCKS_WITHHELD,
             DELAY_MS = delay_ms,
@@ -90,22 +85,22 @@ fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
 /// It may be earlier if the daemon's heartbeat has stood still for the silence time. The daemon was
 /// then cut off from the file server, and its holders stop within a lease of its last heartbeat, by
 /// (B) and (C) of docs/internals/mechanisms.md.
-fn holders_stopped_ms(files: &Files, index: usize, record: Record) -> u64 {
-    let now_ms = now_ms();
+fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
+    let now = clock::now();
     let seen = locked(&files.roster.seen).get(&index).copied();
     let timing = files.network().and_then(Network::timing);
-    let after_full_delay_ms = now_ms + record.delay_ms;
+    let after_full_delay = now + record.delay;
 
     if let Some(seen) = seen
         && let Some(timing) = timing
     {
         let has_heartbeat_stopped = record.heartbeat != 0 && seen.record == record;
-        if has_heartbeat_stopped && seen.unchanged_since_ms + millis(timing.silence) <= now_ms {
-            let after_lease_ms = seen.unchanged_since_ms + millis(timing.lease);
-            return after_lease_ms.min(after_full_delay_ms);
+        if has_heartbeat_stopped && seen.unchanged_since + Millis(millis(timing.silence)) <= now {
+            let after_lease = seen.unchanged_since + Millis(millis(timing.lease));
+            return after_lease.min(after_full_delay);
         }
     }
-    after_full_delay_ms
+    after_full_delay
 }
 
 /// Whether a known death delays a name. An administrator may have ended that delay at any daemon,
@@ -145,7 +140,7 @@ pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Resu
 pub(super) fn find_withheld_names(files: &Files) {
     let mut new_ids = Vec::new();
     for dead in locked(&files.roster.dead).iter() {
-        if dead.shown.is_none() && dead.until_ms > now_ms() {
+        if dead.shown.is_none() && dead.until > clock::now() {
             new_ids.push(dead.id);
         }
     }
@@ -169,8 +164,8 @@ fn lock_names_delayed_by(files: &Files, id: u64) -> Vec<LockName> {
 pub(super) struct GoneDaemon {
     pub(super) index: usize,
     pub(super) id: u64,
-    /// The moment by which its holders have stopped; 0 if it has none.
-    pub(super) stopped_ms: u64,
+    /// The moment by which its holders have stopped; [`Moment::BOOT`] if it has none.
+    pub(super) stopped_by: Moment,
 }
 
 /// Writes what is left of a dead daemon's delay into its record, so that a daemon which finds the
@@ -178,7 +173,7 @@ pub(super) struct GoneDaemon {
 ///
 /// While the delay runs, it also picks up the kicks that other daemons have marked.
 pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::Result<()> {
-    if gone.stopped_ms > now_ms() {
+    if gone.stopped_by > clock::now() {
         let kicked = kick_marker::keys(&files.dir.path, &name_list::file_name(gone.id));
         files.roster.update_dead(gone.id, |dead| dead.kicked.extend(kicked));
     }
@@ -195,18 +190,18 @@ pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::
 /// nothing is. The caller has the right to write that index.
 fn write_remaining_delay(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     let record = table.record(gone.index)?;
-    let left_ms = gone.stopped_ms.saturating_sub(now_ms());
+    let time_left = gone.stopped_by.since(clock::now());
     if record.id != gone.id {
         // The index has been vacated or taken since, and may have another daemon's delay.
         return Ok(());
     }
-    if left_ms == 0 {
+    if time_left == Millis::ZERO {
         return vacate(dir, table, gone);
     }
     // Clocks count whole milliseconds, so this rounds up. Another daemon may have found the death
     // earlier, and written less already.
-    let delay_ms = record.delay_ms.min(left_ms + 1);
-    table.write_record(gone.index, Record { delay_ms, ..record })
+    let delay = record.delay.min(time_left + Millis(1));
+    table.write_record(gone.index, Record { delay, ..record })
 }
 
 /// Removes all traces of a daemon whose holders have stopped. The caller has the right to write its

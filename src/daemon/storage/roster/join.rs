@@ -13,25 +13,26 @@ use super::name_list;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
 use super::table::{Entry, Record, Table};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::backend::Backend;
 use crate::limits::ROSTER_DAEMONS_MAX;
+use distrilock_engine::time::Millis;
 
 /// ceph-fuse drops locks of both kinds when their file is released, and Linux releases a dying
 /// process's files from the highest descriptor down. So the table gets the first of these numbers
 /// that the limit allows. A still higher one would slow down the start of each deleting process.
 const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 
-/// Joins the roster when the daemon starts. Its holders may work on for `delay_ms` after its death,
-/// and it waits for those of other daemons for up to `delay_max_ms`. Both are durations.
+/// Joins the roster when the daemon starts. Its holders may work on for `delay` after its death,
+/// and it waits for those of other daemons for up to `delay_max`.
 ///
 /// Nothing happens if lock delays are off, or on a file system whose caches are unknown.
-pub(crate) fn join(files: &Files, delay_ms: u64, delay_max_ms: u64) {
-    if delay_max_ms == 0 {
+pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
+    if delay_max == Millis::ZERO {
         return;
     }
     if files.network().is_some_and(|network| network.backend() == Backend::Unknown) {
@@ -39,13 +40,13 @@ pub(crate) fn join(files: &Files, delay_ms: u64, delay_max_ms: u64) {
     }
     let roster = &files.roster;
     // A record with a delay of 0 would say that the daemon has left.
-    roster.delay_ms.fetch_max(delay_ms.max(1), Ordering::SeqCst);
-    roster.delay_max_ms.store(delay_max_ms, Ordering::SeqCst);
+    roster.delay_ms.fetch_max(delay.0.max(1), Ordering::SeqCst);
+    roster.delay_max_ms.store(delay_max.0, Ordering::SeqCst);
     // A failure has been reported, and the first grant tries again.
     let _ = ensure_joined(files);
     if files.network().is_none() {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
-        await_known(roster, now_ms());
+        await_known(roster, clock::now());
     }
     roster.sweeper.wake();
 }
@@ -163,15 +164,15 @@ fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::
     let kept = u16::try_from(index).ok().map(|index| Kept::Roster { index });
     keep(open.kept.0, kept);
 
-    let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
+    let delay = Millis(roster.delay_ms.load(Ordering::SeqCst));
     // The ID is new, since other daemons may have recorded the former one as dead.
     let id = rand::random_range(1..=u64::MAX);
     own.record = Record { id, is_remote: files.network().is_some(), ..Record::default() };
-    own.set_delay(delay_ms, roster.promises.left_ms());
+    own.set_delay(delay, roster.promises.time_left());
     own.create_name_list(&files.dir);
     let buckets = own.names.buckets();
     own.write(table, &buckets)?;
-    roster.written_delay_ms.store(delay_ms, Ordering::SeqCst);
+    roster.written_delay_ms.store(delay.0, Ordering::SeqCst);
 
     // The records are read after the write: of two daemons that join at once, at least one then
     // sees the other.

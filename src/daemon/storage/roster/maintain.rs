@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::thread;
-use std::time::Duration;
 
 use super::access::{note_if_table_lost, with_table};
 use super::alone::read_entries;
@@ -16,12 +15,13 @@ use super::publish::write_registration;
 use super::registration::Registration;
 use super::state::{OpenTable, SeenRecord};
 use super::table::{self, Entry, Record, Table};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir, ROSTER};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
+use distrilock_engine::time::{Millis, Moment};
 
 /// Makes the calling thread the roster's thread, for as long as the process lives.
 ///
@@ -30,9 +30,8 @@ use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NE
 pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
     let roster = &files.roster;
     roster.sweeper.thread.get_or_init(thread::current);
-    let sweep_interval_ms = if files.network().is_some() { SWEEP_NETWORK_MS } else { SWEEP_MS };
-    // The moment of the next check.
-    let mut check_at_ms = 0;
+    let sweep_interval = if files.network().is_some() { Millis(SWEEP_NETWORK_MS) } else { Millis(SWEEP_MS) };
+    let mut next_check_at = Moment::BOOT;
     let mut heartbeat = 0;
     loop {
         // Keepers delay names even where the roster is not used, so kicks come first.
@@ -48,7 +47,7 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
         for position in swept.as_deref().unwrap_or_default() {
             own.names.remove(*position);
         }
-        let is_check_due = now_ms() >= check_at_ms;
+        let is_check_due = clock::now() >= next_check_at;
         if is_check_due || own.record.heartbeat == 0 {
             advance_heartbeat(&mut own, &mut heartbeat);
         }
@@ -62,19 +61,19 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
             {
                 roster.report(&Err(error));
             }
-            let interval_ms = check_interval_ms(files);
-            check_at_ms = now_ms() + interval_ms;
+            let interval = check_interval(files);
+            next_check_at = clock::now() + interval;
         }
         find_withheld_names(files);
         after_round();
 
-        let until_check_ms = check_at_ms.saturating_sub(now_ms());
+        let until_check = next_check_at.since(clock::now());
         if swept.is_some() {
             // Names are being released. A sleep ignores their wake-ups, which leaves a busy name
             // the time to be locked again before the next sweep.
-            thread::sleep(Duration::from_millis(sweep_interval_ms.min(until_check_ms)));
+            thread::sleep(clock::duration(sweep_interval.min(until_check)));
         } else {
-            thread::park_timeout(Duration::from_millis(until_check_ms));
+            thread::park_timeout(clock::duration(until_check));
         }
     }
 }
@@ -89,10 +88,10 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
 }
 
 /// The duration between two checks of the table. On a file server, it is a fraction of the lease.
-fn check_interval_ms(files: &Files) -> u64 {
+fn check_interval(files: &Files) -> Millis {
     match files.network().and_then(Network::timing) {
-        Some(timing) => millis(timing.lease) / ROSTER_CHECKS_PER_LEASE,
-        None => ROSTER_CHECK_MS,
+        Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
+        None => Millis(ROSTER_CHECK_MS),
     }
 }
 
@@ -165,7 +164,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
             continue;
         }
         if !record.is_active() {
-            to_count_down.push(GoneDaemon { index, id: record.id, stopped_ms: 0 });
+            to_count_down.push(GoneDaemon { index, id: record.id, stopped_by: Moment::BOOT });
         } else if needs_liveness_test(files, index, record) && !table.is_alive(index)? {
             note_death(files, table, index)?;
         }
@@ -174,7 +173,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
     // This is a copy, since the mutex must not be held during file calls.
     let known_dead: Vec<GoneDaemon> = locked(&files.roster.dead)
         .iter()
-        .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_ms: dead.stopped_ms })
+        .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_by: dead.stopped_by })
         .collect();
     for gone in known_dead {
         // A grant may have found a death since `entries` were read, so each record is read again.
@@ -182,7 +181,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
         let is_still_in_table = record.id == gone.id && record.is_active();
         if is_still_in_table && Some(gone.index) != open.index {
             to_count_down.push(gone);
-        } else if gone.stopped_ms <= now_ms() {
+        } else if gone.stopped_by <= clock::now() {
             // A death is remembered until its holders have stopped, even if its record is gone.
             locked(&files.roster.dead).retain(|dead| !dead.is(gone.index, gone.id));
         }
@@ -210,9 +209,9 @@ fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
         && seen.record == record
     {
         let has_heartbeat = record.heartbeat != 0;
-        return has_heartbeat && now_ms() < seen.unchanged_since_ms + millis(timing.silence);
+        return has_heartbeat && clock::now() < seen.unchanged_since + Millis(millis(timing.silence));
     }
-    let previous = all_seen.insert(index, SeenRecord { record, unchanged_since_ms: now_ms() });
+    let previous = all_seen.insert(index, SeenRecord { record, unchanged_since: clock::now() });
     // A record that has changed under the same ID is not that of a new daemon.
     previous.is_none_or(|previous| previous.record.id != record.id)
 }

@@ -23,8 +23,7 @@
 //! | `admit` | the checks between locking a file and granting its name |
 //! | `maintain` | the roster's thread |
 //!
-//! A *moment* is a reading of [`now_ms`](crate::base::clock::now_ms). The roster's files contain
-//! only durations, so daemons never compare their clocks.
+//! The roster's files contain only durations, so daemons never compare their clocks.
 
 mod access;
 mod admit;

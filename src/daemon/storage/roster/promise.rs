@@ -5,65 +5,68 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::sync::locked;
+use distrilock_engine::time::{Millis, Moment};
 
 /// Lasts until its time is over, or until its last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Promise {
     /// The moment at which it ends. [`Promises`] has only a weak reference to it.
-    _until_ms: Arc<u64>,
+    _until: Arc<Moment>,
 }
 
-/// The promises of this daemon. Moments are on the clock of [`crate::base::clock`].
+/// The promises of this daemon.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
     /// The moment at which each ends.
-    all: Mutex<Vec<Weak<u64>>>,
+    all: Mutex<Vec<Weak<Moment>>>,
     /// The moment at which the last of them ends, or 0. It changes only under the mutex, and
     /// grants read it without the mutex.
     last_until_ms: AtomicU64,
 }
 
 impl Promises {
-    /// Makes a promise that lasts until the moment `until_ms`, unless it is dropped before.
-    pub(super) fn add(&self, until_ms: u64) -> Promise {
-        let promised = Arc::new(until_ms);
+    /// Makes a promise that lasts until `until`, unless it is dropped before.
+    pub(super) fn add(&self, until: Moment) -> Promise {
+        let promised = Arc::new(until);
         let mut all = locked(&self.all);
         all.push(Arc::downgrade(&promised));
-        self.last_until_ms.fetch_max(until_ms, Ordering::SeqCst);
-        Promise { _until_ms: promised }
+        self.last_until_ms.fetch_max(until.0, Ordering::SeqCst);
+        Promise { _until: promised }
     }
 
     /// Forgets the promises that were dropped or whose time is over, and works out anew when the
     /// last of the others ends.
     pub(super) fn forget_ended(&self) {
-        let now_ms = now_ms();
-        let mut last_until_ms = 0;
+        let now = clock::now();
+        let mut last_until = Moment::BOOT;
         let mut all = locked(&self.all);
         all.retain(|promise| match promise.upgrade() {
-            Some(until_ms) if *until_ms > now_ms => {
-                last_until_ms = last_until_ms.max(*until_ms);
+            Some(until) if *until > now => {
+                last_until = last_until.max(*until);
                 true
             }
             _ => false,
         });
         // Still under the mutex, so that this cannot overwrite the end of a newer promise.
-        self.last_until_ms.store(last_until_ms, Ordering::SeqCst);
+        self.last_until_ms.store(last_until.0, Ordering::SeqCst);
     }
 
-    /// The moment at which the last promise ends, or 0 if there is none.
-    pub(super) fn until_ms(&self) -> u64 {
-        self.last_until_ms.load(Ordering::SeqCst)
-    }
-
-    /// How many milliseconds are left of the longest promise. Without one, this reads no clock.
-    pub(super) fn left_ms(&self) -> u64 {
-        let until_ms = self.until_ms();
-        if until_ms == 0 {
-            return 0;
+    /// The moment at which the last promise ends, if there is any.
+    pub(super) fn until(&self) -> Option<Moment> {
+        match self.last_until_ms.load(Ordering::SeqCst) {
+            0 => None,
+            at_ms => Some(Moment(at_ms)),
         }
-        until_ms.saturating_sub(now_ms())
+    }
+
+    /// How much is left of the longest promise. Without one, this reads no clock.
+    pub(super) fn time_left(&self) -> Millis {
+        match self.until() {
+            Some(until) => until.since(clock::now()),
+            None => Millis::ZERO,
+        }
     }
 }
 
@@ -75,16 +78,16 @@ mod tests {
     #[test]
     fn a_promise_ends_when_it_is_dropped() {
         let promises = Promises::default();
-        let soon_ms = now_ms() + 600_000;
-        let _past = promises.add(1);
-        let short = promises.add(soon_ms);
-        let long = promises.add(soon_ms + 600_000);
-        assert_eq!(promises.until_ms(), soon_ms + 600_000);
+        let soon = clock::now() + Millis(600_000);
+        let _past = promises.add(Moment(1));
+        let short = promises.add(soon);
+        let long = promises.add(soon + Millis(600_000));
+        assert_eq!(promises.until(), Some(soon + Millis(600_000)));
         drop(long);
         promises.forget_ended();
-        assert_eq!(promises.until_ms(), soon_ms);
+        assert_eq!(promises.until(), Some(soon));
         drop(short);
         promises.forget_ended();
-        assert_eq!(promises.until_ms(), 0);
+        assert_eq!(promises.until(), None);
     }
 }

@@ -8,11 +8,12 @@ use super::access::{note_if_table_lost, with_table};
 use super::listing::Listing;
 use super::promise::Promise;
 use super::table::Key;
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::lock_file::OpenFile;
 use crate::daemon::storage::network::Network;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// Makes sure that the roster shows the name of a file that has just been locked, and the current
@@ -44,11 +45,11 @@ pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName,
     }
 }
 
-/// Records that a holder may work on for the duration `delay_ms` after this daemon's death. The
+/// Records that a holder may work on for `delay` after this daemon's death. The
 /// delay never falls, and the roster has it before the next grant.
-pub(crate) fn raise_delay(files: &Files, delay_ms: u64) {
-    let previous_ms = files.roster.delay_ms.fetch_max(delay_ms, Ordering::SeqCst);
-    if delay_ms > previous_ms {
+pub(crate) fn raise_delay(files: &Files, delay: Millis) {
+    let previous = Millis(files.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
+    if delay > previous {
         files.roster.sweeper.wake();
     }
 }
@@ -64,23 +65,23 @@ pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes other daemons wait until the moment `until_ms` if this one dies. Call it before a holder
+/// Makes other daemons wait until `until` if this one dies. Call it before a holder
 /// is told that it keeps its locks until then, and keep the result for as long as that applies.
 ///
 /// Returns `None` if the roster is not used, or other daemons would wait that long anyway.
-pub(crate) fn promise_until(files: &Files, until_ms: u64) -> Option<Promise> {
+pub(crate) fn promise_until(files: &Files, until: Moment) -> Option<Promise> {
     let roster = &files.roster;
     // The duration for which others would wait if this daemon died now.
-    let mut covered_ms = roster.written_delay_ms.load(Ordering::SeqCst);
+    let mut covered = Millis(roster.written_delay_ms.load(Ordering::SeqCst));
     if let Some(timing) = files.network().and_then(Network::timing) {
         // After the death of a host, others wait only for a lease from its last heartbeat.
-        covered_ms = covered_ms.min(millis(timing.lease) / 2);
+        covered = covered.min(Millis(millis(timing.lease) / 2));
     }
-    if !roster.is_used() || until_ms <= now_ms() + covered_ms {
+    if !roster.is_used() || until <= clock::now() + covered {
         return None;
     }
 
-    let promise = roster.promises.add(until_ms);
+    let promise = roster.promises.add(until);
     // This makes the next grant write the delay, and also a process that takes sessions over.
     roster.written_delay_ms.store(0, Ordering::SeqCst);
     // A session must not wait for a file server. There, the roster's thread writes the delay.
@@ -101,8 +102,8 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
     let roster = &files.roster;
     with_table(files, |open| {
         let mut own = locked(&roster.own);
-        let usual_ms = roster.delay_ms.load(Ordering::SeqCst);
-        own.set_delay(usual_ms, roster.promises.left_ms());
+        let usual = Millis(roster.delay_ms.load(Ordering::SeqCst));
+        own.set_delay(usual, roster.promises.time_left());
         let mut buckets = own.written_buckets();
         if let Some(key) = new_key {
             let bucket = key.bucket();
@@ -115,7 +116,7 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
             // The roster's thread repeats the write at each of its checks.
             roster.report(&Err(error));
         }
-        roster.written_delay_ms.store(usual_ms, Ordering::SeqCst);
+        roster.written_delay_ms.store(usual.0, Ordering::SeqCst);
         Ok(())
     })
 }

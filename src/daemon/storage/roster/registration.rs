@@ -7,6 +7,7 @@ use super::name_list::{self, NameList};
 use super::table::{Buckets, ROWS, Record, Table};
 use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::limits::CRASH_DELAY_MS_MAX;
+use distrilock_engine::time::Millis;
 
 /// This daemon's part of the roster.
 #[derive(Debug, Default)]
@@ -41,10 +42,10 @@ impl Registration {
 
     /// Sets the duration for which holders may work on after the daemon's death: as long as they
     /// usually need, or what is left of a promise if that is longer.
-    pub(super) fn set_delay(&mut self, usual_ms: u64, promised_ms: u64) {
+    pub(super) fn set_delay(&mut self, usual: Millis, promised: Millis) {
         // The table has no room for more, and a record has to equal what was written of it.
-        self.record.delay_ms = usual_ms.max(promised_ms.min(CRASH_DELAY_MS_MAX));
-        if promised_ms > 0 {
+        self.record.delay = usual.max(promised.min(Millis(CRASH_DELAY_MS_MAX)));
+        if promised > Millis::ZERO {
             // When a heartbeat stops, others wait only for the lease. Without one, they wait for
             // the whole delay, which a promise needs.
             self.record.heartbeat = 0;

@@ -9,10 +9,11 @@ use super::listing::Sweeper;
 use super::promise::Promises;
 use super::registration::Registration;
 use super::table::{Buckets, Key, Record, Table};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::kept::KeptUntilDropped;
 use crate::base::sync::locked;
 use crate::daemon::storage::withheld::KeptLocks;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// The state that grants share with the roster's thread. `open` is locked before `own`, and only
@@ -68,7 +69,7 @@ pub(super) struct OpenTable {
 pub(super) struct SeenRecord {
     pub(super) record: Record,
     /// The moment at which the thread first read exactly this record.
-    pub(super) unchanged_since_ms: u64,
+    pub(super) unchanged_since: Moment,
 }
 
 /// A daemon that has died together with its keeper.
@@ -77,10 +78,10 @@ pub(super) struct DeadDaemon {
     pub(super) index: usize,
     pub(super) id: u64,
     /// The moment by which its holders have stopped.
-    pub(super) stopped_ms: u64,
+    pub(super) stopped_by: Moment,
     /// The moment until which this daemon withholds its names. `--lock-delay` can make that earlier
-    /// than `stopped_ms`.
-    pub(super) until_ms: u64,
+    /// than `stopped_by`.
+    pub(super) until: Moment,
     pub(super) names: NamesInUse,
     /// The names whose delays an administrator has ended.
     pub(super) kicked: HashSet<Key>,
@@ -126,14 +127,23 @@ impl DeadDaemon {
         self.index == index && self.id == id
     }
 
-    /// For how many more milliseconds this death delays a name. Returns `None` if the delay is
+    /// For how much longer this death delays names, or `None` once the delay is over.
+    fn time_left(&self) -> Option<Millis> {
+        let now = clock::now();
+        if now > self.until {
+            return None;
+        }
+        Some(self.until.since(now))
+    }
+
+    /// For how much longer this death delays a name. Returns `None` if the delay is
     /// over, the daemon did not have the name in use, or an administrator has ended the delay.
-    pub(super) fn delay_left_ms(&self, key: Key) -> Option<u64> {
-        let left_ms = self.until_ms.checked_sub(now_ms())?;
+    pub(super) fn delay_left(&self, key: Key) -> Option<Millis> {
+        let time_left = self.time_left()?;
         if !self.names.contains(key) || self.kicked.contains(&key) {
             return None;
         }
-        Some(left_ms)
+        Some(time_left)
     }
 
     /// The names that this death still delays, as far as they are known, to show to clients.
@@ -141,12 +151,12 @@ impl DeadDaemon {
     fn kept_locks(&self) -> Option<KeptLocks> {
         let mut locks = Vec::new();
         for name in self.shown.as_deref().unwrap_or_default() {
-            if self.delay_left_ms(Key::of(name)).is_some() {
+            if self.delay_left(Key::of(name)).is_some() {
                 locks.push(name.clone());
             }
         }
-        let left_ms = self.until_ms.checked_sub(now_ms())?;
-        Some(KeptLocks { locks, left_ms })
+        let time_left = self.time_left()?;
+        Some(KeptLocks { locks, time_left })
     }
 }
 
@@ -167,9 +177,9 @@ impl Roster {
         locked(&self.fault).clone()
     }
 
-    /// The moment at which the last promise to a holder ends, or 0 if there is none.
-    pub(in crate::daemon::storage) fn promised_until_ms(&self) -> u64 {
-        self.promises.until_ms()
+    /// The moment at which the last promise to a holder ends, if there is any.
+    pub(in crate::daemon::storage) fn promised_until(&self) -> Option<Moment> {
+        self.promises.until()
     }
 
     /// Locks the open table for making calls on it.
@@ -187,11 +197,11 @@ impl Roster {
         self.opened_in.store(0, Ordering::SeqCst);
     }
 
-    /// For how many more milliseconds the known deaths delay a name, if any does. The name has to
+    /// For how much longer the known deaths delay a name, if any does. The name has to
     /// wait for the holders of all dead daemons, so the longest delay counts.
-    pub(in crate::daemon::storage) fn withheld_ms(&self, name: &LockName) -> Option<u64> {
+    pub(in crate::daemon::storage) fn withheld_for(&self, name: &LockName) -> Option<Millis> {
         let all_dead = locked(&self.dead);
-        all_dead.iter().filter_map(|dead| dead.delay_left_ms(Key::of(name))).max()
+        all_dead.iter().filter_map(|dead| dead.delay_left(Key::of(name))).max()
     }
 
     /// The withheld names of each dead daemon whose delay still runs, to show to clients.
@@ -203,7 +213,7 @@ impl Roster {
     pub(super) fn ids_delaying(&self, name: &LockName) -> Vec<u64> {
         let mut ids = Vec::new();
         for dead in locked(&self.dead).iter() {
-            if dead.delay_left_ms(Key::of(name)).is_some() {
+            if dead.delay_left(Key::of(name)).is_some() {
                 ids.push(dead.id);
             }
         }

@@ -24,6 +24,7 @@ use crate::daemon::storage::daemon_dir::SharedFile;
 use crate::daemon::storage::ofd_lock;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS, ROSTER_DAEMONS_MAX as DAEMONS};
 use distrilock_engine::Mode;
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
 const RECORD_BYTES: usize = 16;
@@ -75,7 +76,7 @@ pub(super) struct Record {
     pub(super) id: u64,
     /// The duration for which its holders may work on once it is dead. Other daemons then count
     /// this down. It is 0 if the daemon has left.
-    pub(super) delay_ms: u64,
+    pub(super) delay: Millis,
     /// On a file server, this keeps changing while the daemon has names in use. Otherwise it is 0.
     pub(super) heartbeat: u16,
     /// Its list could not be written, so its buckets stand for its names.
@@ -101,14 +102,14 @@ impl Record {
         let has_invalid_flag = lacks_list > 1 || is_remote > 1;
         let is_vacant_with_delay = id == 0 && delay_ms > 0;
         if has_invalid_flag || is_vacant_with_delay || delay_ms > CRASH_DELAY_MS_MAX {
-            return Self { id: id.max(1), delay_ms: CRASH_DELAY_UNKNOWN_MS, lacks_list: true, ..Self::default() };
+            return Self { id: id.max(1), delay: Millis(CRASH_DELAY_UNKNOWN_MS), lacks_list: true, ..Self::default() };
         }
-        Self { id, delay_ms, heartbeat, lacks_list: lacks_list == 1, is_remote: is_remote == 1 }
+        Self { id, delay: Millis(delay_ms), heartbeat, lacks_list: lacks_list == 1, is_remote: is_remote == 1 }
     }
 
     /// Encodes the fields in their order, little-endian. The delay is capped, and takes four bytes.
     fn encode(self) -> Vec<u8> {
-        let delay = self.delay_ms.min(CRASH_DELAY_MS_MAX).to_le_bytes();
+        let delay = self.delay.0.min(CRASH_DELAY_MS_MAX).to_le_bytes();
         let mut bytes = Vec::with_capacity(RECORD_BYTES);
         bytes.extend_from_slice(&self.id.to_le_bytes());
         bytes.extend_from_slice(&delay[..4]);
@@ -120,7 +121,7 @@ impl Record {
 
     /// Whether the daemon runs, or has died and its holders may still work.
     pub(super) fn is_active(self) -> bool {
-        self.delay_ms > 0
+        self.delay > Millis::ZERO
     }
 }
 
@@ -262,7 +263,7 @@ mod tests {
     /// Daemons of all releases read these bytes.
     #[test]
     fn the_format_stays() {
-        let record = Record { id: 0x0201, delay_ms: 27_000, heartbeat: 3, lacks_list: false, is_remote: true };
+        let record = Record { id: 0x0201, delay: Millis(27_000), heartbeat: 3, lacks_list: false, is_remote: true };
         let bytes = [1, 2, 0, 0, 0, 0, 0, 0, 0x78, 0x69, 0, 0, 3, 0, 0, 1];
         assert_eq!((record.encode(), Record::decode(&bytes)), (bytes.to_vec(), record));
         let key = Key::of(&LockName::parse(b"foobar").unwrap());
@@ -278,7 +279,7 @@ mod tests {
         for (fill, place) in [0, 1, b'x'].into_iter().flat_map(|fill| (0..RECORD_BYTES).map(move |it| (fill, it))) {
             for byte in 0..=u8::MAX {
                 let record = Record::decode(&std::array::from_fn(|at| if at == place { byte } else { fill }));
-                assert!(record.delay_ms <= CRASH_DELAY_MS_MAX && (record.id > 0 || !record.is_active()));
+                assert!(record.delay <= Millis(CRASH_DELAY_MS_MAX) && (record.id > 0 || !record.is_active()));
                 assert_eq!(Record::decode(&record.encode().try_into().unwrap()), record);
             }
         }
