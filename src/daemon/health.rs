@@ -30,7 +30,7 @@ impl Diagnosis {
             Problem::SettingsDamaged => settings.fault().map(str::to_owned),
             Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
             Problem::Draining => when(locks.is_draining()),
-            Problem::CrashDelay => files.all_withheld_ms().map(|ms| format!("{} left", time_in_words(ms))),
+            Problem::CrashDelay => files.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),
             Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
             Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
             Problem::Roster => roster::fault(files),

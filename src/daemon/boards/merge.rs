@@ -65,11 +65,11 @@ impl RemoteLocks {
 
     /// Adds the locks that stay closed after their daemons have died.
     pub(super) fn add_kept(&mut self, kept: Vec<KeptLocks>) {
-        for KeptLocks { locks, left_ms } in kept {
+        for KeptLocks { locks, time_left } in kept {
             for name in locks {
                 let lock = self.locks.entry(name).or_insert_with_key(|name| LockView::free(name.to_string()));
                 lock.contender = true;
-                lock.delay = later(lock.delay.take(), Some(LockDelay::new(DelayWord::Crash, left_ms)));
+                lock.delay = later(lock.delay.take(), Some(LockDelay::new(DelayWord::Crash, time_left.0)));
             }
         }
     }

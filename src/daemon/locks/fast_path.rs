@@ -39,8 +39,8 @@ impl Locks {
                     return None;
                 }
                 let locked = if wants_fence {
-                    Locked { fence: Some(file.lock_with_fence_at_once(now_ms)?) }
-                } else if file.lock_at_once(now_ms) {
+                    Locked { fence: Some(file.lock_with_fence_at_once(distrilock_engine::time::Moment(now_ms))?) }
+                } else if file.lock_at_once(distrilock_engine::time::Moment(now_ms)) {
                     Locked { fence: None }
                 } else {
                     return None;
@@ -109,7 +109,8 @@ impl Locks {
     pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now_ms, checks_file);
+            let unlock =
+                |file: &mut OpenFile| file.unlock_at_once(distrilock_engine::time::Moment(now_ms), checks_file);
             let past = engine.release_at_once(name, session, now_ms, unlock)?;
             Some((past, ()))
         });

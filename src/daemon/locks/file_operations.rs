@@ -60,7 +60,7 @@ impl Locks {
             return None;
         }
         let file = task.file.as_mut()?;
-        let fence = file.fence_at_once(clock::now_ms())?;
+        let fence = file.fence_at_once(clock::now())?;
         // The file lock alone does not allow a grant. If storage does not admit the file, it
         // unlocks it again, and the usual operation finds out why.
         if !roster::admit_at_once(&self.storage.files, &task.name, file) {

@@ -13,7 +13,7 @@ impl Locks {
     /// Creates the keeper file when the daemon starts. `delay_ms` is the lock delay that holders
     /// need by default. A failure is reported as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay_ms: u64) {
-        let own = Arc::new(KeeperFile::new(&self.storage.files, delay_ms));
+        let own = Arc::new(KeeperFile::new(&self.storage.files, distrilock_engine::time::Millis(delay_ms)));
         let created = own.create(&self.storage.files);
         // Other threads get the file only after its creation. Otherwise it would lack a revision of
         // the settings that is confirmed while it is being created.

@@ -10,9 +10,9 @@ impl Locks {
     /// died. Both the roster and the keeper file get that lock delay, unless they have a longer
     /// one.
     pub(crate) fn needs_delay(&self, delay_ms: u64) {
-        roster::raise_delay(&self.storage.files, delay_ms);
+        roster::raise_delay(&self.storage.files, distrilock_engine::time::Millis(delay_ms));
         if let Some(keeper_file) = self.keeper_file.get() {
-            keeper_file.raise_to(delay_ms);
+            keeper_file.raise_to(distrilock_engine::time::Millis(delay_ms));
         }
     }
 
@@ -22,6 +22,6 @@ impl Locks {
     /// Dropping the result withdraws the promise. Returns `None` if they would wait that long
     /// anyway.
     pub(crate) fn promise_until(&self, until_ms: u64) -> Option<Promise> {
-        roster::promise_until(&self.storage.files, until_ms)
+        roster::promise_until(&self.storage.files, distrilock_engine::time::Moment(until_ms))
     }
 }

@@ -101,7 +101,7 @@ impl Storage {
         if self.on_silence != OnSilence::Fence {
             return None;
         }
-        Some(lease.valid_ms(now_ms()))
+        Some(lease.valid_for(distrilock_engine::time::Moment(now_ms())).0)
     }
 
     /// Returns what is known of the file server, if the directory is on one that grants leases.
@@ -112,8 +112,8 @@ impl Storage {
         let now_ms = now_ms();
         Some(Server {
             minor: self.files.network().and_then(Network::minor),
-            silent_ms: lease.silent_ms(now_ms),
-            margin_ms: lease.valid_ms(now_ms),
+            silent_ms: lease.silent_for(distrilock_engine::time::Moment(now_ms)).0,
+            margin_ms: lease.valid_for(distrilock_engine::time::Moment(now_ms)).0,
             lease_ms: millis(timing.lease),
         })
     }

@@ -16,6 +16,7 @@ use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::presence::locked_pids;
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
+use distrilock_engine::time::Millis;
 
 /// The errors by which a directory shows that it will never take locks.
 const NEVER_LOCKABLE: [Errno; 6] =
@@ -57,7 +58,7 @@ pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64,
         let may_have_one = has_unlisted_daemon(files, revision).unwrap_or(true);
         Ok(!may_have_one)
     };
-    poll(wait_ms, &(pause_ms..=pause_ms), is_none_left) == Ok(true)
+    poll(Millis(wait_ms), &(Millis(pause_ms)..=Millis(pause_ms)), is_none_left) == Ok(true)
 }
 
 /// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
@@ -131,7 +132,7 @@ mod tests {
             (&*presence.file).write_all(&serde_json::to_vec(&info).unwrap()).unwrap();
             presence
         };
-        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, 0));
+        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, Millis::ZERO));
         keeper_file.create(&files).unwrap();
         assert!(await_unlisted_daemons(&files, 1, 0, 0));
         let unlisted = announce();

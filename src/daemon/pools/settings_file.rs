@@ -25,6 +25,7 @@ use crate::daemon::storage::daemon_dir::{
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
 use distrilock_engine::Mode;
+use distrilock_engine::time::Millis;
 
 /// What a copy of this version begins with. The revision is the first line of its content.
 const HEAD: &str = "distrilock settings 1 ";
@@ -33,7 +34,7 @@ const HEAD: &str = "distrilock settings 1 ";
 const NOTE_HEAD: &str = "distrilock note 1 ";
 
 /// The pause between two tries of a lock. It varies, so that daemons do not try in step.
-const PAUSE_MS: RangeInclusive<u64> = 5..=49;
+const PAUSES: RangeInclusive<Millis> = Millis(5)..=Millis(49);
 
 /// The settings of a lock directory.
 #[derive(Clone, Copy, Debug)]
@@ -353,7 +354,7 @@ impl SettingsWriter<'_> {
 /// Locks a whole copy until it is closed. Fails with `TimedOut` if another daemon keeps it locked
 /// for [`SETTINGS_LOCK_WAIT_MS`].
 fn lock(file: &SharedFile, mode: Mode) -> io::Result<()> {
-    let is_locked = poll(SETTINGS_LOCK_WAIT_MS, &PAUSE_MS, || file.lock_range(mode, ALL))?;
+    let is_locked = poll(Millis(SETTINGS_LOCK_WAIT_MS), &PAUSES, || file.lock_range(mode, ALL))?;
     if !is_locked {
         return Err(io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish"));
     }

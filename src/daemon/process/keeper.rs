@@ -31,6 +31,7 @@ use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};
 use crate::settings::Settings;
 use crate::systemd::ids;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_keeper::Inherited;
 
 /// The keeper's name in the process table. It is not the daemon's, so that killall(1), pkill(1) and
@@ -155,12 +156,12 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let files = &shared.locks.storage.files;
     let delay_max_ms = shared.settings.inherited_delay_ms_max();
     // Joining comes first: the search relies on the roster only if this daemon is in it.
-    roster::join(files, shared.settings.default_delay_ms(), delay_max_ms);
+    roster::join(files, Millis(shared.settings.default_delay_ms()), Millis(delay_max_ms));
     let crashed = Crashed::find(files);
     if let Some(crashed) = &crashed {
-        let delay_ms = crashed.unlisted_ms.min(delay_max_ms);
+        let delay_ms = crashed.unlisted_delay.0.min(delay_max_ms);
         if delay_ms > 0 {
-            crashed.withhold(files, delay_ms);
+            crashed.withhold(files, Millis(delay_ms));
             tracing::warn!(
                 MESSAGE_ID = ids::LOCKS_WITHHELD,
                 DELAY_MS = delay_ms,
@@ -238,7 +239,7 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     }
 
     let in_roster = roster.is_some();
-    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, died_ms + delay_ms, in_roster));
+    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, Moment(died_ms + delay_ms), in_roster));
     if let Some(kept_file) = &mut kept_file {
         kept_file.announce(&lock_files);
     }

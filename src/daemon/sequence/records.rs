@@ -26,6 +26,7 @@ use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
 const SEQUENCE_HEAD: &str = "distrilock sequence 1 ";
@@ -43,7 +44,7 @@ const WRITERS: i64 = 1 << 24;
 const READINGS_MAX: u32 = 3;
 
 /// The pause between two tries of a writer's lock.
-const PAUSE_MS: RangeInclusive<u64> = 2..=2;
+const PAUSES: RangeInclusive<Millis> = Millis(2)..=Millis(2);
 
 /// The files of the sequence numbers. Only a file that has not been written for a year is tested
 /// for expiry, and then it expires unless it is damaged.
@@ -136,7 +137,7 @@ impl Parsed {
 /// if another writer keeps it for too long.
 fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
     let byte = (WRITERS + record.cast_signed(), 1);
-    poll(stretched_ms(RECORD_WAIT_MS_MAX), &PAUSE_MS, || file.lock_range(Mode::Exclusive, byte))
+    poll(Millis(stretched_ms(RECORD_WAIT_MS_MAX)), &PAUSES, || file.lock_range(Mode::Exclusive, byte))
 }
 
 /// The record of a name's sequence number, locked for writing.

@@ -7,7 +7,7 @@ use crate::account::{Claimant, LockView, PoolShare, Reserved};
 use crate::base::clock::now_ms;
 use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Delay, DelayCause};
-use crate::daemon::storage::keeper_file::withheld_ms;
+use crate::daemon::storage::keeper_file::withheld_for;
 use distrilock_engine::{Claim, Extent, View};
 use distrilock_protocol::limits::PRIORITY_MAX;
 use distrilock_protocol::name::LockName;
@@ -112,7 +112,7 @@ pub(crate) fn known_of(
 
 /// The delay of a name that this daemon withholds after another one's crash.
 pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
-    withheld_ms(&locks.storage.files, name).map(|left_ms| LockDelay::new(DelayWord::Crash, left_ms))
+    withheld_for(&locks.storage.files, name).map(|left| LockDelay::new(DelayWord::Crash, left.0))
 }
 
 /// The use of a pool at several daemons together, with the members in order.

@@ -30,7 +30,7 @@ fn is_silent_or_in_doubt(locks: &Locks) -> bool {
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();
     if let Some(lease) = network.lease() {
-        let silent_for = Duration::from_millis(lease.silent_ms(now_ms()));
+        let silent_for = Duration::from_millis(lease.silent_for(distrilock_engine::time::Moment(now_ms())).0);
         if network.timing().is_some_and(|timing| timing.is_silence(silent_for)) {
             return true;
         }

@@ -75,7 +75,7 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();
     let is_in_doubt = network.is_in_doubt();
-    let valid_ms = lease.valid_ms(now_ms());
+    let valid_ms = lease.valid_for(distrilock_engine::time::Moment(now_ms())).0;
 
     let current = if valid_ms == 0 && locks.storage.on_silence == OnSilence::Fence {
         Confidence::Lost

@@ -39,7 +39,7 @@ const ENDS: NameFileKind = NameFileKind {
     suffix: ".end",
     // Earlier releases take a longer file for somebody else's.
     bytes_max: 512,
-    is_expired: |bytes, now_ms| content(bytes).is_expired(now_ms),
+    is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
 };
 
 /// What is in a file.

@@ -15,7 +15,7 @@ pub(crate) const STAMPS: NameFileKind = NameFileKind {
     folder: daemon_dir::STAMPS,
     suffix: ".run",
     bytes_max: TEXT_BYTES,
-    is_expired: |bytes, now_ms| content(bytes).is_expired(now_ms),
+    is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
 };
 
 /// What is in the file of a stamp.

@@ -6,7 +6,7 @@ use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
 use crate::daemon::stop_time::{Cause, Revocation};
-use crate::daemon::storage::keeper_file::withheld_ms;
+use crate::daemon::storage::keeper_file::withheld_for;
 use crate::daemon::storage::roster;
 use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
@@ -69,7 +69,7 @@ fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
 fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason: &str) -> bool {
     let files = &shared.locks.storage.files;
     let delay_on_boards = shared.boards.elsewhere().delay(lock);
-    let is_delayed_here = withheld_ms(files, lock).is_some();
+    let is_delayed_here = withheld_for(files, lock).is_some();
     let is_delayed_elsewhere = delay_on_boards.is_some_and(|delay| delay.cause == DelayWord::Crash);
     if !is_delayed_here && !is_delayed_elsewhere {
         return false;
