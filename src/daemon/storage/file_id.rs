@@ -3,13 +3,29 @@
 use nix::sys::stat::FileStat;
 use serde::{Deserialize, Serialize};
 
-/// The device and the inode of a file, in that order. A hand-over writes them as an array.
+/// The device and the inode of a file. A hand-over writes them as an array, in that order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileId(pub(crate) u64, pub(crate) u64);
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct FileId {
+    pub(crate) device: u64,
+    pub(crate) inode: u64,
+}
+
+impl From<(u64, u64)> for FileId {
+    fn from((device, inode): (u64, u64)) -> Self {
+        Self { device, inode }
+    }
+}
+
+impl From<FileId> for (u64, u64) {
+    fn from(id: FileId) -> Self {
+        (id.device, id.inode)
+    }
+}
 
 impl From<&FileStat> for FileId {
     /// Takes the device and the inode from the result of stat(2).
     fn from(stat: &FileStat) -> Self {
-        Self(stat.st_dev, stat.st_ino)
+        Self { device: stat.st_dev, inode: stat.st_ino }
     }
 }

@@ -121,7 +121,7 @@ mod tests {
     fn the_form_stays() {
         let text = r#"{"identity":[1,2],"slots":[3],"epoch":4,"lost":false}"#;
         let handed: HandedFile = serde_json::from_str(text).unwrap();
-        assert_eq!(handed.id, FileId(1, 2));
+        assert_eq!(handed.id, FileId { device: 1, inode: 2 });
         assert_eq!(serde_json::to_string(&handed).unwrap(), text);
     }
 }

@@ -9,7 +9,7 @@ use super::cleaners::STICKY;
 use super::lock_directory::Files;
 use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
 use super::pool::Search;
-use super::ranges::{ALL, BEYOND_SHARED, DELETION, HELD, Range, SHARED};
+use super::ranges::{ALL, BEYOND_SHARED, ByteRange, DELETION, HELD, SHARED};
 use crate::base::clock;
 use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
 use distrilock_engine::fault::Operation;
@@ -115,15 +115,17 @@ impl<'a> LocalExecutor<'a> {
     /// Opens the name's lock file with `flags`, for the calls that follow. If that fails, a file
     /// that was open before stays open.
     pub(super) fn open(&mut self, flags: OFlag) -> CallResult {
-        let (opened, answer) = OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS);
-        if opened.is_some() {
-            self.file = opened;
+        match OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS) {
+            Ok(opened) => {
+                self.file = Some(opened);
+                CallResult::Yes
+            }
+            Err(failure) => failure,
         }
-        answer
     }
 
     /// Locks a range of the file in `mode`, or unlocks it if `mode` is `None`.
-    fn lock(&mut self, mode: Option<Mode>, range: Range) -> CallResult {
+    fn lock(&mut self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         let answer = self.file().lock(mode, range, clock::now());
         let has_unlocked = mode.is_none() && answer == CallResult::Yes;
         if has_unlocked {

@@ -142,7 +142,7 @@ impl Files {
             format!("network {} {}", lock_directory.st_ino, daemon_dir.st_ino)
         } else {
             // A device and an inode are unique only on one host, so the boot ID is added.
-            let FileId(device, inode) = self.directory_id()?;
+            let FileId { device, inode } = self.directory_id()?;
             let boot = libsystemd::id128::get_boot().map_err(io::Error::other)?;
             format!("local {} {device} {inode}", boot.dashed_hex())
         };

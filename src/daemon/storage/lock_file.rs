@@ -13,7 +13,7 @@ use nix::sys::stat::{FileStat, Mode as Permissions, SFlag, fstat, lstat};
 use super::cleaners::{STICKY, make_sticky};
 use super::file_id::FileId;
 use super::ofd_lock;
-use super::ranges::{ALL, Range, lowered, raised};
+use super::ranges::{ALL, ByteRange, lowered, raised};
 use super::roster::listing::Listing;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::limits::LOOK_AFTER_MS;
@@ -166,26 +166,25 @@ impl OpenFile {
     /// Opens a lock file without locking it. `flags` are added to those that every lock file gets,
     /// and `permissions` are the mode of a file that is created.
     ///
-    /// Returns the file and `Yes`, or no file and the reason. Without `O_RDWR`, the caller only
-    /// wants to query the locks: the reason is then `Gone` if the path is missing or is not a
-    /// regular file. With `O_RDWR`, both cases are `Failed`.
-    pub(super) fn open(path: CString, flags: OFlag, permissions: u32) -> (Option<Self>, CallResult) {
+    /// Without `O_RDWR`, the caller only wants to query the locks: the error is then `Gone` if the
+    /// path is missing or is not a regular file. With `O_RDWR`, both cases are `Failed`.
+    pub(super) fn open(path: CString, flags: OFlag, permissions: u32) -> Result<Self, CallResult> {
         // O_NOFOLLOW keeps a symbolic link from making us create or lock a file outside the
         // directory. O_NONBLOCK keeps a FIFO or a device from blocking the call.
         let flags = flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         let is_read_only = !flags.contains(OFlag::O_RDWR);
         let (descriptor, stat) = match open_and_stat(&path, flags, permissions) {
             Ok(opened) => opened,
-            Err(Errno::ENOENT) if is_read_only => return (None, CallResult::Gone),
-            Err(errno) => return (None, failed(Operation::Open, &path, errno)),
+            Err(Errno::ENOENT) if is_read_only => return Err(CallResult::Gone),
+            Err(errno) => return Err(failed(Operation::Open, &path, errno)),
         };
 
         let is_regular_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
         if !is_regular_file {
             if is_read_only {
-                return (None, CallResult::Gone);
+                return Err(CallResult::Gone);
             }
-            return (None, failed(Operation::Open, &path, Errno::EINVAL));
+            return Err(failed(Operation::Open, &path, Errno::EINVAL));
         }
 
         // open(2) applies `permissions` only to a new file, so one that existed may lack the sticky
@@ -196,7 +195,7 @@ impl OpenFile {
             make_sticky(&descriptor, &stat);
         }
 
-        let file = Self {
+        Ok(Self {
             kept: KeptUntilDropped(descriptor.as_raw_fd()),
             descriptor,
             path,
@@ -209,8 +208,7 @@ impl OpenFile {
             locked_at: Moment::BOOT,
             block: None,
             listing: None,
-        };
-        (Some(file), CallResult::Yes)
+        })
     }
 
     pub(super) fn descriptor(&self) -> &OwnedFd {
@@ -220,7 +218,7 @@ impl OpenFile {
     /// Locks a range in `mode`, or unlocks it if `mode` is `None`, without waiting. Returns `No` if
     /// another process has a conflicting lock. This only makes the system call: the caller has to
     /// update `locked` and `slots`.
-    pub(super) fn set(&self, mode: Option<Mode>, range: Range) -> CallResult {
+    pub(super) fn set(&self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         match ofd_lock::set(&self.descriptor, mode, self.range_for_kernel(range)) {
             Ok(true) => CallResult::Yes,
             Ok(false) => CallResult::No,
@@ -230,7 +228,7 @@ impl OpenFile {
 
     /// Returns a lock that would keep this file from locking `range` in `mode`, if there is one.
     /// Locks that were taken through this same open file are never reported.
-    pub(super) fn ask(&self, mode: Mode, range: Range) -> Result<Option<flock>, CallResult> {
+    pub(super) fn ask(&self, mode: Mode, range: ByteRange) -> Result<Option<flock>, CallResult> {
         match ofd_lock::in_the_way(&self.descriptor, mode, self.range_for_kernel(range)) {
             // Callers work with the usual offsets, so those of CephFS are translated back.
             Ok(Some(found)) if self.low => Ok(Some(raised(found))),
@@ -241,7 +239,7 @@ impl OpenFile {
 
     /// Returns the range to pass to fcntl(2): `range` itself, except on CephFS, which mishandles
     /// high offsets.
-    fn range_for_kernel(&self, range: Range) -> Range {
+    fn range_for_kernel(&self, range: ByteRange) -> ByteRange {
         if self.low { lowered(range) } else { range }
     }
 
@@ -293,7 +291,7 @@ impl OpenFile {
 impl OpenFile {
     /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
     /// state of the whole file, which then has no slots, and tells the keeper.
-    pub(super) fn lock(&mut self, mode: Option<Mode>, range: Range, now: Moment) -> CallResult {
+    pub(super) fn lock(&mut self, mode: Option<Mode>, range: ByteRange, now: Moment) -> CallResult {
         let answer = self.set(mode, range);
         if answer != CallResult::Yes {
             return answer;

@@ -75,9 +75,9 @@ impl Files {
             return executor.read_locks(|file| file.locked_members(members));
         }
         match OpenFile::open(self.c_path(pool), OFlag::O_RDONLY, 0) {
-            (Some(file), _) => file.locked_members(members).map(Some),
-            (None, CallResult::Gone) => Ok(None),
-            (None, failure) => Err(failure),
+            Ok(file) => file.locked_members(members).map(Some),
+            Err(CallResult::Gone) => Ok(None),
+            Err(failure) => Err(failure),
         }
     }
 }

@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK, SEEK_SET, flock};
 
-use super::ranges::Range;
+use super::ranges::ByteRange;
 use distrilock_engine::Mode;
 
 /// Locks a range in `mode`, converts its lock to that mode, or unlocks it if `mode` is `None`. It
@@ -16,7 +16,7 @@ use distrilock_engine::Mode;
 ///
 /// # Errors
 /// Any errno of fcntl(2) but those that mean a conflict.
-pub(crate) fn set(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
+pub(crate) fn set(file: impl AsFd, mode: Option<Mode>, range: ByteRange) -> Result<bool, Errno> {
     was_set(fcntl(file, FcntlArg::F_OFD_SETLK(&request(mode, range))))
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn set(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<b
 ///
 /// Only the roster needs this kind. When a process dies, Linux drops these locks before its OFD
 /// locks, so a daemon looks dead before its lock files become free (decision 45).
-pub(super) fn set_for_process(file: impl AsFd, mode: Option<Mode>, range: Range) -> Result<bool, Errno> {
+pub(super) fn set_for_process(file: impl AsFd, mode: Option<Mode>, range: ByteRange) -> Result<bool, Errno> {
     was_set(fcntl(file, FcntlArg::F_SETLK(&request(mode, range))))
 }
 
@@ -43,7 +43,7 @@ fn was_set(result: Result<i32, Errno>) -> Result<bool, Errno> {
 ///
 /// # Errors
 /// Any errno of fcntl(2).
-pub(super) fn set_waiting(file: impl AsFd, mode: Mode, range: Range) -> Result<(), Errno> {
+pub(super) fn set_waiting(file: impl AsFd, mode: Mode, range: ByteRange) -> Result<(), Errno> {
     fcntl(file, FcntlArg::F_OFD_SETLKW(&request(Some(mode), range)))?;
     Ok(())
 }
@@ -53,7 +53,7 @@ pub(super) fn set_waiting(file: impl AsFd, mode: Mode, range: Range) -> Result<(
 ///
 /// # Errors
 /// Any errno of fcntl(2).
-pub(crate) fn in_the_way(file: impl AsFd, mode: Mode, range: Range) -> Result<Option<flock>, Errno> {
+pub(crate) fn in_the_way(file: impl AsFd, mode: Mode, range: ByteRange) -> Result<Option<flock>, Errno> {
     let mut found = request(Some(mode), range);
     // The kernel overwrites the request with a conflicting lock, or sets its type to F_UNLCK.
     fcntl(file, FcntlArg::F_OFD_GETLK(&mut found))?;
@@ -65,7 +65,7 @@ pub(crate) fn in_the_way(file: impl AsFd, mode: Mode, range: Range) -> Result<Op
 
 /// Builds the argument for fcntl(2) that locks a range in `mode`, or unlocks it if `mode` is
 /// `None`.
-fn request(mode: Option<Mode>, (start, length): Range) -> flock {
+fn request(mode: Option<Mode>, range: ByteRange) -> flock {
     let lock_type = match mode {
         Some(Mode::Exclusive) => F_WRLCK,
         Some(Mode::Shared | Mode::Slots(_)) => F_RDLCK,
@@ -74,8 +74,8 @@ fn request(mode: Option<Mode>, (start, length): Range) -> flock {
     flock {
         l_type: i16::try_from(lock_type).expect("lock types are small"),
         l_whence: i16::try_from(SEEK_SET).expect("SEEK_SET is 0"),
-        l_start: start,
-        l_len: length,
+        l_start: range.start,
+        l_len: range.length,
         // The commands for OFD locks require 0 here.
         l_pid: 0,
     }

@@ -14,7 +14,7 @@ use std::ops::Range;
 use nix::libc::flock;
 
 use super::lock_file::OpenFile;
-use super::ranges::{GUARDS, SLOTS, places};
+use super::ranges::{ByteRange, GUARDS, SLOTS, places};
 use distrilock_engine::pool::{Plan, places_of};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode, Spans, Taken};
@@ -81,10 +81,9 @@ impl OpenFile {
     /// A pool's places lie beyond the range of a shared lock. The guard lies within that range, and
     /// so keeps shared holders out. Write locks conflict, so each daemon needs its own byte.
     pub(super) fn lock_guard(&self) -> CallResult {
-        let (guards_start, guards_length) = GUARDS;
         for _ in 0..GUARD_TRIES_MAX {
-            let guard = guards_start + rand::random_range(0..guards_length);
-            let answer = self.set(Some(Mode::Exclusive), (guard, 1));
+            let guard = GUARDS.start + rand::random_range(0..GUARDS.length);
+            let answer = self.set(Some(Mode::Exclusive), ByteRange::byte(guard));
             if answer != CallResult::No {
                 return answer;
             }

@@ -28,11 +28,11 @@ impl Files {
     /// Returns for how much longer this daemon withholds every name after a crash, or
     /// `None` if it withholds only some names or none.
     pub(crate) fn all_withheld_for(&self) -> Option<Millis> {
-        let (names, time_left) = self.withheld.now()?;
-        if !names.all {
+        let delay = self.withheld.current()?;
+        if !delay.names.all {
             return None;
         }
-        Some(time_left)
+        Some(delay.time_left)
     }
 
     /// Returns the damage that the latest attempt to raise the fence mark has found, if an operator

@@ -22,67 +22,88 @@
 use distrilock_protocol::limits::SLOTS_MAX;
 use nix::libc::flock;
 
-/// A range of bytes as fcntl(2) takes it: the offset of the first byte, and the length. A length of
-/// 0 means that the range has no end.
-pub(crate) type Range = (i64, i64);
+/// A range of bytes in a file, as fcntl(2) takes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ByteRange {
+    /// The offset of the first byte.
+    pub(crate) start: i64,
+    /// The number of bytes. To fcntl(2), 0 means that the range has no end.
+    pub(crate) length: i64,
+}
+
+impl ByteRange {
+    /// The single byte at `offset`.
+    pub(crate) const fn byte(offset: i64) -> Self {
+        Self { start: offset, length: 1 }
+    }
+
+    /// All bytes from `start` on, however long the file is or becomes.
+    pub(crate) const fn all_from(start: i64) -> Self {
+        Self { start, length: 0 }
+    }
+
+    /// The offset after the last byte. It means nothing for a range without an end.
+    pub(super) const fn end(self) -> i64 {
+        self.start + self.length
+    }
+}
 
 /// The whole file, whatever its length.
-pub(crate) const ALL: Range = (0, 0);
+pub(crate) const ALL: ByteRange = ByteRange::all_from(0);
 
 /// Byte 0 alone. A name is held while this byte is locked.
-pub(super) const HELD: Range = (0, 1);
+pub(super) const HELD: ByteRange = ByteRange::byte(0);
 
 /// What a process locks to delete a file that nobody holds: all but byte 0. That keeps holders out
 /// without making the name look held.
-pub(super) const DELETION: Range = (1, 0);
+pub(super) const DELETION: ByteRange = ByteRange::all_from(1);
 
 /// What holders of slots lock for reading. It includes [`HELD`].
-pub(super) const SLOTS_HELD: Range = (0, 1 << 61);
+pub(super) const SLOTS_HELD: ByteRange = ByteRange { start: 0, length: 1 << 61 };
 
 /// The offset at which the bytes for slots, pools and fences begin.
 const FAR: i64 = 1 << 62;
 
 /// The byte that a process locks while it takes slots. Since only one process at a time takes any,
 /// a slot that it finds free stays free.
-pub(super) const TURN: Range = (FAR, 1);
+pub(super) const TURN: ByteRange = ByteRange::byte(FAR);
 
 /// Each daemon that holds a part of a pool write-locks one of these bytes. That keeps shared
 /// holders out, whose lock does not reach the pool's places.
-pub(super) const GUARDS: Range = (FAR + (1 << 19), 1 << 18);
+pub(super) const GUARDS: ByteRange = ByteRange { start: FAR + (1 << 19), length: 1 << 18 };
 
 /// One byte for each number of slots that a name can have, from 0 to [`SLOTS_MAX`].
-pub(super) const NUMBERS: Range = (FAR + (1 << 20), SLOTS_MAX as i64 + 1);
+pub(super) const NUMBERS: ByteRange = ByteRange { start: FAR + (1 << 20), length: SLOTS_MAX as i64 + 1 };
 
 /// The offset of slot 0. Each slot has one byte.
 pub(super) const SLOTS: i64 = FAR + (1 << 21);
 
 /// The byte that a process locks while it takes a fence, if others may hold the name as well.
-pub(super) const FENCE: Range = (FAR + (1 << 22), 1);
+pub(super) const FENCE: ByteRange = ByteRange::byte(FAR + (1 << 22));
 
 /// What shared holders lock: everything before [`FENCE`].
-pub(super) const SHARED: Range = (0, FENCE.0);
+pub(super) const SHARED: ByteRange = ByteRange { start: 0, length: FENCE.start };
 
 /// Everything that [`SHARED`] leaves out.
-pub(super) const BEYOND_SHARED: Range = (FENCE.0, 0);
+pub(super) const BEYOND_SHARED: ByteRange = ByteRange::all_from(FENCE.start);
 
 /// Returns the byte that holders read-lock to declare that the name has `total` slots.
-pub(super) const fn number(total: u16) -> Range {
-    let (numbers_start, _) = NUMBERS;
-    (numbers_start + total as i64, 1)
+pub(super) const fn number(total: u16) -> ByteRange {
+    ByteRange::byte(NUMBERS.start + total as i64)
 }
 
 /// Returns the bytes of `count` consecutive slots, starting with slot `first`.
-pub(super) const fn slots(first: u16, count: u16) -> Range {
+pub(super) const fn slots(first: u16, count: u16) -> ByteRange {
     debug_assert!(count > 0, "a length of 0 would cover all later slots too");
-    (SLOTS + first as i64, count as i64)
+    ByteRange { start: SLOTS + first as i64, length: count as i64 }
 }
 
 /// Returns the bytes of a span of places. A *place* is the engine's number for anything that has a
 /// byte of its own: a slot of a name, or a slot or member of a pool.
-pub(super) const fn places(span: &std::ops::Range<u32>) -> Range {
+pub(super) const fn places(span: &std::ops::Range<u32>) -> ByteRange {
     let start = SLOTS + span.start as i64;
     let length = (span.end - span.start) as i64;
-    (start, length)
+    ByteRange { start, length }
 }
 
 /// A region of the lock file that lies at a lower offset on CephFS.
@@ -100,15 +121,15 @@ const MOVED_REGIONS: [MovedRegion; 2] =
     [MovedRegion { usual_start: FAR, ceph_start: 1 << 30 }, MovedRegion { usual_start: 1 << 61, ceph_start: 1 << 29 }];
 
 /// Translates a range to the one that stands for it on CephFS, which mishandles locks beyond 2^31.
-pub(super) fn lowered((start, length): Range) -> Range {
-    let ceph_start = ceph_offset(start);
+pub(super) fn lowered(range: ByteRange) -> ByteRange {
+    let ceph_start = ceph_offset(range.start);
     // A range without an end (length 0) and a single byte keep their length.
-    if length < 2 {
-        return (ceph_start, length);
+    if range.length < 2 {
+        return ByteRange { start: ceph_start, length: range.length };
     }
     // A longer range may end in another region than it starts in.
-    let ceph_end = ceph_offset(start + length);
-    (ceph_start, ceph_end - ceph_start)
+    let ceph_end = ceph_offset(range.end());
+    ByteRange { start: ceph_start, length: ceph_end - ceph_start }
 }
 
 /// Translates a lock that the kernel has reported on CephFS back to the usual offsets. This is the
@@ -153,20 +174,20 @@ mod tests {
     /// found there means the same.
     #[test]
     fn low_ranges() {
-        let main = (0, 1 << 61);
-        let anchor = (1 << 61, 1);
+        let main = ByteRange { start: 0, length: 1 << 61 };
+        let anchor = ByteRange::byte(1 << 61);
         let ranges = [HELD, main, anchor, TURN, number(0), number(SLOTS_MAX), slots(0, 7), slots(SLOTS_MAX, 1), FENCE];
         let ranges = [&ranges[..], &[GUARDS, places(&distrilock_engine::pool::PLACES)]].concat();
-        let meets = |(a, a_length): Range, (b, b_length): Range| a < b + b_length && b < a + a_length;
+        let meets = |a: ByteRange, b: ByteRange| a.start < b.end() && b.start < a.end();
         for &one in &ranges {
             let low = lowered(one);
-            assert!(low.0 + low.1 < 1 << 31, "{one:?}: {low:?}");
+            assert!(low.end() < 1 << 31, "{one:?}: {low:?}");
             for &other in &ranges {
                 assert_eq!(meets(one, other), meets(low, lowered(other)), "{one:?}, {other:?}");
             }
-            let found = flock { l_type: 0, l_whence: 0, l_start: low.0, l_len: low.1, l_pid: 0 };
+            let found = flock { l_type: 0, l_whence: 0, l_start: low.start, l_len: low.length, l_pid: 0 };
             let found = raised(found);
-            assert_eq!((found.l_start, found.l_len), one);
+            assert_eq!((found.l_start, found.l_len), (one.start, one.length));
         }
         assert_eq!((lowered(ALL), lowered(DELETION)), (ALL, DELETION));
     }

@@ -10,7 +10,7 @@ use nix::libc::{F_RDLCK, flock};
 use super::lock_directory::Files;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::pool::Search;
-use super::ranges::{NUMBERS, SLOTS_HELD, TURN, number, places, slots};
+use super::ranges::{ByteRange, NUMBERS, SLOTS_HELD, TURN, number, places, slots};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
@@ -24,8 +24,8 @@ impl Files {
         if self.network().is_some() {
             return None;
         }
-        let (file, _) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0);
-        match file?.uses() {
+        let Ok(mut file) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0) else { return None };
+        match file.uses() {
             CallResult::Uses(mode) => Some(mode),
             _ => None,
         }
@@ -85,24 +85,22 @@ impl OpenFile {
     /// The caller has locked the turn, so nobody can declare a number between our test and our
     /// lock.
     pub(super) fn lock_number(&mut self, total: u16) -> CallResult {
-        let (numbers_start, numbers_length) = NUMBERS;
-        let numbers_end = numbers_start + numbers_length;
-        let (own_byte, _) = number(total);
-        let lower_numbers = (numbers_start, own_byte - numbers_start);
-        let higher_numbers = (own_byte + 1, numbers_end - own_byte - 1);
-        for (start, length) in [lower_numbers, higher_numbers] {
+        let own_number = number(total);
+        let lower_numbers = ByteRange { start: NUMBERS.start, length: own_number.start - NUMBERS.start };
+        let higher_numbers = ByteRange { start: own_number.end(), length: NUMBERS.end() - own_number.end() };
+        for other_numbers in [lower_numbers, higher_numbers] {
             // An empty range must be skipped: to fcntl(2), a length of 0 means "to the end".
-            if length <= 0 {
+            if other_numbers.length <= 0 {
                 continue;
             }
-            match self.ask(Mode::Exclusive, (start, length)) {
+            match self.ask(Mode::Exclusive, other_numbers) {
                 Ok(None) => {}
                 Ok(Some(found)) => return CallResult::Uses(mode_of(&found)),
                 Err(failure) => return failure,
             }
         }
 
-        let answer = self.set(Some(Mode::Shared), number(total));
+        let answer = self.set(Some(Mode::Shared), own_number);
         if answer != CallResult::Yes {
             return answer;
         }
@@ -220,8 +218,8 @@ impl OpenFile {
 
 /// Converts an offset in the lock file to a slot number, clamped to `from..=to`.
 fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
-    let (start, length) = slots(from, to - from);
-    let distance = (offset - start).clamp(0, length);
+    let range = slots(from, to - from);
+    let distance = (offset - range.start).clamp(0, range.length);
     from + u16::try_from(distance).expect("there are few slots")
 }
 
@@ -233,8 +231,7 @@ fn mode_of(found: &flock) -> Mode {
     }
     // A holder of slots read-locks only the byte for its number of slots. The read lock of a shared
     // holder begins before all of these bytes.
-    let (numbers_start, _) = NUMBERS;
-    match u16::try_from(found.l_start - numbers_start) {
+    match u16::try_from(found.l_start - NUMBERS.start) {
         Ok(total) => Mode::Slots(total),
         Err(_) => Mode::Shared,
     }

@@ -26,6 +26,12 @@ struct Period {
     until: Moment,
 }
 
+/// What is withheld at the moment, and for how much longer.
+pub(super) struct CurrentDelay<'a> {
+    pub(super) names: &'a WithheldNames,
+    pub(super) time_left: Millis,
+}
+
 /// Which names are withheld.
 #[derive(Debug)]
 pub(super) struct WithheldNames {
@@ -51,19 +57,20 @@ impl Withheld {
         let _ = self.period.set(Period { names, until });
     }
 
-    /// What is withheld now, and for how much longer. That includes exempt names.
-    pub(super) fn now(&self) -> Option<(&WithheldNames, Millis)> {
+    /// What is withheld now, and for how much longer, or `None` if no delay is running. The names
+    /// include those whose delay an administrator has ended.
+    pub(super) fn current(&self) -> Option<CurrentDelay<'_>> {
         let period = self.period.get()?;
         let now = clock::now();
         if now > period.until {
             return None;
         }
-        Some((&period.names, period.until.since(now)))
+        Some(CurrentDelay { names: &period.names, time_left: period.until.since(now) })
     }
 
     /// For how much longer this name is withheld, if it is.
     pub(super) fn time_left(&self, name: &LockName) -> Option<Millis> {
-        let (names, time_left) = self.now()?;
+        let CurrentDelay { names, time_left } = self.current()?;
         let is_affected = names.all || names.with_files.contains(name);
         if !is_affected || locked(&self.exempt).contains(name) {
             return None;
@@ -74,7 +81,7 @@ impl Withheld {
     /// The withheld names that have lock files, to show to clients. Returns `None` if nothing is
     /// withheld.
     pub(super) fn kept_locks(&self) -> Option<KeptLocks> {
-        let (names, time_left) = self.now()?;
+        let CurrentDelay { names, time_left } = self.current()?;
         let not_exempt = names.with_files.iter().filter(|name| self.time_left(name).is_some());
         Some(KeptLocks { locks: not_exempt.cloned().collect(), time_left })
     }

@@ -57,8 +57,8 @@ pub(crate) use folder::{Folder, names_in, path_of, refresh, safe_options, sync_d
 pub(crate) use folder::{proc_path, remove, unique_name};
 pub(crate) use owned_file::OwnedFile;
 pub(crate) use retry::{poll, reread};
-pub(crate) use root::DaemonDir;
 pub(super) use root::file_mode;
+pub(crate) use root::{DaemonDir, OpenedFile};
 pub(crate) use shared_file::note_death;
 pub(crate) use shared_file::{SharedFile, modified_ms, timestamp_ms};
 pub(super) use shared_file::{modified_at, unix_time};

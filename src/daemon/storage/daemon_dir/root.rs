@@ -39,6 +39,14 @@ pub(crate) struct DaemonDir {
     is_nocto: bool,
 }
 
+/// A file of `.distrilock/` that was opened, and created first if it was missing.
+#[derive(Debug)]
+pub(crate) struct OpenedFile {
+    pub(crate) file: SharedFile,
+    /// If the file was missing: the mode that it would have without the umask.
+    pub(crate) mode_if_new: Option<u32>,
+}
+
 impl DaemonDir {
     /// Describes `.distrilock/` in a lock directory that is on `mount`. It touches no file.
     pub(crate) fn new(lock_directory: impl Into<PathBuf>, mount: &Mount) -> Self {
@@ -129,26 +137,23 @@ impl DaemonDir {
         self.folder()?.open_checked(name, OFlags::RDONLY, 0)
     }
 
-    /// Opens a file in `.distrilock/`, or creates it if it is missing. If it was missing, this also
-    /// returns the mode that it would have without the umask.
-    pub(crate) fn open_or_create(&self, name: &str) -> io::Result<(SharedFile, Option<u32>)> {
+    /// Opens a file in `.distrilock/`, or creates it if it is missing.
+    pub(crate) fn open_or_create(&self, name: &str) -> io::Result<OpenedFile> {
         // The first try is without `O_CREAT`, which a sticky directory refuses for another user's
         // file (proc_sys_fs(5), protected_regular).
         if let Some(file) = if_exists(self.open(name))? {
-            return Ok((file, None));
+            return Ok(OpenedFile { file, mode_if_new: None });
         }
-        let (file, mode) = self.create_file(name)?;
-        Ok((file, Some(mode)))
+        self.create_file(name)
     }
 
     /// Creates a file that the caller has found missing, and `.distrilock/` too if necessary. If
-    /// another daemon was faster, this opens its file. Also returns the mode that a new file would
-    /// have without the umask.
-    pub(in crate::daemon::storage) fn create_file(&self, name: &str) -> io::Result<(SharedFile, u32)> {
+    /// another daemon was faster, this opens its file.
+    pub(in crate::daemon::storage) fn create_file(&self, name: &str) -> io::Result<OpenedFile> {
         self.create()?;
         let mode = self.file_mode()?;
         let file = self.folder()?.create(name, mode)?;
-        Ok((file, mode))
+        Ok(OpenedFile { file, mode_if_new: Some(mode) })
     }
 
     /// Opens a file in `.distrilock/`, or creates it so that all users of the lock directory can
@@ -240,10 +245,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         fs::set_permissions(&directory, Permissions::from_mode(0o1777)).unwrap();
         let dir = local(&directory);
-        let (file, mode) = dir.open_or_create("a").unwrap();
+        let OpenedFile { file, mode_if_new: mode } = dir.open_or_create("a").unwrap();
         file.replace(b"kept").unwrap();
         file.set_mode(0o600);
-        assert_eq!((mode, dir.open_or_create("a").unwrap().1), (Some(0o666), None));
+        assert_eq!((mode, dir.open_or_create("a").unwrap().mode_if_new), (Some(0o666), None));
         let found = ["a", "b"].map(|name| dir.open_for_all(name).unwrap().metadata().unwrap());
         assert_eq!(found.map(|found| (found.mode() & 0o777, found.len())), [(0o600, 4), (0o666, 0)]);
         assert_eq!(dir.names(&["b", "c"]).unwrap(), ["b"]);

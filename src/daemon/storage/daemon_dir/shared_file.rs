@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
 use crate::daemon::storage::ofd_lock;
-use crate::daemon::storage::ranges::Range;
+use crate::daemon::storage::ranges::ByteRange;
 use distrilock_engine::Mode;
 use distrilock_engine::time::UnixTime;
 
@@ -29,17 +29,17 @@ impl Deref for SharedFile {
 
 impl SharedFile {
     /// Locks a range without waiting. Returns false if another open file has a conflicting lock.
-    pub(crate) fn lock_range(&self, mode: Mode, range: Range) -> io::Result<bool> {
+    pub(crate) fn lock_range(&self, mode: Mode, range: ByteRange) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, Some(mode), range)?)
     }
 
     /// Unlocks whatever this open file has locked in a range. Returns true if that has worked.
-    pub(crate) fn unlock_range(&self, range: Range) -> io::Result<bool> {
+    pub(crate) fn unlock_range(&self, range: ByteRange) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, None, range)?)
     }
 
     /// Returns true if another open file has locked any part of a range, in any mode.
-    pub(crate) fn is_locked(&self, range: Range) -> io::Result<bool> {
+    pub(crate) fn is_locked(&self, range: ByteRange) -> io::Result<bool> {
         let conflict = ofd_lock::in_the_way(&self.0, Mode::Exclusive, range)?;
         Ok(conflict.is_some())
     }

@@ -411,8 +411,8 @@ impl Mark {
                 None => Err(failure),
             };
         }
-        let (file, _mode) = self.dir.create_file(FENCE_MARK).map_err(io_cause(Operation::Create))?;
-        Ok(file)
+        let created = self.dir.create_file(FENCE_MARK).map_err(io_cause(Operation::Create))?;
+        Ok(created.file)
     }
 
     /// Checks that a missing or empty mark may start from 0. Fails if there is evidence that fences

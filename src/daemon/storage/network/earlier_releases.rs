@@ -7,17 +7,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::daemon::storage::daemon_dir::{DaemonDir, GATE, SharedFile, if_exists, safe_options};
-use crate::daemon::storage::ranges::Range;
+use crate::daemon::storage::ranges::ByteRange;
 use distrilock_engine::Mode;
 
 /// How long a new daemon takes at most to replace the gate of earlier releases.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The byte that a daemon of an earlier release locks shared while it has its gate open.
-const OLD_GATE_ANCHOR: Range = (0, 1);
+const OLD_GATE_ANCHOR: ByteRange = ByteRange::byte(0);
 
 /// The part of a lock file that only earlier releases lock on CephFS.
-const HIGH: Range = (1 << 31, 0);
+const HIGH: ByteRange = ByteRange::all_from(1 << 31);
 
 const EARLIER_RELEASE: &str = "a distrilockd of an earlier release runs on it, and would grant the same locks; \
                                stop it on every host, and start this one again";
@@ -100,7 +100,7 @@ mod tests {
     use crate::daemon::storage::mount::Mount;
     use crate::daemon::storage::ofd_lock;
 
-    fn locked(path: &Path, range: Range) -> File {
+    fn locked(path: &Path, range: ByteRange) -> File {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap();
         assert_eq!(ofd_lock::set(&file, Some(Mode::Shared), range), Ok(true));
         file
@@ -115,8 +115,8 @@ mod tests {
         let dir = DaemonDir::new(directory.path(), &Mount::Local);
         dir.create().unwrap();
         let gate = dir.path.join(GATE);
-        let opened = locked(&gate, (0, 1));
-        let held = locked(&directory.path().join("a.lck"), (1 << 61, 1));
+        let opened = locked(&gate, ByteRange::byte(0));
+        let held = locked(&directory.path().join("a.lck"), ByteRange::byte(1 << 61));
         fs::create_dir(directory.path().join("folder.lck")).unwrap();
         assert!(exclude(&dir).is_err());
         drop(opened);

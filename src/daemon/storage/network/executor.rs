@@ -23,7 +23,7 @@ use crate::daemon::storage::daemon_dir::refresh;
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Performed, failed};
-use crate::daemon::storage::ranges::{ALL, DELETION, FENCE, HELD, Range, TURN};
+use crate::daemon::storage::ranges::{ALL, ByteRange, DELETION, FENCE, HELD, TURN};
 use crate::limits::UNLINK_MS_MAX;
 use distrilock_engine::Mode;
 use distrilock_engine::time::{Millis, Moment};
@@ -33,17 +33,17 @@ use distrilock_protocol::name::LockName;
 const ANCHOR_OFFSET: i64 = 1 << 61;
 
 /// The byte that every process locks shared while it has the file open, which prevents deletion.
-const ANCHOR: Range = (ANCHOR_OFFSET, 1);
+const ANCHOR: ByteRange = ByteRange::byte(ANCHOR_OFFSET);
 
 /// The range that a holder locks.
-const MAIN: Range = (0, ANCHOR_OFFSET);
+const MAIN: ByteRange = ByteRange { start: 0, length: ANCHOR_OFFSET };
 
 /// The bytes with which slots are taken. Shared holders lock them too, so that nobody takes slots
 /// beside them.
-const SLOT_BYTES: Range = (TURN.0, FENCE.0 - TURN.0);
+const SLOT_BYTES: ByteRange = ByteRange { start: TURN.start, length: FENCE.start - TURN.start };
 
 /// The rest of the file after the anchor. Everything that is locked for slots lies here.
-const BEYOND_ANCHOR: Range = (ANCHOR_OFFSET + 1, 0);
+const BEYOND_ANCHOR: ByteRange = ByteRange::all_from(ANCHOR_OFFSET + 1);
 
 /// The size of a file that is marked dead. No daemon writes that much into a lock file, and another
 /// program is unlikely to write exactly this much.
@@ -288,23 +288,28 @@ impl<'a> NetworkExecutor<'a> {
     /// 19). Locks on the file are trusted without a proof while the current epoch lasts.
     fn open(&mut self, flags: OFlag) -> CallResult {
         let flags = flags | self.files.dir.open_flags;
-        let (file, result) = OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions());
-        self.file = file;
-        if let Some(file) = &mut self.file {
-            file.epoch = self.network.epoch();
-            // CephFS needs all ranges below 2^31 (decision 31).
-            file.low = self.network.backend() == Backend::Ceph;
+        match OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions()) {
+            Ok(file) => {
+                let file = self.file.insert(file);
+                file.epoch = self.network.epoch();
+                // CephFS needs all ranges below 2^31 (decision 31).
+                file.low = self.network.backend() == Backend::Ceph;
+                CallResult::Yes
+            }
+            Err(failure) => {
+                self.file = None;
+                lost_as_gone(self.network, failure)
+            }
         }
-        lost_as_gone(self.network, result)
     }
 
     /// Locks a range without waiting. Returns `Gone` if the server has dropped the file's locks.
-    fn lock_range(&mut self, mode: Mode, range: Range) -> CallResult {
+    fn lock_range(&mut self, mode: Mode, range: ByteRange) -> CallResult {
         lost_as_gone(self.network, self.file().set(Some(mode), range))
     }
 
     /// Unlocks a range. Returns `Gone` if the server has dropped the file's locks.
-    fn unlock_range(&mut self, range: Range) -> CallResult {
+    fn unlock_range(&mut self, range: ByteRange) -> CallResult {
         lost_as_gone(self.network, self.file().set(None, range))
     }
 

@@ -33,7 +33,7 @@ use nix::sys::uio::pread;
 use super::daemon_dir::{DaemonDir, file_mode};
 use super::mount::{Ceph, Mount};
 use super::ofd_lock;
-use super::ranges::{Range, lowered};
+use super::ranges::{ByteRange, lowered};
 use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::limits::{STORAGE_CHECK_MS, UNLINK_MS_MAX};
@@ -123,7 +123,7 @@ impl Network {
                 Err(error) => return gate_failed(dir, error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
             };
             // The mutex is not held here: the call blocks while the server does not answer.
-            let result = ofd_lock::set(&byte.file.0, mode, (byte.offset, 1));
+            let result = ofd_lock::set(&byte.file.0, mode, ByteRange::byte(byte.offset));
             if result == Ok(true) {
                 return CallResult::Yes;
             }
@@ -323,7 +323,7 @@ impl Network {
     ///
     /// # Errors
     /// If the answer says nothing about the locks.
-    fn prove(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<Proof, Errno> {
+    fn prove(&self, file: impl AsFd, mode: Mode, range: ByteRange) -> Result<Proof, Errno> {
         // Both are taken before the call. If the epoch ends while the call is under way, the answer
         // must not count for the next one: the server may have given it earlier.
         let epoch = self.epoch();
@@ -348,7 +348,7 @@ impl Network {
 
     /// Makes the calls that succeed only while the server knows the file's lock on `range`. The
     /// file was opened with `O_DIRECT`, so the read bypasses the caches.
-    fn read_through_lock(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<(), Errno> {
+    fn read_through_lock(&self, file: impl AsFd, mode: Mode, range: ByteRange) -> Result<(), Errno> {
         // On CephFS, reads are not answered by the metadata servers, which keep the locks. So we
         // ask those first. The read then shows that the descriptor belongs to this host's present
         // session with them, and not to one that has ended (decision 31).

@@ -14,7 +14,7 @@ use super::backend::Backend;
 use super::earlier_releases;
 use crate::base::checksum::fnv1a_64;
 use crate::daemon::storage::daemon_dir::{DaemonDir, GATE, SharedFile};
-use crate::daemon::storage::ranges::Range;
+use crate::daemon::storage::ranges::ByteRange;
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
@@ -26,7 +26,7 @@ use distrilock_protocol::name::LockName;
 const CEPH_GATE: &str = "low";
 
 /// The byte that each daemon locks shared while it has the gate open, as it does on lock files.
-const ANCHOR: Range = (0, 1);
+const ANCHOR: ByteRange = ByteRange::byte(0);
 
 /// The offset at which the bytes of names begin.
 const FIRST_OFFSET: u64 = 1 << 32;

@@ -22,6 +22,7 @@ use rustix::io::Errno;
 use crate::base::checksum::fnv1a_64;
 use crate::daemon::storage::daemon_dir::SharedFile;
 use crate::daemon::storage::ofd_lock;
+use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS, ROSTER_DAEMONS_MAX as DAEMONS};
 use distrilock_engine::Mode;
 use distrilock_engine::time::Millis;
@@ -235,13 +236,13 @@ impl Table {
     /// `None`. Returns false if another process's lock is in the way.
     fn set_lock(&self, mode: Option<Mode>, index: usize, length: i64) -> io::Result<bool> {
         let start = record_offset(index).cast_signed();
-        Ok(ofd_lock::set_for_process(&*self.0, mode, (start, length))?)
+        Ok(ofd_lock::set_for_process(&*self.0, mode, ByteRange { start, length })?)
     }
 
     /// Whether the daemon at an index, or its keeper, holds its liveness lock.
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
         let liveness_byte = record_offset(index).cast_signed() + WRITE_LOCK_BYTES;
-        let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, (liveness_byte, 1))?;
+        let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, ByteRange::byte(liveness_byte))?;
         Ok(lock.is_some())
     }
 }
