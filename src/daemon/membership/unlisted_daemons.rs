@@ -14,7 +14,7 @@ use super::live_daemons::daemons_with_keeper_files;
 use crate::daemon::storage::daemon_dir::{SharedFile, is_one_of, poll};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::presence::locked_pids;
-use crate::daemon::storage::ranges::ALL;
+use crate::daemon::storage::ranges::{ALL, ByteRange};
 use distrilock_engine::Mode;
 use distrilock_engine::time::Millis;
 
@@ -30,7 +30,7 @@ impl RevisionLock {
     /// Shows that this daemon honours a revision, by unlocking its byte and all before it.
     pub(crate) fn confirm(&self, revision: u64) {
         // If this fails, a change of the settings waits for the next call.
-        let _ = self.0.unlock_range((0, byte_of(revision) + 1));
+        let _ = self.0.unlock_range(ByteRange { start: 0, length: byte_of(revision) + 1 });
     }
 }
 
@@ -63,7 +63,8 @@ pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64,
 
 /// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
 fn has_unlisted_daemon(files: &Files, revision: u64) -> io::Result<bool> {
-    let is_revision_locked = with_local_directory(files, |directory| directory.is_locked((byte_of(revision), 1)))?;
+    let is_revision_locked =
+        with_local_directory(files, |directory| directory.is_locked(ByteRange::byte(byte_of(revision))))?;
     if is_revision_locked.unwrap_or(false) {
         return Ok(true);
     }

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::base::checksum::{checked_line, number_of};
 use crate::daemon::storage::daemon_dir::framed_text;
 use crate::daemon::storage::daemon_dir::{
-    DaemonDir, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
+    DaemonDir, OpenedFile, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
 };
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
@@ -286,8 +286,8 @@ impl<'a> SettingsFiles<'a> {
     /// Opens a copy or the note for writing. A new file gets the mode that the directory calls for,
     /// and its directory entry is synced.
     fn open_or_create(&self, name: &str) -> io::Result<SharedFile> {
-        let (file, new_mode) = self.dir.open_or_create(name)?;
-        if let Some(mode) = new_mode {
+        let OpenedFile { file, mode_if_new } = self.dir.open_or_create(name)?;
+        if let Some(mode) = mode_if_new {
             // A daemon that cannot read it grants nothing, so the umask does not count.
             file.set_mode(mode);
             sync_directory(&self.dir.path)?;

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::daemon::storage::daemon_dir::{LOCAL_QUEUE, QUEUE, SharedFile};
 use crate::daemon::storage::lock_directory::Files;
-use crate::daemon::storage::ranges::Range;
+use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::QUEUE_PAGE_BYTES;
 use distrilock_engine::Mode;
 
@@ -86,7 +86,7 @@ impl PageFile for QueueFile<'_> {
 
     /// Writes `bytes` to the log's file at `offset`. An offset of 0 starts the log afresh.
     fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let (file, _) = self.files.dir.open_or_create(&log_file_name(self.files, log))?;
+        let file = self.files.dir.open_or_create(&log_file_name(self.files, log))?.file;
         if offset == 0 {
             file.set_len(bytes.len() as u64)?;
         } else if file.metadata()?.len() < offset.into() {
@@ -105,7 +105,7 @@ impl<'a> QueueFile<'a> {
     pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
         // The epoch is read first, so a lease that breaks during the open invalidates the file.
         let epoch = files.epoch();
-        let (file, _) = files.dir.open_or_create(queue_file_name(files))?;
+        let file = files.dir.open_or_create(queue_file_name(files))?.file;
         Ok(Self { files, file, epoch })
     }
 
@@ -135,6 +135,6 @@ fn log_file_name(files: &Files, log: Log) -> String {
 }
 
 /// Returns the byte that a daemon keeps locked while it owns this page.
-fn byte_of(page: usize) -> Range {
-    (OWNERS + i64::try_from(page).expect("there are few pages"), 1)
+fn byte_of(page: usize) -> ByteRange {
+    ByteRange::byte(OWNERS + i64::try_from(page).expect("there are few pages"))
 }

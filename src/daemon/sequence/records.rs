@@ -23,6 +23,7 @@ use crate::daemon::storage::daemon_dir::{
     self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread, sync_directory,
 };
 use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
@@ -136,7 +137,7 @@ impl Parsed {
 /// Locks the record with this index against other writers, until the file is closed. Returns false
 /// if another writer keeps it for too long.
 fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
-    let byte = (WRITERS + record.cast_signed(), 1);
+    let byte = ByteRange::byte(WRITERS + record.cast_signed());
     poll(Millis(stretched_ms(RECORD_WAIT_MS_MAX)), &PAUSES, || file.lock_range(Mode::Exclusive, byte))
 }
 
@@ -247,7 +248,7 @@ pub(crate) fn record_arrival(
 /// Puts `own` first on the page of its key, unless the key's entry `is_newer`. If the page is full,
 /// the entries that were recorded longest ago are dropped.
 fn update_page(files: &Files, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
-    let (file, _) = files.dir.open_or_create(ARRIVALS)?;
+    let file = files.dir.open_or_create(ARRIVALS)?.file;
     let key = own.key;
     // Many names share a page. A writer that stalls may be busy with another name, so after a
     // timeout this one goes on without the lock.
@@ -307,7 +308,7 @@ mod tests {
         let files = Files::new(directory.path().to_owned());
         let _writer = SequenceFile::lock(&files, &LockName::parse(b"n").unwrap()).unwrap();
         let other = SharedFile(fs::File::open(directory.path().join(".distrilock/sequences/n.seq")).unwrap());
-        assert!(other.is_locked((1 << 24, 1)).unwrap());
+        assert!(other.is_locked(ByteRange::byte(1 << 24)).unwrap());
     }
 
     /// Later releases have to read this text. Whatever is left of it when it is cut or changed is

@@ -209,7 +209,7 @@ mod tests {
         let _holds = frozen(&shared, &[r#"{"op":"acquire","lock":"a"}"#]);
         let _waits = frozen(&shared, &[r#"{"op":"acquire","lock":"a","wait_ms":null}"#]);
         let goes = frozen(&shared, &[r#"{"op":"acquire","lock":"b"}"#]);
-        let packed = pack(&shared, vec![goes], FileId(0, 0));
+        let packed = pack(&shared, vec![goes], FileId { device: 0, inode: 0 });
         assert_eq!(holders_left_behind(&shared, &packed.state), 1);
     }
 
@@ -234,7 +234,8 @@ mod tests {
         let Settled { sessions: going, ended } = runtime.block_on(settle(&shared, vec![ends, goes], waits));
         assert_eq!((going.len(), ended), (2, 1));
         assert_eq!(going[0].output(), "{\"id\":\"gathered\",\"ok\":true,\"lock\":\"gathered\"}\n");
-        let Packed { mut state, connection_bytes: bytes, mut descriptors } = pack(&shared, going, FileId(0, 0));
+        let Packed { mut state, connection_bytes: bytes, mut descriptors } =
+            pack(&shared, going, FileId { device: 0, inode: 0 });
         assert_eq!(state.locks.len(), 2, "the one that hangs stays behind");
 
         let next = Shared::of_directory(directory.path(), runtime.handle());
