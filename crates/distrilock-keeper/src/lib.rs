@@ -24,7 +24,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, setpgid};
 
-pub use peek::set_peeks_advance;
+pub use peek::{PeekMode, set_peek_mode};
 
 /// The most descriptors that can have a tag. Only pages with tags take memory.
 const DESCRIPTORS_MAX: usize = 1 << 24;

@@ -14,7 +14,7 @@ use nix::unistd::{AccessFlags, access};
 use super::cleaners;
 use super::daemon_dir::DaemonDir;
 use super::lock_directory::Files;
-use super::mount::{Ceph, Doubt, Mount, MountError, Nfs4, Recognized, has_died};
+use super::mount::{Ceph, Doubt, LostLockRecovery, Mount, MountError, Nfs4, Recognized, has_died};
 use super::network::Network;
 use super::network::delegations;
 use super::network::earlier_releases;
@@ -40,7 +40,7 @@ pub(crate) const STATE_LEASE: &str =
 /// What it means if a directory [hides restarts](Directory::hides_restarts).
 pub(crate) const RESTARTS_HIDDEN: &str = "/proc/self/mountstats does not show when the file server restarts";
 
-/// What to do if the kernel [recovers lost locks](Nfs4::recovers_lost_locks).
+/// What to do if the kernel [recovers lost locks](Nfs4::lost_lock_recovery).
 pub(crate) const STOP_RECOVERING: &str =
     "set nfs.recover_lost_locks=N (/etc/modprobe.d: options nfs recover_lost_locks=0) and reboot";
 
@@ -151,11 +151,12 @@ impl Directory {
             .map_err(|error| DirectoryError::Gate { path: self.path.clone(), error })
     }
 
-    /// Logs what an administrator should know about the file system when the daemon starts.
+    /// Logs what an administrator should know about the file system when the daemon starts. On
+    /// NFSv4, it also starts a thread that finds out whether the server grants delegations.
     ///
-    /// On NFSv4 this also starts the check for delegations, so a daemon must call it before it
-    /// grants anything. Until then, a restart of the server counts as harmless.
-    pub(crate) fn log(&self) {
+    /// A daemon must call this before it grants anything. A restart of such a server can give one
+    /// lock to two hosts, and until the check has begun, a restart counts as harmless.
+    pub(crate) fn log_and_check_delegations(&self) {
         if let Some(Doubt { found, remedy }) = &self.doubt {
             tracing::warn!(MESSAGE_ID = ids::STORAGE_UNPROVEN, "{found}; {remedy}");
         }
@@ -212,7 +213,7 @@ impl Directory {
                 delegations::remedy(nfs)
             );
         }
-        if Nfs4::recovers_lost_locks() == Some(true) {
+        if Nfs4::lost_lock_recovery() == LostLockRecovery::On {
             tracing::warn!(
                 MESSAGE_ID = ids::STORAGE_UNPROVEN,
                 "the kernel silently takes lost locks again, so that a loss can go unnoticed; {STOP_RECOVERING}"

@@ -39,14 +39,21 @@ fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
     Files::name_of(path.file_name()?.as_encoded_bytes())
 }
 
+/// Whether a dead daemon had an entry in the roster, from which other daemons learn the names that
+/// it had in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InRoster {
+    Yes,
+    No,
+}
+
 /// The keeper file of a daemon that has died, in its keeper.
 #[derive(Debug)]
 pub(crate) struct KeptFile {
     file: File,
     /// The moment until which the locks are kept at most.
     until: Moment,
-    /// Whether the daemon had an index in the roster.
-    in_roster: bool,
+    in_roster: InRoster,
     /// Whether the file has the names of the locks, and has been renamed.
     is_announced: bool,
 }
@@ -54,7 +61,7 @@ pub(crate) struct KeptFile {
 impl KeptFile {
     /// Takes over the daemon's keeper file. Its locks are kept until `until` at most.
     #[must_use]
-    pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: bool) -> Self {
+    pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: InRoster) -> Self {
         Self { file: file.into(), until, in_roster, is_announced: false }
     }
 
@@ -86,7 +93,7 @@ impl KeptFile {
         let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
         let time_left = self.until.since(clock::now());
         let mut record = KeeperRecord::of_this_process(time_left);
-        record.in_roster = self.in_roster;
+        record.in_roster = self.in_roster == InRoster::Yes;
         record.locks = first.iter().map(ToString::to_string).collect();
         if !further.is_empty() {
             record.further_locks = Some(further.len());
@@ -157,7 +164,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old_path = directory.path().join(format!("{KEEPER_PREFIX}1"));
         let new_path = directory.path().join(format!("{KEPT_PREFIX}1"));
-        let mut kept = KeptFile::new(File::create(&old_path).unwrap().into(), clock::now() + Millis(1000), false);
+        let mut kept =
+            KeptFile::new(File::create(&old_path).unwrap().into(), clock::now() + Millis(1000), InRoster::No);
         fs::create_dir(&new_path).unwrap();
         kept.announce(&[]);
         assert!(old_path.exists());

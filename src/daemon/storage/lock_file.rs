@@ -96,6 +96,15 @@ impl LockedSlots {
     }
 }
 
+/// When a release checks that nobody has deleted the lock file while it was locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeletionCheck {
+    /// The client wants to know.
+    Always,
+    /// Only the log wants to know, and a short hold is not worth the system call.
+    AfterLongHold,
+}
+
 /// The result of an operation on a lock file.
 #[derive(Debug)]
 pub(crate) struct Performed {
@@ -357,10 +366,10 @@ impl OpenFile {
     /// Unlocks the file on the fast path, and returns true if that has worked. After false, the
     /// file is still locked, and the caller falls back to the full file operation.
     ///
-    /// If the lock was held for long, or the client wants to know (`must_check`), this first checks
-    /// that the file has not been deleted. The full operation reports a deletion.
-    pub(crate) fn unlock_at_once(&mut self, now: Moment, must_check: bool) -> bool {
-        let checks_file = must_check || self.was_locked_for_long(now);
+    /// If the lock was held for long, or the client wants to know ([`DeletionCheck::Always`]), this
+    /// first checks that the file has not been deleted. The full operation reports a deletion.
+    pub(crate) fn unlock_at_once(&mut self, now: Moment, check: DeletionCheck) -> bool {
+        let checks_file = check == DeletionCheck::Always || self.was_locked_for_long(now);
         // The check has to precede the unlock, after which any daemon may delete the file.
         if checks_file && self.linked() != CallResult::Yes {
             return false;
@@ -408,15 +417,15 @@ mod tests {
         let (mut one, mut other) = (opened(None), opened(None));
         assert!(one.lock_at_once(Moment::BOOT));
         assert!(!other.lock_at_once(Moment::BOOT) && !other.is_locked());
-        assert!(one.unlock_at_once(Moment::BOOT, true) && !one.is_locked());
+        assert!(one.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && !one.is_locked());
         assert!(other.lock_at_once(Moment::BOOT));
 
         std::fs::remove_file(files.path("n")).unwrap();
         assert!(
-            !other.unlock_at_once(Moment::BOOT, true) && other.is_locked(),
+            !other.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && other.is_locked(),
             "the client is to learn that the file is gone"
         );
-        assert!(other.unlock_at_once(Moment::BOOT, false));
+        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::AfterLongHold));
         assert!(!one.lock_at_once(Moment::BOOT) && !one.is_locked());
         let mut new = opened(Some(one));
         assert!(!other.lock_at_once(Moment::BOOT), "the name means another file");

@@ -15,23 +15,33 @@ use crate::base::shortage::is_shortage;
 use distrilock_engine::Mode;
 
 /// Locks a whole file exclusively, and creates it if it is missing. Dropping the returned file
-/// unlocks it. If another process has locked it, this blocks if `wait` is set, and otherwise
-/// returns `None`.
+/// unlocks it. Returns `None` if another process has locked it.
 ///
 /// # Errors
 /// If the file cannot be opened or locked.
-pub(crate) fn lock(path: &Path, wait: bool) -> io::Result<Option<File>> {
-    let flags = open_flags_for(path)?;
-    let file = safe_options(flags).write(true).create(true).truncate(false).open(path)?;
-    if wait {
-        ofd_lock::set_waiting(&file, Mode::Exclusive, ALL)?;
-        return Ok(Some(file));
-    }
+pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
+    let file = open_or_create(path)?;
     let is_locked = ofd_lock::set(&file, Some(Mode::Exclusive), ALL)?;
     if !is_locked {
         return Ok(None);
     }
     Ok(Some(file))
+}
+
+/// Locks a whole file like [`try_lock`], but blocks while another process has locked it.
+///
+/// # Errors
+/// If the file cannot be opened or locked.
+pub(crate) fn lock_waiting(path: &Path) -> io::Result<File> {
+    let file = open_or_create(path)?;
+    ofd_lock::set_waiting(&file, Mode::Exclusive, ALL)?;
+    Ok(file)
+}
+
+/// Opens a file to read and write as a daemon would, and creates it if it is missing.
+fn open_or_create(path: &Path) -> io::Result<File> {
+    let flags = open_flags_for(path)?;
+    safe_options(flags).write(true).create(true).truncate(false).open(path)
 }
 
 /// Returns the flags with which a daemon would open a file at `path`. On NFS they decline a

@@ -191,7 +191,7 @@ mod tests {
     use distrilock_protocol::name::LockName;
 
     use super::*;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::{DeletionCheck, Files};
 
     /// A fence is taken at once only from a block, under the lock, in the file that the name means,
     /// and if nobody else has taken one.
@@ -215,13 +215,13 @@ mod tests {
         let (mut one, last) = with_block(None);
         assert!(other.lock_at_once(Moment::BOOT));
         assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has the lock");
-        assert!(other.unlock_at_once(Moment::BOOT, true));
+        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
         assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 1));
         assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 2), "it is locked already");
-        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, true));
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
 
         assert_eq!(one.lock_with_fence_at_once(Moment::BOOT), Some(last + 3));
-        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, true));
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
 
         fenced(Some(other));
         assert!(one.lock_with_fence_at_once(Moment::BOOT).is_none() && !one.is_locked());

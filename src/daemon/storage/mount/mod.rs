@@ -95,12 +95,25 @@ impl Nfs4 {
     }
 
     /// Returns whether the kernel silently takes lost locks again, so that a loss can go unnoticed.
-    /// Returns `None` if that setting cannot be read, as in some containers.
     #[must_use]
-    pub(crate) fn recovers_lost_locks() -> Option<bool> {
-        let setting = fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks").ok()?;
-        Some(setting.trim() != "N")
+    pub(crate) fn lost_lock_recovery() -> LostLockRecovery {
+        match fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks") {
+            Ok(setting) if setting.trim() == "N" => LostLockRecovery::Off,
+            Ok(_) => LostLockRecovery::On,
+            Err(_) => LostLockRecovery::Unknown,
+        }
     }
+}
+
+/// The NFS client's setting `recover_lost_locks`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LostLockRecovery {
+    /// The kernel takes a lost lock again, although another host may have had it meanwhile.
+    On,
+    /// A lost lock stays lost, and calls through its descriptor fail.
+    Off,
+    /// The setting cannot be read, as in some containers.
+    Unknown,
 }
 
 impl Mount {

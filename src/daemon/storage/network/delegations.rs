@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use super::restarts::Restarts;
+use super::restarts::{Delegations, Restarts};
 use crate::daemon::storage::daemon_dir::{self, DaemonDir};
 use crate::daemon::storage::mount::{Mount, Nfs4, STATISTICS, calls};
 use crate::daemon::storage::ofd_lock;
@@ -129,7 +129,7 @@ fn check_until_answered(restarts: &Restarts, pause: Duration, mut check: impl Fn
         thread::sleep(pause);
         answer = check();
     };
-    restarts.set_may_delegate(is_granted);
+    restarts.record_delegations(if is_granted { Delegations::Possible } else { Delegations::NotGranted });
     if is_granted {
         tracing::warn!(
             MESSAGE_ID = ids::STORAGE_UNPROVEN,
@@ -142,7 +142,7 @@ fn check_until_answered(restarts: &Restarts, pause: Duration, mut check: impl Fn
 /// Assumes that the server grants delegations, because the check has failed, and logs that. Losing
 /// locks at a restart is better than granting one twice.
 fn assume_granted(restarts: &Restarts, error: &io::Error) {
-    restarts.set_may_delegate(true);
+    restarts.record_delegations(Delegations::Possible);
     tracing::warn!(
         MESSAGE_ID = ids::STORAGE_UNPROVEN,
         "cannot find out whether the file server grants delegations: {error}; until that is known, all locks are lost \

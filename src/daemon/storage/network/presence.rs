@@ -72,9 +72,36 @@ pub(crate) struct DaemonInfo {
     pub pid: u32,
     /// The user that it runs as.
     pub user: u32,
-    /// Its release. Releases up to 0.3 do not write it; then it is empty.
+    /// Its release.
     #[serde(default)]
-    pub version: String,
+    pub version: StatedVersion,
+}
+
+/// The release that a daemon states in its presence file. In JSON it is a string, which is empty or
+/// missing if the daemon states none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum StatedVersion {
+    /// The daemon is of a release up to 0.3. Those write no version, and have no keeper files.
+    #[default]
+    Missing,
+    /// The daemon is of this release.
+    Stated(String),
+}
+
+impl From<String> for StatedVersion {
+    fn from(text: String) -> Self {
+        if text.is_empty() { Self::Missing } else { Self::Stated(text) }
+    }
+}
+
+impl From<StatedVersion> for String {
+    fn from(version: StatedVersion) -> Self {
+        match version {
+            StatedVersion::Missing => Self::new(),
+            StatedVersion::Stated(text) => text,
+        }
+    }
 }
 
 impl DaemonInfo {
@@ -102,7 +129,7 @@ impl DaemonInfo {
             instance: format!("{boot_id}/{namespace}"),
             mount,
             pid: std::process::id(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: StatedVersion::Stated(env!("CARGO_PKG_VERSION").to_owned()),
             user: nix::unistd::geteuid().as_raw(),
         })
     }
@@ -296,7 +323,7 @@ pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
         let text = file.read_all(0, PRESENCE_BYTES_MAX)?;
         // A daemon writes its file before it locks it, so other content is no daemon's.
         let Ok(info) = serde_json::from_slice::<DaemonInfo>(&text) else { continue };
-        if !info.version.is_empty() {
+        if info.version != StatedVersion::Missing {
             pids.push(info.pid);
         }
     }

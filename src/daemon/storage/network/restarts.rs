@@ -33,6 +33,15 @@ pub(super) enum Restart {
     Assumed,
 }
 
+/// Whether a server grants write delegations, under which a host locks a file without asking it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delegations {
+    /// It does, or that could not be ruled out.
+    Possible,
+    /// A check has found none.
+    NotGranted,
+}
+
 /// The restarts of the server of one mount.
 #[derive(Debug)]
 pub(crate) struct Restarts {
@@ -91,8 +100,8 @@ impl Restarts {
     }
 
     /// Records whether the server may grant delegations. Only then does a restart cost the locks.
-    pub(super) fn set_may_delegate(&self, may_delegate: bool) {
-        self.may_delegate.store(may_delegate, Ordering::SeqCst);
+    pub(super) fn record_delegations(&self, delegations: Delegations) {
+        self.may_delegate.store(delegations == Delegations::Possible, Ordering::SeqCst);
     }
 
     /// Records that a check for delegations begins. A restart is [undecided](Self::is_undecided)
@@ -101,8 +110,8 @@ impl Restarts {
         self.is_checking.store(true, Ordering::SeqCst);
     }
 
-    /// Records that the check has ended. Its result must have been [set](Self::set_may_delegate)
-    /// before, or a restart could pass as harmless in between.
+    /// Records that the check has ended. Its result must have been
+    /// [recorded](Self::record_delegations) before, or a restart could pass as harmless in between.
     pub(super) fn end_delegation_check(&self) {
         self.is_checking.store(false, Ordering::SeqCst);
     }
@@ -220,7 +229,7 @@ pub(in crate::daemon::storage) mod tests {
     fn unreadable_statistics_count_as_a_restart() {
         for (minor, call) in [(0, "SETCLIENTID"), (2, "EXCHANGE_ID")] {
             let (restarts, stats) = counted(minor, &format!(" {call}: 1 1 0"));
-            restarts.set_may_delegate(true);
+            restarts.record_delegations(Delegations::Possible);
             assert_eq!(restarts.unhandled(), None);
             show(&stats, &format!(" {call}: 2 2 0"));
             assert_eq!(restarts.unhandled(), Some(Restart::Seen(2)));
@@ -239,7 +248,7 @@ pub(in crate::daemon::storage) mod tests {
         assert!(!restarts.handle_harmless_restart());
         show(&stats, " EXCHANGE_ID: 2 2 0");
         assert!(restarts.handle_harmless_restart() && !restarts.handle_harmless_restart());
-        restarts.set_may_delegate(true);
+        restarts.record_delegations(Delegations::Possible);
         show(&stats, " EXCHANGE_ID: 3 3 0");
         assert!(!restarts.handle_harmless_restart() && restarts.unhandled() == Some(Restart::Seen(3)));
     }
@@ -253,7 +262,7 @@ pub(in crate::daemon::storage) mod tests {
             assert!(!restarts.is_undecided());
             show(&stats, " EXCHANGE_ID: 2 2 0");
             assert!(restarts.is_undecided() && !restarts.handle_harmless_restart() && restarts.unhandled().is_none());
-            restarts.set_may_delegate(is_granted);
+            restarts.record_delegations(if is_granted { Delegations::Possible } else { Delegations::NotGranted });
             restarts.end_delegation_check();
             assert_eq!((restarts.is_undecided(), restarts.unhandled().is_some()), (false, is_granted));
         }
