@@ -35,7 +35,9 @@ pub(super) fn run_as_helper() -> Option<ExitCode> {
     }
     let wait = arguments.next()? == "wait";
     let path = arguments.next()?;
-    let answer = match trial_lock::lock(Path::new(&path), wait) {
+    let path = Path::new(&path);
+    let locked = if wait { trial_lock::lock_waiting(path).map(Some) } else { trial_lock::try_lock(path) };
+    let answer = match locked {
         Ok(None) => "refused".to_owned(),
         Ok(Some(locked)) => {
             println!("locked");
@@ -125,8 +127,7 @@ impl Drop for Helper {
 }
 
 fn exclusion(path: &Path) -> io::Result<bool> {
-    let held =
-        trial_lock::lock(path, false)?.ok_or_else(|| io::Error::other("another process has locked a new file"))?;
+    let held = trial_lock::try_lock(path)?.ok_or_else(|| io::Error::other("another process has locked a new file"))?;
     let refused = Helper::start("try", path)?.answer()? == "refused";
     drop(held);
     let granted = Helper::start("try", path)?.answer()? == "locked";
@@ -135,7 +136,7 @@ fn exclusion(path: &Path) -> io::Result<bool> {
 
 /// How long after the unlock a waiting process is woken, if it is woken.
 fn wake(path: &Path) -> io::Result<Option<Duration>> {
-    let held = trial_lock::lock(path, false)?.ok_or_else(|| io::Error::other("another process has locked the file"))?;
+    let held = trial_lock::try_lock(path)?.ok_or_else(|| io::Error::other("another process has locked the file"))?;
     let mut helper = Helper::start("wait", path)?;
     // By then the helper waits, or it takes the lock at once. It answers only when it has the
     // lock.

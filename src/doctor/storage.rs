@@ -9,7 +9,7 @@ use super::finding::Finding;
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::daemon::storage::directory::{Directory, RESTARTS_HIDDEN, STATE_LEASE, STOP_RECOVERING};
-use crate::daemon::storage::mount::{Doubt, Mount, Nfs4};
+use crate::daemon::storage::mount::{Doubt, LostLockRecovery, Mount, Nfs4};
 use crate::daemon::storage::network::delegations;
 use crate::daemon::storage::network::presence::{DaemonInfo, others};
 use crate::daemon::storage::trial_lock;
@@ -108,17 +108,17 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
         Ok(false) => Finding::ok("delegations", DELEGATIONS, "none"),
         Err(error) => unknown("delegations", DELEGATIONS, &error),
     });
-    findings.push(recovery(Nfs4::recovers_lost_locks()));
+    findings.push(recovery(Nfs4::lost_lock_recovery()));
 }
 
-fn recovery(recovers: Option<bool>) -> Finding {
+fn recovery(recovers: LostLockRecovery) -> Finding {
     const CHECK: &str = "recover_lost_locks";
     const WHY: &str =
         "if it is on, the kernel silently takes lost locks again, although another host may have had them meanwhile";
     match recovers {
-        Some(true) => Finding::wrong(CHECK, WHY, "Y", STOP_RECOVERING),
-        Some(false) => Finding::ok(CHECK, WHY, "N"),
-        None => {
+        LostLockRecovery::On => Finding::wrong(CHECK, WHY, "Y", STOP_RECOVERING),
+        LostLockRecovery::Off => Finding::ok(CHECK, WHY, "N"),
+        LostLockRecovery::Unknown => {
             let remedy = "outside the container, check that /sys/module/nfs/parameters/recover_lost_locks is N";
             Finding::unknown(CHECK, WHY, "cannot be read here; it is N unless the host has changed it", remedy)
         }
@@ -307,7 +307,7 @@ mod tests {
     /// Neither a parameter, nor a directory, nor a daemon's file that cannot be read is ok.
     #[test]
     fn what_cannot_be_read_is_not_ok() {
-        assert_eq!(recovery(None).level, Level::Unknown);
+        assert_eq!(recovery(LostLockRecovery::Unknown).level, Level::Unknown);
         let directory = tempfile::tempdir().unwrap();
         fs::set_permissions(directory.path(), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
         assert_eq!(owners(directory.path(), &Mount::Local).level, Level::Ok);

@@ -29,7 +29,7 @@ use rustix::net::{
 use super::notify::{Notifier, Receipt};
 use crate::base::clock::millis;
 use crate::base::patience::stretched;
-use distrilock_keeper::set_peeks_advance;
+use distrilock_keeper::{PeekMode, set_peek_mode};
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.
 pub(crate) const NAME: &str = "store";
@@ -311,11 +311,11 @@ impl Store {
     pub(crate) fn copy(&self) -> Result<Vec<OwnedFd>, StoreError> {
         let end = self.filled_end().ok_or(StoreError::Cut)?;
         // With this option, each peek returns the next message (SO_PEEK_OFF, socket(7)).
-        set_peeks_advance(end.as_fd(), true).map_err(io::Error::from)?;
+        set_peek_mode(end.as_fd(), PeekMode::Advancing).map_err(io::Error::from)?;
         let copies = copy_all(end);
         // It is reset even after an error: it outlives this process, and earlier releases do not
         // reset it.
-        set_peeks_advance(end.as_fd(), false).map_err(io::Error::from)?;
+        set_peek_mode(end.as_fd(), PeekMode::FromFront).map_err(io::Error::from)?;
         copies
     }
 
@@ -368,7 +368,7 @@ fn find_pair(stored: Vec<(String, OwnedFd)>) -> Option<[OwnedFd; 2]> {
     for end in &ends {
         // A process that died in `Store::copy` has left this option on. The error is ignored: a
         // descriptor that is no socket fails again when it is read.
-        let _ = set_peeks_advance(end.as_fd(), false);
+        let _ = set_peek_mode(end.as_fd(), PeekMode::FromFront);
     }
     ends.try_into().ok()
 }
@@ -574,7 +574,7 @@ mod tests {
     fn the_next_process_peeks_from_the_front() {
         let store = store();
         store.leave(b"x", &[], &[tempfile::tempfile().unwrap().into()]).unwrap();
-        set_peeks_advance(store.ends[1].as_fd(), true).unwrap();
+        set_peek_mode(store.ends[1].as_fd(), PeekMode::Advancing).unwrap();
         peek(&store.ends[1]).unwrap();
         let next = Store::from_passed(store.ends.map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
         assert!(matches!(next.contents().unwrap(), Contents::Left { bytes, .. } if bytes == b"x"));

@@ -10,8 +10,8 @@ use super::shards::{Shard, ShardIndex};
 use super::storage_threads::Task;
 use super::{Locks, Source};
 use crate::base::clock::now_ms;
-use crate::daemon::storage::OpenFile;
 use crate::daemon::storage::roster;
+use crate::daemon::storage::{DeletionCheck, OpenFile};
 use distrilock_engine::{Admission, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
 
@@ -108,9 +108,9 @@ impl Locks {
     /// nothing was released: the caller then has to take the slow path.
     pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, checks_file: bool) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
+        let check = if checks_file { DeletionCheck::Always } else { DeletionCheck::AfterLongHold };
         let released = self.decide_at_once(shard, name, session, |engine, now_ms| {
-            let unlock =
-                |file: &mut OpenFile| file.unlock_at_once(distrilock_engine::time::Moment(now_ms), checks_file);
+            let unlock = |file: &mut OpenFile| file.unlock_at_once(distrilock_engine::time::Moment(now_ms), check);
             let past = engine.release_at_once(name, session, now_ms, unlock)?;
             Some((past, ()))
         });

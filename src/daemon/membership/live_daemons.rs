@@ -13,7 +13,7 @@ use crate::daemon::storage::daemon_dir::{
 };
 use crate::daemon::storage::keeper_file::OtherKeeperFile;
 use crate::daemon::storage::lock_directory::Files;
-use crate::daemon::storage::network::presence::others;
+use crate::daemon::storage::network::presence::{StatedVersion, others};
 
 /// All daemons that are alive or may be, this one among them. This may wait for a file server.
 ///
@@ -132,7 +132,7 @@ fn add_earlier_by_presence_files(dir: &DaemonDir, daemons: &mut Vec<Daemon>) -> 
         return Err(io::Error::other("the files of some daemons cannot be read"));
     }
     for info in found.running {
-        if info.version.is_empty() {
+        if info.version == StatedVersion::Missing {
             daemons.push(Daemon::of_earlier_release(Liveness::Alive, info.node, Some(info.pid)));
         }
     }

@@ -26,7 +26,7 @@ use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
 use crate::daemon::shared::Shared;
 use crate::daemon::storage::keeper_file::Crashed;
-use crate::daemon::storage::kept_file::{KeptFile, KeptLock};
+use crate::daemon::storage::kept_file::{InRoster, KeptFile, KeptLock};
 use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};
 use crate::settings::Settings;
@@ -238,7 +238,7 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
         daemon_dir::note_death(board);
     }
 
-    let in_roster = roster.is_some();
+    let in_roster = if roster.is_some() { InRoster::Yes } else { InRoster::No };
     let mut kept_file = keeper_file.map(|file| KeptFile::new(file, Moment(died_ms + delay_ms), in_roster));
     if let Some(kept_file) = &mut kept_file {
         kept_file.announce(&lock_files);

@@ -107,7 +107,7 @@ impl Daemon {
         // This follows `open_store`, which has closed what the previous process left if that was of
         // an earlier release.
         directory.exclude_earlier_releases()?;
-        directory.log();
+        directory.log_and_check_delegations();
         // These steps can take long: a file server that has just started makes everybody wait until
         // its grace period is over.
         let own_file = prepared_watch.map(|watch| notifier.while_starting(|| watch.start()));

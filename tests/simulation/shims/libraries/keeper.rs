@@ -24,8 +24,14 @@ fn tags_of(daemon: Pid) -> BTreeMap<RawFd, u32> {
     TAGS.with_borrow(|tags| tags.get(&daemon.0).cloned().unwrap_or_default())
 }
 
-pub fn set_peeks_advance(socket: BorrowedFd<'_>, advances: bool) -> nix::Result<()> {
-    kernel::socket::set_peeks_advance(socket.as_raw_fd(), advances)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeekMode {
+    Advancing,
+    FromFront,
+}
+
+pub fn set_peek_mode(socket: BorrowedFd<'_>, mode: PeekMode) -> nix::Result<()> {
+    kernel::socket::set_peeks_advance(socket.as_raw_fd(), mode == PeekMode::Advancing)
 }
 
 #[derive(Debug)]
