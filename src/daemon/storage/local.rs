@@ -7,7 +7,7 @@ use nix::unistd::unlink;
 
 use super::cleaners::STICKY;
 use super::lock_directory::Files;
-use super::lock_file::{HeldBefore, OpenFile, Performed, failed};
+use super::lock_file::{DeletionWatch, OpenFile, Performed, failed};
 use super::pool::Search;
 use super::ranges::{ALL, BEYOND_SHARED, ByteRange, DELETION, HELD, SHARED};
 use crate::base::clock;
@@ -28,21 +28,21 @@ pub(super) struct LocalExecutor<'a> {
     /// The name's lock file, while it is open.
     file: Option<OpenFile>,
     /// Notices if the file was deleted under the lock that it had at the start.
-    before: HeldBefore,
+    deletion_watch: DeletionWatch,
 }
 
 impl<'a> LocalExecutor<'a> {
     /// Prepares an operation on `name`. `file` is its lock file, if that is open already.
     pub(super) fn new(files: &'a Files, name: &'a LockName, file: Option<OpenFile>) -> Self {
-        let before = HeldBefore::of(file.as_ref());
-        Self { files, name, file, before }
+        let deletion_watch = DeletionWatch::of(file.as_ref());
+        Self { files, name, file, deletion_watch }
     }
 
     /// Carries out `op`: makes each system call that the engine's [`Steps`] ask for and passes the
     /// result back, until they end with an outcome. Only a take from a pool has a `search`.
     pub(super) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // The steps of a plain unlock check nothing. After a long hold, we want to log it if the
-        // file was deleted meanwhile; the result goes into `self.before`.
+        // file was deleted meanwhile; the result goes into `self.deletion_watch`.
         if op == FileOp::Unlock
             && let Some(file) = &self.file
             && file.was_locked_for_long(clock::now())
@@ -59,7 +59,7 @@ impl<'a> LocalExecutor<'a> {
                     let result = self.make_call(call, search);
                     next = steps.returned(result);
                 }
-                Next::End(outcome) => return self.before.end(self.file, outcome),
+                Next::End(outcome) => return self.deletion_watch.end(self.file, outcome),
             }
         }
     }
@@ -85,7 +85,7 @@ impl<'a> LocalExecutor<'a> {
             Call::LockNumber(total) => self.file().lock_number(total),
             Call::LockSlots(total, wanted) => self.file().lock_slots(total, wanted, search),
             Call::UnlockSlots(first, count) => self.file().unlock_slots(first, count),
-            Call::Uses => self.file().uses(),
+            Call::Uses => self.file().mode_held_elsewhere(),
             Call::Fence(mode) => {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
@@ -100,7 +100,7 @@ impl<'a> LocalExecutor<'a> {
             }
             Call::Unlink => self.unlink(),
             Call::Close => {
-                self.before.given_up();
+                self.deletion_watch.record_unlock();
                 self.file = None;
                 CallResult::Yes
             }
@@ -130,7 +130,7 @@ impl<'a> LocalExecutor<'a> {
         let has_unlocked = mode.is_none() && answer == CallResult::Yes;
         if has_unlocked {
             // Once it is unlocked, any daemon may delete the file, so that is no longer an anomaly.
-            self.before.given_up();
+            self.deletion_watch.record_unlock();
         }
         answer
     }
@@ -143,7 +143,7 @@ impl<'a> LocalExecutor<'a> {
         if answer == CallResult::Yes && was_exclusive {
             // The exclusive lock covered the whole file, and only its first part was converted. The
             // rest would keep the shared holders of other daemons from taking fences.
-            return self.file().set(None, BEYOND_SHARED);
+            return self.file().unlock_range(BEYOND_SHARED);
         }
         answer
     }
@@ -151,16 +151,16 @@ impl<'a> LocalExecutor<'a> {
     /// Checks that the path still refers to the open file, and notes it if the file has vanished
     /// under its lock.
     fn check_path(&mut self) -> CallResult {
-        let found = self.file().check();
-        self.before.looked(&found);
+        let found = self.file().check_path();
+        self.deletion_watch.record_check(&found);
         found
     }
 
     /// Checks that the open file has not been deleted, and notes it if the file has vanished under
     /// its lock.
     fn check_linked(&mut self) -> CallResult {
-        let found = self.file().linked();
-        self.before.looked(&found);
+        let found = self.file().check_linked();
+        self.deletion_watch.record_check(&found);
         found
     }
 
@@ -178,7 +178,7 @@ impl<'a> LocalExecutor<'a> {
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. Only
     /// byte 0 is tested: a process that is merely deleting the file locks all other bytes.
     fn is_held_elsewhere(&mut self, mode: Mode) -> CallResult {
-        match self.file().ask(mode, HELD) {
+        match self.file().conflicting_lock(mode, HELD) {
             Ok(None) => CallResult::No,
             Ok(Some(_)) => CallResult::Yes,
             Err(failure) => failure,

@@ -34,7 +34,7 @@ const NO_DESCRIPTOR: i32 = -1;
 ///
 /// When descriptors have run out, the server closes a spare one in order to accept a connection.
 /// A lock file that another thread opens just then must not keep the freed number.
-pub(crate) fn refuse_to_locks(descriptor: Option<BorrowedFd<'_>>) {
+pub(crate) fn reserve_descriptor(descriptor: Option<BorrowedFd<'_>>) {
     let number = match descriptor {
         Some(descriptor) => descriptor.as_raw_fd(),
         None => NO_DESCRIPTOR,
@@ -62,7 +62,7 @@ pub(crate) struct OpenFile {
     /// On a network file system: a probe has shown that the file's locks are gone.
     pub(super) lost: bool,
     /// The file is on CephFS, where every range is [`lowered`] before it is locked.
-    pub(super) low: bool,
+    pub(super) is_on_ceph: bool,
     /// On a local file system: the moment at which the file was locked. It is [`Moment::BOOT`] if
     /// the previous process of the daemon locked the file.
     pub(super) locked_at: Moment,
@@ -130,14 +130,14 @@ impl Performed {
 /// turns out to be deleted or replaced under that lock, the lock has protected nothing, and the
 /// daemon logs that ([`Performed::gone_while_held`]).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HeldBefore {
+pub(super) struct DeletionWatch {
     /// The file was locked when the operation began, and has not been unlocked or closed since.
     is_still_held: bool,
     /// A check under that lock has found the file deleted or replaced.
     was_found_gone: bool,
 }
 
-impl HeldBefore {
+impl DeletionWatch {
     /// Notes whether the file is locked at the start of an operation. A lock that is already known
     /// to be lost does not count.
     pub(super) fn of(file: Option<&OpenFile>) -> Self {
@@ -150,7 +150,7 @@ impl HeldBefore {
 
     /// Records the result of a check whether the open file is still in the lock directory. `No` and
     /// `Gone` mean that it was replaced or deleted.
-    pub(super) fn looked(&mut self, found: &CallResult) {
+    pub(super) fn record_check(&mut self, found: &CallResult) {
         let is_gone = matches!(found, CallResult::No | CallResult::Gone);
         if self.is_still_held && is_gone {
             self.was_found_gone = true;
@@ -158,7 +158,7 @@ impl HeldBefore {
     }
 
     /// Records that the file has been unlocked or closed. From then on, any daemon may delete it.
-    pub(super) fn given_up(&mut self) {
+    pub(super) fn record_unlock(&mut self) {
         self.is_still_held = false;
     }
 
@@ -213,7 +213,7 @@ impl OpenFile {
             slots: LockedSlots::default(),
             epoch: 0,
             lost: false,
-            low: false,
+            is_on_ceph: false,
             locked_at: Moment::BOOT,
             block: None,
             listing: None,
@@ -224,10 +224,21 @@ impl OpenFile {
         &self.descriptor
     }
 
-    /// Locks a range in `mode`, or unlocks it if `mode` is `None`, without waiting. Returns `No` if
-    /// another process has a conflicting lock. This only makes the system call: the caller has to
-    /// update `locked` and `slots`.
-    pub(super) fn set(&self, mode: Option<Mode>, range: ByteRange) -> CallResult {
+    /// Locks a range in `mode`, without waiting. Returns `No` if another process has a conflicting
+    /// lock. This only makes the system call: the caller has to update `locked` and `slots`.
+    pub(super) fn lock_range(&self, mode: Mode, range: ByteRange) -> CallResult {
+        self.set_lock(Some(mode), range)
+    }
+
+    /// Unlocks a range. This only makes the system call: the caller has to update `locked` and
+    /// `slots`.
+    pub(super) fn unlock_range(&self, range: ByteRange) -> CallResult {
+        self.set_lock(None, range)
+    }
+
+    /// Makes the fcntl(2) call that locks a range in `mode`, or unlocks it if `mode` is `None`.
+    /// Returns `No` if another process has a conflicting lock.
+    fn set_lock(&self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         match ofd_lock::set(&self.descriptor, mode, self.range_for_kernel(range)) {
             Ok(true) => CallResult::Yes,
             Ok(false) => CallResult::No,
@@ -237,10 +248,10 @@ impl OpenFile {
 
     /// Returns a lock that would keep this file from locking `range` in `mode`, if there is one.
     /// Locks that were taken through this same open file are never reported.
-    pub(super) fn ask(&self, mode: Mode, range: ByteRange) -> Result<Option<flock>, CallResult> {
+    pub(super) fn conflicting_lock(&self, mode: Mode, range: ByteRange) -> Result<Option<flock>, CallResult> {
         match ofd_lock::in_the_way(&self.descriptor, mode, self.range_for_kernel(range)) {
             // Callers work with the usual offsets, so those of CephFS are translated back.
-            Ok(Some(found)) if self.low => Ok(Some(raised(found))),
+            Ok(Some(found)) if self.is_on_ceph => Ok(Some(raised(found))),
             Ok(found) => Ok(found),
             Err(errno) => Err(self.failed(Operation::Lock, errno)),
         }
@@ -249,7 +260,7 @@ impl OpenFile {
     /// Returns the range to pass to fcntl(2): `range` itself, except on CephFS, which mishandles
     /// high offsets.
     fn range_for_kernel(&self, range: ByteRange) -> ByteRange {
-        if self.low { lowered(range) } else { range }
+        if self.is_on_ceph { lowered(range) } else { range }
     }
 
     /// Builds the result of a system call on this file that has failed with `errno`.
@@ -301,7 +312,7 @@ impl OpenFile {
     /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
     /// state of the whole file, which then has no slots, and tells the keeper.
     pub(super) fn lock(&mut self, mode: Option<Mode>, range: ByteRange, now: Moment) -> CallResult {
-        let answer = self.set(mode, range);
+        let answer = self.set_lock(mode, range);
         if answer != CallResult::Yes {
             return answer;
         }
@@ -320,7 +331,7 @@ impl OpenFile {
     ///
     /// A lock on a deleted or replaced file excludes nobody, because other daemons lock the new
     /// file. Comparing inodes is enough: an inode number is not reused while the file is open.
-    pub(super) fn check(&self) -> CallResult {
+    pub(super) fn check_path(&self) -> CallResult {
         match lstat(&*self.path) {
             Ok(stat) if FileId::from(&stat) == self.id => CallResult::Yes,
             Ok(_) => CallResult::No,
@@ -330,8 +341,8 @@ impl OpenFile {
     }
 
     /// Checks that the open file has not been deleted, and returns `No` if it has. This is cheaper
-    /// than [`check`](Self::check), but does not notice a rename.
-    pub(super) fn linked(&self) -> CallResult {
+    /// than [`check_path`](Self::check_path), but does not notice a rename.
+    pub(super) fn check_linked(&self) -> CallResult {
         match fstat(&self.descriptor) {
             Ok(stat) if stat.st_nlink > 0 => CallResult::Yes,
             Ok(_) => CallResult::No,
@@ -355,7 +366,7 @@ impl OpenFile {
         }
         // The check has to follow the lock: until then, another daemon may delete the file, and a
         // lock on a deleted file excludes nobody.
-        if self.check() != CallResult::Yes {
+        if self.check_path() != CallResult::Yes {
             // If the unlock fails, `locked` stays set, and the full operation starts from that.
             self.lock(None, ALL, now);
             return false;
@@ -371,7 +382,7 @@ impl OpenFile {
     pub(crate) fn unlock_at_once(&mut self, now: Moment, check: DeletionCheck) -> bool {
         let checks_file = check == DeletionCheck::Always || self.was_locked_for_long(now);
         // The check has to precede the unlock, after which any daemon may delete the file.
-        if checks_file && self.linked() != CallResult::Yes {
+        if checks_file && self.check_linked() != CallResult::Yes {
             return false;
         }
         self.lock(None, ALL, now) == CallResult::Yes
@@ -379,7 +390,7 @@ impl OpenFile {
 }
 
 /// Opens a path, and returns the descriptor and the file's status. If the file gets the descriptor
-/// number that [`refuse_to_locks`] has reserved, this closes it again and fails with EMFILE.
+/// number that [`reserve_descriptor`] has reserved, this closes it again and fails with EMFILE.
 fn open_and_stat(path: &CStr, flags: OFlag, permissions: u32) -> Result<(OwnedFd, FileStat), Errno> {
     let descriptor = open(path, flags, Permissions::from_bits_truncate(permissions))?;
     if descriptor.as_raw_fd() == RESERVED_DESCRIPTOR.load(Ordering::SeqCst) {

@@ -87,7 +87,7 @@ impl OpenFile {
     /// open files.
     fn locked_members(&self, members: &BTreeSet<String>) -> Result<BTreeSet<String>, CallResult> {
         // A job that holds the whole name exclusively may work on any of its members.
-        let is_held_exclusively = self.ask(Mode::Shared, HELD)?.is_some();
+        let is_held_exclusively = self.conflicting_lock(Mode::Shared, HELD)?.is_some();
         if is_held_exclusively {
             return Ok(members.clone());
         }
@@ -98,7 +98,7 @@ impl OpenFile {
         let mut locked = BTreeSet::new();
         for member in members {
             let place = place_of(member);
-            let conflict = self.ask(Mode::Exclusive, places(&(place..place + 1)))?;
+            let conflict = self.conflicting_lock(Mode::Exclusive, places(&(place..place + 1)))?;
             if conflict.is_some() {
                 locked.insert(member.clone());
             }

@@ -25,7 +25,7 @@ impl Files {
     /// On a local file system this takes microseconds, unless the operation takes a fence.
     #[must_use]
     pub(crate) fn perform(&self, name: &LockName, op: FileOp, file: Option<OpenFile>) -> (Option<OpenFile>, Outcome) {
-        let Performed { file, outcome, .. } = self.perform_and_look(name, op, file, None);
+        let Performed { file, outcome, .. } = self.perform_with_details(name, op, file, None);
         (file, outcome)
     }
 
@@ -35,7 +35,7 @@ impl Files {
     /// A name under which a dead daemon's holder may still be working is reported as held by
     /// another process, even if its file can be locked.
     #[must_use]
-    pub(crate) fn perform_and_look(
+    pub(crate) fn perform_with_details(
         &self,
         name: &LockName,
         op: FileOp,

@@ -83,7 +83,7 @@ impl OpenFile {
     pub(super) fn lock_guard(&self) -> CallResult {
         for _ in 0..GUARD_TRIES_MAX {
             let guard = GUARDS.start + rand::random_range(0..GUARDS.length);
-            let answer = self.set(Some(Mode::Exclusive), ByteRange::byte(guard));
+            let answer = self.lock_range(Mode::Exclusive, ByteRange::byte(guard));
             if answer != CallResult::No {
                 return answer;
             }
@@ -113,7 +113,7 @@ impl OpenFile {
             return false;
         }
         // If the file was deleted, the take has to run as well, in order to report that.
-        self.check() == CallResult::Yes
+        self.check_path() == CallResult::Yes
     }
 
     /// Locks the slots or members that the plan chooses, and returns them as `Slots`. Locks nothing
@@ -139,12 +139,12 @@ impl OpenFile {
         };
         let spans = places_of(&chosen);
         for (locked_count, span) in spans.iter().enumerate() {
-            let answer = self.set(Some(Mode::Exclusive), places(&span));
+            let answer = self.lock_range(Mode::Exclusive, places(&span));
             if answer != CallResult::Yes {
                 // A take gets all of its places or none. If an unlock fails too, those places stay
                 // locked but are not granted.
                 for locked_span in spans.iter().take(locked_count) {
-                    self.set(None, places(&locked_span));
+                    self.unlock_range(places(&locked_span));
                 }
                 return answer;
             }
@@ -164,7 +164,7 @@ impl OpenFile {
             if failure.is_some() || search.is_known_busy(place) {
                 return false;
             }
-            match self.set(Some(Mode::Exclusive), places(&(place..place + 1))) {
+            match self.lock_range(Mode::Exclusive, places(&(place..place + 1))) {
                 CallResult::Yes => true,
                 CallResult::No => {
                     search.record_busy(place);
@@ -189,7 +189,7 @@ impl OpenFile {
         if search.is_known_busy(place) {
             return Ok(false);
         }
-        let conflict = self.ask(Mode::Exclusive, places(&(place..place + 1)))?;
+        let conflict = self.conflicting_lock(Mode::Exclusive, places(&(place..place + 1)))?;
         if conflict.is_some() {
             search.record_busy(place);
             return Ok(false);
@@ -242,7 +242,7 @@ impl OpenFile {
         let mut held = Vec::new();
         let mut to_query = vec![within];
         while let Some(span) = to_query.pop() {
-            let Some(found) = self.ask(Mode::Exclusive, places(&span))? else { continue };
+            let Some(found) = self.conflicting_lock(Mode::Exclusive, places(&span))? else { continue };
             let covered = places_covered(&found, &span);
             let before = span.start..covered.start;
             if !before.is_empty() {

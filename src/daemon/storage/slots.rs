@@ -24,8 +24,8 @@ impl Files {
         if self.network().is_some() {
             return None;
         }
-        let Ok(mut file) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0) else { return None };
-        match file.uses() {
+        let Ok(file) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0) else { return None };
+        match file.mode_held_elsewhere() {
             CallResult::Uses(mode) => Some(mode),
             _ => None,
         }
@@ -64,18 +64,18 @@ impl OpenFile {
     /// Locks the turn: the byte that lets one process at a time take slots. Returns `No` if another
     /// process has locked that byte.
     pub(super) fn lock_turn(&mut self) -> CallResult {
-        self.set(Some(Mode::Exclusive), TURN)
+        self.lock_range(Mode::Exclusive, TURN)
     }
 
     /// Unlocks the turn, so that another process can take slots.
     pub(super) fn unlock_turn(&mut self) -> CallResult {
-        self.set(None, TURN)
+        self.unlock_range(TURN)
     }
 
     /// Takes the read lock that all holders of slots share. It includes byte 0, so it shows that
     /// the name is held, and it keeps exclusive holders out.
     pub(super) fn lock_held(&mut self) -> CallResult {
-        self.set(Some(Mode::Shared), SLOTS_HELD)
+        self.lock_range(Mode::Shared, SLOTS_HELD)
     }
 
     /// Declares that the name has `total` slots, by a read lock on the byte for that number. If
@@ -93,14 +93,14 @@ impl OpenFile {
             if other_numbers.length <= 0 {
                 continue;
             }
-            match self.ask(Mode::Exclusive, other_numbers) {
+            match self.conflicting_lock(Mode::Exclusive, other_numbers) {
                 Ok(None) => {}
                 Ok(Some(found)) => return CallResult::Uses(mode_of(&found)),
                 Err(failure) => return failure,
             }
         }
 
-        let answer = self.set(Some(Mode::Shared), own_number);
+        let answer = self.lock_range(Mode::Shared, own_number);
         if answer != CallResult::Yes {
             return answer;
         }
@@ -116,8 +116,8 @@ impl OpenFile {
     /// Finds out how other processes hold the name. Returns `Uses` with their mode, or `No` if none
     /// does. A single query of [`NUMBERS`] tells, because the kinds of holders lock these bytes in
     /// different ways.
-    pub(super) fn uses(&mut self) -> CallResult {
-        let found = match self.ask(Mode::Exclusive, NUMBERS) {
+    pub(super) fn mode_held_elsewhere(&self) -> CallResult {
+        let found = match self.conflicting_lock(Mode::Exclusive, NUMBERS) {
             Ok(Some(found)) => found,
             Ok(None) => return CallResult::No,
             Err(failure) => return failure,
@@ -151,13 +151,13 @@ impl OpenFile {
         chosen.truncate(usize::from(wanted));
 
         for (locked_count, &slot) in chosen.iter().enumerate() {
-            let answer = self.set(Some(Mode::Exclusive), slots(slot, 1));
+            let answer = self.lock_range(Mode::Exclusive, slots(slot, 1));
             if answer != CallResult::Yes {
                 // The call has failed, or another program has locked the slot without the turn. A
                 // take gets all of its slots or none. If an unlock fails too, that slot stays
                 // locked but is not granted.
                 for &locked_slot in &chosen[..locked_count] {
-                    self.set(None, slots(locked_slot, 1));
+                    self.unlock_range(slots(locked_slot, 1));
                 }
                 return answer;
             }
@@ -170,7 +170,7 @@ impl OpenFile {
     /// its other locks.
     pub(super) fn unlock_slots(&mut self, first: u32, count: u32) -> CallResult {
         let span = first..first + count;
-        let answer = self.set(None, places(&span));
+        let answer = self.unlock_range(places(&span));
         if answer == CallResult::Yes {
             let before = self.slots.as_slice().iter().copied();
             let still_locked = before.filter(|slot| !span.contains(&u32::from(*slot))).collect();
@@ -197,7 +197,7 @@ impl OpenFile {
         if from == to {
             return Ok(());
         }
-        let Some(found) = self.ask(Mode::Exclusive, slots(from, to - from))? else {
+        let Some(found) = self.conflicting_lock(Mode::Exclusive, slots(from, to - from))? else {
             free.extend(from..to);
             return Ok(());
         };

@@ -49,14 +49,14 @@ impl OpenFile {
         let fence = self.next_fence(mark);
         // If this unlock fails, the byte is unlocked together with the name. Until then, others
         // wait for it, and are refused with `FenceBusy`.
-        self.set(None, FENCE);
+        self.unlock_range(FENCE);
         fence
     }
 
     /// Tries once to lock the byte that lets one holder at a time take a fence. Returns false if
     /// another process has it.
     fn try_lock_fence_byte(&self) -> Result<bool, CallResult> {
-        match self.set(Some(Mode::Exclusive), FENCE) {
+        match self.lock_range(Mode::Exclusive, FENCE) {
             CallResult::Yes => Ok(true),
             CallResult::No => Ok(false),
             failure => Err(failure),
@@ -133,7 +133,7 @@ impl OpenFile {
         }
         let is_held = if self.locked == Some(Mode::Exclusive) {
             // I3: a grant needs a fresh check that the path still refers to the locked file.
-            self.check() == CallResult::Yes
+            self.check_path() == CallResult::Yes
         } else {
             self.lock_at_once(now)
         };

@@ -22,7 +22,7 @@ use crate::base::clock;
 use crate::daemon::storage::daemon_dir::refresh;
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::Files;
-use crate::daemon::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Performed, failed};
+use crate::daemon::storage::lock_file::{DeletionWatch, LockedSlots, OpenFile, Performed, failed};
 use crate::daemon::storage::ranges::{ALL, ByteRange, DELETION, FENCE, HELD, TURN};
 use crate::limits::UNLINK_MS_MAX;
 use distrilock_engine::Mode;
@@ -61,7 +61,8 @@ pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
     network: &'a Network,
     name: &'a LockName,
     file: Option<OpenFile>,
-    before: HeldBefore,
+    /// Notices if the file was deleted under the lock that it had at the start.
+    deletion_watch: DeletionWatch,
     /// The moment at which the last call was sent that succeeded only because the server
     /// knows our locks. A deletion has to be over soon after it.
     proven_at: Moment,
@@ -79,8 +80,17 @@ impl<'a> NetworkExecutor<'a> {
         name: &'a LockName,
         file: Option<OpenFile>,
     ) -> Self {
-        let before = HeldBefore::of(file.as_ref());
-        Self { files, network, name, file, before, proven_at: Moment::BOOT, gate_epoch: 0, has_touched_slots: false }
+        let deletion_watch = DeletionWatch::of(file.as_ref());
+        Self {
+            files,
+            network,
+            name,
+            file,
+            deletion_watch,
+            proven_at: Moment::BOOT,
+            gate_epoch: 0,
+            has_touched_slots: false,
+        }
     }
 
     /// Runs a file operation to its end: makes each call that the steps ask for, and passes the
@@ -91,13 +101,13 @@ impl<'a> NetworkExecutor<'a> {
         if is_new_lock && self.network.is_in_doubt() {
             return self.refuse_in_doubt();
         }
-        let start = self.start();
+        let start = self.initial_state();
         let (mut steps, mut next) = Steps::begin(op, start);
         let mut disturbed_since = None;
         loop {
             match next {
                 Next::Call(call) => {
-                    let result = self.make(call, search);
+                    let result = self.make_call(call, search);
                     next = steps.returned(result);
                 }
                 // The peek has met a deletion. The engine repeats only tries, so we repeat it here.
@@ -123,7 +133,7 @@ impl<'a> NetworkExecutor<'a> {
                         file.lost = true;
                     }
                     let leaves_file = steps.leaves_file();
-                    return Performed { leaves_file, ..self.before.end(self.file, outcome) };
+                    return Performed { leaves_file, ..self.deletion_watch.end(self.file, outcome) };
                 }
             }
         }
@@ -137,11 +147,11 @@ impl<'a> NetworkExecutor<'a> {
         }
         // With the file closed, the duty to delete it remains with this daemon.
         let leaves_file = self.file.is_none() && self.network.deletes();
-        Performed { leaves_file, ..self.before.end(self.file, Outcome::Disturbed) }
+        Performed { leaves_file, ..self.deletion_watch.end(self.file, Outcome::Disturbed) }
     }
 
     /// Describes the state of the file and the ways of the file system, from which the steps begin.
-    fn start(&self) -> Start {
+    fn initial_state(&self) -> Start {
         let backend = self.network.backend();
         // Linux unlocks the range of an NFS lock call whose caller is killed, so a probe must not
         // lock again where a read can prove the lock (decision 9).
@@ -171,11 +181,11 @@ impl<'a> NetworkExecutor<'a> {
         if self.network.is_in_doubt() {
             return Err(CallResult::No);
         }
-        let gated = self.make(Call::Gate(Some(Mode::Shared)), None);
+        let gated = self.make_call(Call::Gate(Some(Mode::Shared)), None);
         if gated != CallResult::Yes {
             return Err(gated);
         }
-        let found = match self.make(Call::OpenToRead, None) {
+        let found = match self.make_call(Call::OpenToRead, None) {
             CallResult::Yes => read(self.file()).map(Some),
             CallResult::Gone => Ok(None),
             failure => Err(failure),
@@ -183,12 +193,12 @@ impl<'a> NetworkExecutor<'a> {
         // The file must be closed before the gate lets a deletion in.
         self.close();
         // If this fails, a shared lock may stay on the gate, which only holds up deletions.
-        self.make(Call::Gate(None), None);
+        self.make_call(Call::Gate(None), None);
         found
     }
 
     /// Makes one call of the steps. [`Call`] documents what each one asks.
-    fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
+    fn make_call(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         let network = self.network;
         match call {
             Call::Gate(mode) => {
@@ -228,7 +238,7 @@ impl<'a> NetworkExecutor<'a> {
             Call::MarkDead => self.record_as_proof(Self::mark_dead),
             Call::Unlink => self.unlink(),
             Call::Unlock => self.unlock(),
-            Call::Uses => lost_as_gone(network, self.file().uses()),
+            Call::Uses => lost_as_gone(network, self.file().mode_held_elsewhere()),
             Call::Fence(mode) => {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
@@ -293,7 +303,7 @@ impl<'a> NetworkExecutor<'a> {
                 let file = self.file.insert(file);
                 file.epoch = self.network.epoch();
                 // CephFS needs all ranges below 2^31 (decision 31).
-                file.low = self.network.backend() == Backend::Ceph;
+                file.is_on_ceph = self.network.backend() == Backend::Ceph;
                 CallResult::Yes
             }
             Err(failure) => {
@@ -305,12 +315,12 @@ impl<'a> NetworkExecutor<'a> {
 
     /// Locks a range without waiting. Returns `Gone` if the server has dropped the file's locks.
     fn lock_range(&mut self, mode: Mode, range: ByteRange) -> CallResult {
-        lost_as_gone(self.network, self.file().set(Some(mode), range))
+        lost_as_gone(self.network, self.file().lock_range(mode, range))
     }
 
     /// Unlocks a range. Returns `Gone` if the server has dropped the file's locks.
     fn unlock_range(&mut self, range: ByteRange) -> CallResult {
-        lost_as_gone(self.network, self.file().set(None, range))
+        lost_as_gone(self.network, self.file().unlock_range(range))
     }
 
     /// Locks the name in `mode`, or converts the lock that the file has. That takes the main range
@@ -351,7 +361,7 @@ impl<'a> NetworkExecutor<'a> {
         if main != CallResult::Yes {
             return main;
         }
-        self.before.given_up();
+        self.deletion_watch.record_unlock();
         let file = self.file();
         file.locked = None;
         file.slots = LockedSlots::default();
@@ -409,7 +419,7 @@ impl<'a> NetworkExecutor<'a> {
             Err(Errno::ENOENT | Errno::ESTALE) => CallResult::Gone,
             Err(errno) => failed(Operation::Stat, &file.path, errno),
         };
-        self.before.looked(&found);
+        self.deletion_watch.record_check(&found);
         found
     }
 
@@ -455,7 +465,7 @@ impl<'a> NetworkExecutor<'a> {
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This
     /// takes no lock.
     fn query_holder(&mut self, mode: Mode) -> CallResult {
-        match self.file().ask(mode, HELD) {
+        match self.file().conflicting_lock(mode, HELD) {
             Ok(None) => CallResult::No,
             Ok(Some(_)) => CallResult::Yes,
             Err(failure) => lost_as_gone(self.network, failure),
@@ -464,11 +474,11 @@ impl<'a> NetworkExecutor<'a> {
 
     /// Unlocks everything, the anchor included, and closes the file if it is open.
     fn close(&mut self) -> CallResult {
-        self.before.given_up();
+        self.deletion_watch.record_unlock();
         if let Some(file) = self.file.take() {
             // A descriptor whose locks were lost refuses everything until it is unlocked. A failure
             // does not matter, since closing the file drops the locks as well.
-            file.set(None, ALL);
+            file.unlock_range(ALL);
         }
         CallResult::Yes
     }

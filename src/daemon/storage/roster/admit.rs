@@ -47,7 +47,7 @@ pub(in crate::daemon::storage) fn admit(
     // If the file server has dropped the table, the steps are repeated once, after joining again.
     let mut is_retry = false;
     loop {
-        match take_steps(files, name, file.as_deref_mut()) {
+        match run_crash_checks(files, name, file.as_deref_mut()) {
             Err(error) if !is_retry && note_if_table_lost(files, &error) => is_retry = true,
             result => return result,
         }
@@ -57,7 +57,7 @@ pub(in crate::daemon::storage) fn admit(
 /// Answers each [`Step`] in the order that the engine prescribes, until it says whether the name
 /// may be granted.
 #[inline]
-fn take_steps(files: &Files, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
+fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
     ensure_joined(files)?;
     let mut step = Step::FIRST;
     // The indexes of the peers that are still to be checked; `None` until the table has been read.

@@ -28,7 +28,7 @@ pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
     if now < alone_until {
         return Ok(true);
     }
-    await_known(&files.roster, now);
+    wait_until_known_to_peers(&files.roster, now);
     if alone_until == Moment::BOOT {
         // There were others at the last reading. The roster's thread notices when they are gone.
         return Ok(false);
@@ -77,7 +77,7 @@ pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_i
 /// Sleeps until no other daemon can still believe that it is alone. That takes time only just after
 /// this daemon has joined.
 #[inline]
-pub(super) fn await_known(roster: &Roster, now: Moment) {
+pub(super) fn wait_until_known_to_peers(roster: &Roster, now: Moment) {
     let known_from = Moment(roster.known_from_ms.load(Ordering::SeqCst));
     if now <= known_from {
         std::thread::sleep(clock::duration(known_from.since(now)));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::access::is_join_current;
-use super::alone::{await_known, defer_grants_until_known};
+use super::alone::{defer_grants_until_known, wait_until_known_to_peers};
 use super::name_list;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
@@ -46,7 +46,7 @@ pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
     let _ = ensure_joined(files);
     if files.network().is_none() {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
-        await_known(roster, clock::now());
+        wait_until_known_to_peers(roster, clock::now());
     }
     roster.sweeper.wake();
 }
@@ -155,7 +155,7 @@ fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::
     let former_id = own.record.id;
 
     table.allocate()?;
-    let Entry { index, record: previous } = take_index(table, former_id)?;
+    let Entry { index, record: previous } = claim_index(table, former_id)?;
     name_list::remove_file_of(&files.dir, previous.id);
     // Writes change only what differs, so they must start from what the index's last user left.
     own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
@@ -183,7 +183,7 @@ fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::
 
 /// Takes the liveness lock of the index that the daemon had under `own_id`, or else of the first
 /// free one. Returns that index with the record that it has so far.
-fn take_index(table: &Table, own_id: u64) -> io::Result<Entry> {
+fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
     let entries = table.entries()?;
     let former = entries.iter().filter(|entry| entry.record.id == own_id).map(|entry| entry.index);
     let free = (0..ROSTER_DAEMONS_MAX).filter(|index| !has_active_record(&entries, *index));
