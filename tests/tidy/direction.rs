@@ -68,7 +68,7 @@ pub(crate) const ADVISORY_FEATURES: [&str; 6] = [
 
 /// What these must not mention.
 const NOT_FOR_ADVISERS: [&str; 7] =
-    ["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_and_look"];
+    ["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_with_details"];
 
 /// Where no file may use another one that uses it, directly or not.
 const WITHOUT_CIRCLES: [&str; 4] =

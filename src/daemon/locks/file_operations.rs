@@ -257,7 +257,7 @@ impl Locks {
     #[inline]
     fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
         let search = plan.map(Search::new);
-        let performed = self.storage.files.perform_and_look(name, op, file, search.as_ref());
+        let performed = self.storage.files.perform_with_details(name, op, file, search.as_ref());
         if let Some(search) = search {
             let busy_places = search.into_busy();
             if !busy_places.is_empty() {

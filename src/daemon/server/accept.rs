@@ -18,7 +18,7 @@ use super::threads::SessionThreads;
 use crate::base::sync::locked;
 use crate::daemon::locks::mailbox::TooManySessionsError;
 use crate::daemon::shared::Shared;
-use crate::daemon::storage::refuse_to_locks;
+use crate::daemon::storage::reserve_descriptor;
 use distrilock_protocol::{Codec, v1};
 use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
 
@@ -196,7 +196,7 @@ impl Spare {
             // Any descriptor would do. Without one, the next connection that ends tries again.
             *kept = UnixDatagram::unbound().ok().map(OwnedFd::from);
             if kept.is_some() {
-                refuse_to_locks(None);
+                reserve_descriptor(None);
             }
         }
     }
@@ -206,11 +206,11 @@ impl Spare {
     /// lock files leave this descriptor alone keeps it from being lost.
     async fn accept(&self, listening: &Listening, error: io::Error) -> Option<io::Result<(Accepted, String)>> {
         let Some(spare) = locked(&self.kept).take() else { return Some(Err(error)) };
-        refuse_to_locks(Some(spare.as_fd()));
+        reserve_descriptor(Some(spare.as_fd()));
         drop(spare);
         let accepted = poll_fn(|context| Poll::Ready(pin!(listening.accept()).poll(context))).await;
         match &accepted {
-            Poll::Ready(Ok(_)) => refuse_to_locks(None),
+            Poll::Ready(Ok(_)) => reserve_descriptor(None),
             _ => self.refill(),
         }
         match accepted {
