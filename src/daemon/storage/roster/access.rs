@@ -7,15 +7,21 @@ use std::sync::atomic::Ordering;
 use super::state::OpenTable;
 use crate::daemon::storage::lock_directory::Files;
 
-/// Whether the daemon has joined in the lease's current epoch, or has found in it that there is no
-/// table to join.
+/// Returns whether this daemon's entry in the roster, the shared table of daemons, can still be
+/// relied on, or the daemon has found that there is no table to join.
+///
+/// The entry rests on a lock, which a file server drops if this host's lease expires. The lease's
+/// epoch rises whenever that may have happened, so a join counts only in its own epoch.
 #[inline]
 pub(super) fn is_join_current(files: &Files) -> bool {
     files.roster.opened_in.load(Ordering::SeqCst) == files.epoch() + 1
 }
 
-/// Makes calls on the open table, which no other thread can close meanwhile. In a directory that
-/// cannot have a table, it makes no call and returns the default.
+/// Runs `calls` on the open roster file, the table in which daemons show that they live and which
+/// names they use. No other thread can close it meanwhile.
+///
+/// In a directory that cannot have that file, this makes no call and returns the default. It fails
+/// if the file is merely not open at the moment.
 pub(super) fn with_table<T: Default>(files: &Files, calls: impl FnOnce(&OpenTable) -> io::Result<T>) -> io::Result<T> {
     let guard = files.roster.table();
     if let Some(open) = &*guard {
@@ -29,8 +35,9 @@ pub(super) fn with_table<T: Default>(files: &Files, calls: impl FnOnce(&OpenTabl
     Ok(T::default())
 }
 
-/// Returns whether an error means that the file server has dropped the open table. If so, the next
-/// grant or check joins the roster again.
+/// Returns whether an error from a call on the roster, the shared table of daemons, means that the
+/// file server has dropped the open file. The lock that shows this daemon as alive is then gone
+/// too, so this makes the next grant or periodic check join the roster again.
 pub(super) fn note_if_table_lost(files: &Files, error: &io::Error) -> bool {
     let Some(network) = files.network() else {
         return false;

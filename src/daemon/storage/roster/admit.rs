@@ -20,27 +20,42 @@ use distrilock_engine::steps::crash::Step;
 use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
-/// [`admit`] for the fast path, which has just locked a local file exclusively. If the name may not
-/// be granted, this unlocks the file and returns false. The request then takes the slow path.
+/// Returns whether the fast path may grant a name whose local lock file it has just locked
+/// exclusively. It may not if the lock was free only because another daemon has died, whose client
+/// may still be working under the name; see [`admit`].
+///
+/// After false, the file is unlocked again, and the request takes the slow path.
 #[inline]
 pub(crate) fn admit_at_once(files: &Files, name: &LockName, file: &mut OpenFile) -> bool {
     // An error counts as a refusal. The slow path repeats the checks, and reports their error.
     let is_admitted = admit(files, name, Some(file)).unwrap_or(false);
     if !is_admitted {
         file.listing = None;
+        // If the unlock fails, `locked` stays set, and the slow path starts from that.
         file.lock(None, ALL, Moment::BOOT);
     }
     is_admitted
 }
 
-/// Lists a name whose `file` has just been locked, and returns whether it may be granted. It may
-/// not if a holder of a dead daemon may still work under it. A peek has no file, and lists nothing.
+/// Returns whether a name whose lock file has been found free may be granted.
+///
+/// If a daemon is killed together with its keeper, the process that would keep its files locked,
+/// the kernel frees its locks while its clients may still be working. So daemons list the names
+/// that they use in a shared table, the roster, and a name that a dead daemon has listed is not
+/// granted until those clients have had time to stop.
+///
+/// `file` is the lock file that the caller has just locked, and its name gets listed for this
+/// daemon. A caller that only asks whether the name is free passes `None`, and lists nothing. An
+/// error means that the roster could not be read, and the name must not be granted.
 #[inline]
 pub(in crate::daemon::storage) fn admit(
     files: &Files,
     name: &LockName,
     mut file: Option<&mut OpenFile>,
 ) -> io::Result<bool> {
+    if let Some(file) = &file {
+        debug_assert!(file.is_locked(), "I2: a name is granted through a locked file");
+    }
     if !files.roster.is_used() {
         return Ok(true);
     }
@@ -54,8 +69,13 @@ pub(in crate::daemon::storage) fn admit(
     }
 }
 
-/// Answers each [`Step`] in the order that the engine prescribes, until it says whether the name
-/// may be granted.
+/// Returns true if no client of a dead daemon can still be working under `name`, so that granting
+/// it cannot make two jobs overlap. The caller has found the name's lock free.
+///
+/// It consults the roster, the shared table in which each daemon lists the names that it uses and
+/// holds a lock while it lives. The engine's [`Step`]s prescribe the order of the checks, so that a
+/// model checker can test it; this function makes the calls. `file` is the lock file if the caller
+/// has locked it in order to grant it, and `None` if the caller only asks.
 #[inline]
 fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
     ensure_joined(files)?;
@@ -66,12 +86,15 @@ fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFi
     let mut peer = 0;
     loop {
         let answer = match step {
+            // The name is listed before it is granted, so that others find it if this daemon dies.
             Step::List => {
                 if let Some(file) = file.take() {
                     list_name(files, name, file)?;
                 }
                 true
             }
+            // Without other daemons there is no death to look for. `is_omitted` lets tests turn the
+            // checks off, to show that jobs overlap without them.
             Step::IsAlone => is_alone(files)? || is_omitted("held-names"),
             Step::NextPeer => {
                 if unchecked_peers.is_none() {
@@ -86,8 +109,9 @@ fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFi
                 }
             }
             Step::IsAlive => with_table(files, |open| open.table.is_alive(peer))?,
+            // The peer is dead. If it has listed the name, its clients need time to stop.
             Step::IsDelayed => {
-                // This grant may be the first to find the death, before the roster's thread.
+                // This grant may find the death before the background thread does.
                 with_table(files, |open| note_death(files, &open.table, peer))?;
                 is_delayed(files, name)
             }
@@ -98,7 +122,9 @@ fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFi
     }
 }
 
-/// Reads the indexes of the other daemons, dead or alive, that may have listed a name.
+/// Reads from the roster, the shared table of daemons, the indexes of the other daemons that may
+/// have a name in use, dead or alive. The table has only a bit for a whole class of names, so this
+/// can return too many. A grant has to test only these daemons for their death.
 #[inline]
 fn peers_that_may_use(files: &Files, name: &LockName) -> io::Result<Vec<usize>> {
     with_table(files, |open| open.table.other_users(Key::of(name), open.index))

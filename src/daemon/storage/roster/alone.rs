@@ -18,8 +18,13 @@ use distrilock_engine::time::{Millis, Moment};
 /// What a new daemon adds to its wait: clocks count whole milliseconds, and their rates differ.
 const CLOCK_MARGIN: Millis = Millis(2);
 
-/// Whether it is certain that no other daemon has granted anything. Call it after the lock file was
-/// locked. In a daemon that has just joined others, it first sleeps until they know of it.
+/// Returns whether it is certain that no other daemon of this directory has granted anything. A
+/// grant can then skip the search for dead daemons whose clients still work. Call it after the lock
+/// file was locked.
+///
+/// A daemon that has found itself alone in the roster, the shared table of daemons, relies on that
+/// for a short time without reading it again. In return, a daemon that has just joined others
+/// sleeps here until that time is over.
 #[inline]
 pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
     let alone_until = Moment(files.roster.alone_until_ms.load(Ordering::SeqCst));
@@ -39,7 +44,8 @@ pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
     })
 }
 
-/// Reads the records of all daemons, and notes until when this one may assume that it is alone.
+/// Reads the records of all daemons from the roster, their shared table. If this daemon is the only
+/// one, it notes until when its grants may assume that without another read.
 pub(super) fn read_entries(files: &Files, open: &OpenTable) -> io::Result<Vec<Entry>> {
     let duration = if files.network().is_some() { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) };
     // The time counts from before the read: a daemon that the read misses joins after this moment,
@@ -51,8 +57,9 @@ pub(super) fn read_entries(files: &Files, open: &OpenTable) -> io::Result<Vec<En
     Ok(entries)
 }
 
-/// Whether this daemon has an active record, and no other daemon has one. A daemon without a record
-/// never counts as alone, because a new daemon would not wait for it.
+/// Returns whether this daemon is the only one in the shared table that runs or may have clients
+/// still working. A daemon without a record of its own never counts as alone: a new daemon would
+/// not see it, and so would not wait before its first grant.
 fn has_no_peer(open: &OpenTable, entries: &[Entry]) -> bool {
     let Some(own_index) = open.index else {
         return false;
@@ -63,7 +70,8 @@ fn has_no_peer(open: &OpenTable, entries: &[Entry]) -> bool {
 }
 
 /// Holds back this daemon's grants for as long as any other daemon among `entries` may still
-/// believe that it is alone. Call it after this daemon's record was written at `own_index`.
+/// believe that it is alone. Such a daemon does not look for dead ones, so it would overlap with
+/// our clients if we died. Call it after this daemon's record was written at `own_index`.
 pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_index: usize) {
     let others = entries.iter().filter(|entry| entry.index != own_index && entry.record.is_active());
     let durations =
@@ -74,8 +82,9 @@ pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_i
     }
 }
 
-/// Sleeps until no other daemon can still believe that it is alone. That takes time only just after
-/// this daemon has joined.
+/// Sleeps until no other daemon can still believe that it is the only one, and so skip the check
+/// whether this one has died while its clients work. That takes time only just after this daemon
+/// has joined the shared table of daemons.
 #[inline]
 pub(super) fn wait_until_known_to_peers(roster: &Roster, now: Moment) {
     let known_from = Moment(roster.known_from_ms.load(Ordering::SeqCst));

@@ -18,8 +18,12 @@ use crate::systemd::ids;
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
-/// Starts the delay for the names of the daemon at an index, which had no liveness lock a moment
-/// ago. Nothing happens if that daemon has left in good order, or its death is known already.
+/// Records that the daemon at `index` of the roster, the shared table of daemons, has died. Its
+/// clients may still be working, so the names that it had in use are not granted here until they
+/// have had time to stop.
+///
+/// The caller has just found that nobody holds the lock by which that daemon shows that it lives.
+/// Nothing happens if the daemon has left in good order, or its death is known already.
 pub(super) fn note_death(files: &Files, table: &Table, index: usize) -> io::Result<()> {
     let roster = &files.roster;
     let suspect = table.record(index)?;
@@ -72,19 +76,21 @@ pub(super) fn note_death(files: &Files, table: &Table, index: usize) -> io::Resu
     Ok(())
 }
 
-/// Reads the keys that the dead daemon with this ID has listed. Returns `None` if its list cannot
-/// be read or is damaged; its buckets, which cover more names, then stand in for the list.
+/// Reads the hashes of the names that the dead daemon with this ID had in use, from its own file.
+/// Returns `None` if that cannot be read or is damaged. The caller then uses the daemon's bits in
+/// the shared table, each of which covers a whole class of names.
 fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
     let list = dir.open_to_read(&name_list::file_name(id)).ok()?;
     name_list::read(list.0)
 }
 
-/// The moment by which the holders of a dead daemon have stopped. That is usually the delay in its
-/// `record`, counted from now.
+/// Returns the moment by which the clients of a dead daemon have stopped working, so that its names
+/// can be granted again. That is usually the delay in its `record`, counted from now.
 ///
-/// It may be earlier if the daemon's heartbeat has stood still for the silence time. The daemon was
-/// then cut off from the file server, and its holders stop within a lease of its last heartbeat, by
-/// (B) and (C) of docs/internals/mechanisms.md.
+/// On a file server it may be earlier. A daemon with names in use keeps changing a counter in its
+/// record, the heartbeat. If that has stood still for as long as daemons tolerate a silent server,
+/// the daemon was cut off. Its clients then stop within a lease of its last heartbeat, by (B) and
+/// (C) of docs/internals/mechanisms.md.
 fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
     let now = clock::now();
     let seen = locked(&files.roster.seen).get(&index).copied();
@@ -103,8 +109,11 @@ fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
     after_full_delay
 }
 
-/// Whether a known death delays a name. An administrator may have ended that delay at any daemon,
-/// so this looks for the marker of a kick, and remembers those that it finds.
+/// Returns whether a name must not be granted yet, because a daemon that is known to be dead had it
+/// in use, and its clients may still be working.
+///
+/// An administrator can end that wait with `kick --after 0` at any daemon, which creates a marker
+/// file. So this looks for such markers, and remembers those that it finds.
 pub(in crate::daemon::storage) fn is_delayed(files: &Files, name: &LockName) -> bool {
     for id in files.roster.ids_delaying(name) {
         let marker = kick_marker::file_name(&name_list::file_name(id), name);
@@ -120,8 +129,9 @@ pub(in crate::daemon::storage) fn is_delayed(files: &Files, name: &LockName) -> 
     false
 }
 
-/// The file names of the lists of names that have no record, as when somebody has deleted the
-/// table. If there are any, the roster may lack a dead daemon.
+/// Returns the names of the `held-ID` files, in which daemons list the lock names that they use,
+/// whose daemons have no record in the roster, the shared table. That happens if somebody has
+/// deleted the table. If there are any, the table may lack a dead daemon, and cannot be relied on.
 pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Result<Vec<String>> {
     let mut lists = files.dir.names(&[daemon_dir::HELD_PREFIX])?;
     let entries = with_table(files, |open| open.table.entries())?;
@@ -135,8 +145,9 @@ pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Resu
     Ok(lists)
 }
 
-/// Finds out the names of newly dead daemons, to show them to clients. The roster has only their
-/// keys, so this compares those with the names of the lock files.
+/// Finds out which names are not granted because of newly dead daemons, to show them to clients. A
+/// daemon lists only hashes of its names, so this compares those with the names of the lock files.
+/// No grant relies on the result.
 pub(super) fn find_withheld_names(files: &Files) {
     let mut new_ids = Vec::new();
     for dead in locked(&files.roster.dead).iter() {
@@ -150,8 +161,8 @@ pub(super) fn find_withheld_names(files: &Files) {
     }
 }
 
-/// The names that have lock files, and that the dead daemon with this ID delays. They are only
-/// shown, so whatever cannot be read is left out.
+/// Returns the names that have lock files, and that are not granted while clients of the dead
+/// daemon with this ID may still work. They are only shown, so whatever cannot be read is left out.
 fn lock_names_delayed_by(files: &Files, id: u64) -> Vec<LockName> {
     let Ok(names) = files.lock_names() else {
         return Vec::new();
@@ -168,10 +179,12 @@ pub(super) struct GoneDaemon {
     pub(super) stopped_by: Moment,
 }
 
-/// Writes what is left of a dead daemon's delay into its record, so that a daemon which finds the
-/// death later does not start the delay over. When nothing is left, this vacates the index.
+/// Writes into a dead daemon's record in the shared table how much longer its clients may work, so
+/// that a daemon which finds the death later does not start that wait over. When no time is left,
+/// this frees the record for another daemon.
 ///
-/// While the delay runs, it also picks up the kicks that other daemons have marked.
+/// While the wait lasts, it also picks up the marker files by which an administrator has ended it
+/// for single names.
 pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     if gone.stopped_by > clock::now() {
         let kicked = kick_marker::keys(&files.dir.path, &name_list::file_name(gone.id));
@@ -186,8 +199,8 @@ pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::
     written
 }
 
-/// Lowers the delay in a gone daemon's record to what is left of it, or vacates the index if
-/// nothing is. The caller has the right to write that index.
+/// Lowers the time for which a gone daemon's record makes others wait for its clients to what is
+/// left of it, or frees the record if nothing is. The caller has locked the record.
 fn write_remaining_delay(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     let record = table.record(gone.index)?;
     let time_left = gone.stopped_by.since(clock::now());
@@ -204,8 +217,9 @@ fn write_remaining_delay(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io
     table.write_record(gone.index, Record { delay, ..record })
 }
 
-/// Removes all traces of a daemon whose holders have stopped. The caller has the right to write its
-/// index.
+/// Frees the record of a daemon whose clients have all stopped: clears the bits of its names in the
+/// shared table, and deletes its list of names and the markers of kicks. The caller has locked the
+/// record.
 fn vacate(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     // The delay ends first, so that nobody finds an active record whose names are half removed.
     table.write_record(gone.index, Record::left(gone.id))?;

@@ -27,10 +27,13 @@ use distrilock_engine::time::Millis;
 /// that the limit allows. A still higher one would slow down the start of each deleting process.
 const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 
-/// Joins the roster when the daemon starts. Its holders may work on for `delay` after its death,
-/// and it waits for those of other daemons for up to `delay_max`.
+/// Enters this daemon into the roster when it starts. The roster is a table that all daemons of the
+/// directory share. It shows whether each lives and which names it uses, so that the others do not
+/// grant those names while the clients of a killed daemon still work.
 ///
-/// Nothing happens if lock delays are off, or on a file system whose caches are unknown.
+/// This daemon's clients may keep working for `delay` after its death, and it waits for those of
+/// other daemons for up to `delay_max`. Nothing happens if lock delays are off, or on a file system
+/// whose caches are unknown.
 pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
     if delay_max == Millis::ZERO {
         return;
@@ -48,11 +51,15 @@ pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
         wait_until_known_to_peers(roster, clock::now());
     }
+    // The background thread sleeps while the roster is not used.
     roster.sweeper.wake();
 }
 
-/// Joins again if the file server may have dropped the liveness lock, or the table was found lost.
-/// Fails if the roster cannot be read although other daemons may be in it.
+/// Makes sure that this daemon is in the roster, the shared table of daemons, and shows as alive
+/// there. It joins again if the file server may have dropped the lock that shows that, or if the
+/// table was found lost.
+///
+/// Fails if the table cannot be read although other daemons may be in it.
 #[inline]
 pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
     if is_join_current(files) {
@@ -61,10 +68,12 @@ pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
     rejoin(files)
 }
 
-/// Closes the table if it is open, opens it again, and registers the daemon with all its names.
+/// Opens the roster file, the shared table of daemons, and enters this daemon with all the names
+/// that it has in use. If the file is open already, this closes it first: its lock, which shows
+/// this daemon as alive, may have been lost.
 ///
-/// Every failure is reported as a fault. It is returned only if the table could not be opened for a
-/// reason that may pass, since no grant can then be checked against dead daemons.
+/// Every failure is recorded for the health checks. It is returned only if the file could not be
+/// opened for a reason that may pass, since no grant can then be checked against dead daemons.
 #[cold]
 fn rejoin(files: &Files) -> io::Result<()> {
     let roster = &files.roster;
@@ -106,14 +115,16 @@ fn rejoin(files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether an error from opening the table means that there is none which this daemon could ever
-/// read. The daemon then grants without a roster.
+/// Returns whether an error from opening the roster, the shared table of daemons, means that there
+/// is none which this daemon could ever read. Refusing all locks for good would not help, so the
+/// daemon then grants without looking for dead daemons.
 fn is_unavailable(error: &io::Error) -> bool {
     is_no_file(error) || is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT])
 }
 
-/// Opens the table, and creates it if it is missing. A daemon that cannot open it for writing opens
-/// it for reading, so that it can still wait for the holders of others.
+/// Opens the roster file, the shared table of daemons, and creates it if it is missing. A daemon
+/// that cannot open it for writing opens it for reading, so that it can still wait for the clients
+/// of other daemons that die.
 fn open_table(files: &Files) -> io::Result<OpenTable> {
     files.dir.create()?;
     let mut is_writable = true;
@@ -134,8 +145,11 @@ fn open_table(files: &Files) -> io::Result<OpenTable> {
     Ok(OpenTable { kept, table: Table(file), is_writable, index: None })
 }
 
-/// Moves the table to the first of [`HIGH_DESCRIPTORS`] that the system allows, if any. The table
-/// must have no locks yet: closing its old descriptor would drop them.
+/// Moves the roster file to the first of [`HIGH_DESCRIPTORS`] that the system allows, if any. With
+/// ceph-fuse, a dying daemon then loses its lock on this file, and so looks dead, before its lock
+/// files become free.
+///
+/// The file must have no locks yet: closing its old descriptor would drop them.
 fn with_high_descriptor(file: SharedFile) -> SharedFile {
     for number in HIGH_DESCRIPTORS {
         if let Ok(high) = fcntl_dupfd_cloexec(&file.0, number) {
@@ -145,22 +159,31 @@ fn with_high_descriptor(file: SharedFile) -> SharedFile {
     file
 }
 
-/// Takes an index in the table under a new ID, and writes all that the daemon has in use.
+/// Gives this daemon a record in the roster, the table that all daemons of the directory share,
+/// under a new random ID. It locks the record to show that the daemon lives, and writes which names
+/// the daemon has in use and how long its clients may work after its death.
+///
+/// If the daemon is killed, the others find the record unlocked, and do not grant those names for
+/// that long. `own` has what is to be written, and is updated with what has been.
 fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
     if !open.is_writable {
         return Err(Errno::ACCESS.into());
     }
     let roster = &files.roster;
     let table = &open.table;
+    debug_assert!(open.index.is_none() && own.written.is_none(), "a daemon has at most one record");
     let former_id = own.record.id;
 
     table.allocate()?;
     let Entry { index, record: previous } = claim_index(table, former_id)?;
+    // The record's previous owner has no holders left, or is this daemon, which lists its names
+    // anew below.
     name_list::remove_file_of(&files.dir, previous.id);
     // Writes change only what differs, so they must start from what the index's last user left.
     own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
     open.index = Some(index);
-    // If the daemon dies, its keeper holds the liveness lock, and leaves the roster in its place.
+    // The keeper is the process that keeps this daemon's files locked if it dies. It then holds the
+    // record's lock too, and gives the record up once the clients have stopped.
     let kept = u16::try_from(index).ok().map(|index| Kept::Roster { index });
     keep(open.kept.0, kept);
 
@@ -175,14 +198,18 @@ fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::
     roster.written_delay_ms.store(delay.0, Ordering::SeqCst);
 
     // The records are read after the write: of two daemons that join at once, at least one then
-    // sees the other.
+    // sees the other. A daemon that believes it is alone would not notice our death, so our grants
+    // wait until it cannot believe that any more.
     defer_grants_until_known(roster, &table.entries()?, index);
     name_list::remove_file_of(&files.dir, former_id);
     Ok(())
 }
 
-/// Takes the liveness lock of the index that the daemon had under `own_id`, or else of the first
-/// free one. Returns that index with the record that it has so far.
+/// Claims a record in the roster, the shared table of daemons: the one that this daemon had under
+/// `own_id`, or otherwise the first free one. It takes the record's liveness lock, which shows
+/// other daemons that its owner runs. Returns the index, with the record that is there so far.
+///
+/// The record of a dead daemon is not free while its clients may still work.
 fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
     let entries = table.entries()?;
     let former = entries.iter().filter(|entry| entry.record.id == own_id).map(|entry| entry.index);
@@ -203,13 +230,15 @@ fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
     Err(io::Error::other(format!("it has room for {ROSTER_DAEMONS_MAX} daemons, and is full")))
 }
 
-/// Whether an index belongs to a daemon that runs, or whose holders may still work.
+/// Returns whether the record at `index` belongs to a daemon that runs, or whose clients may still
+/// work. No other daemon may take such a record.
 fn has_active_record(entries: &[Entry], index: usize) -> bool {
     entries.iter().any(|entry| entry.index == index && entry.record.is_active())
 }
 
-/// Leaves the roster for good. Call it only when no holder is left, or the next process has them
-/// all: other daemons no longer wait for this one.
+/// Takes this daemon out of the roster, the shared table of daemons, for good. Others then do not
+/// treat its end as a crash, and grant its names at once. So call it only when no holder is left,
+/// or the next process has them all.
 pub(crate) fn leave(files: &Files) {
     let roster = &files.roster;
     // This comes first, so that no other thread joins again.
@@ -225,8 +254,10 @@ pub(crate) fn leave(files: &Files) {
     }
 }
 
-/// Leaves the roster in place of a dead daemon. Its keeper calls this with the daemon's descriptor
-/// of the table and its index, once the holders have stopped.
+/// Takes a dead daemon out of the roster, the shared table of daemons, so that others grant its
+/// names at once. The caller is the keeper, the process that has kept the daemon's files locked
+/// since its death, and the daemon's clients have stopped by now. `table` is the daemon's
+/// descriptor of the roster file, and `index` that of its record.
 pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     let table = Table(SharedFile(table.into()));
     let departure = write_departure(&table, usize::from(index));
@@ -239,8 +270,9 @@ pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     }
 }
 
-/// Writes into the record at an index that its daemon has no holder left, and returns the daemon's
-/// ID. Another daemon clears its buckets later.
+/// Writes into the record at `index` of the shared table that its daemon has no holder left, so
+/// that nobody waits for it. Returns the daemon's ID. Another daemon clears the bits of its names
+/// later.
 fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
     let id = table.record(index)?.id;
     table.write_record(index, Record::left(id))?;

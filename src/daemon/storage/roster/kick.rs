@@ -9,16 +9,20 @@ use crate::daemon::storage::kick_marker;
 use crate::daemon::storage::lock_directory::Files;
 use distrilock_protocol::name::LockName;
 
-/// Asks the roster's thread to end a name's delay after a crash, at all daemons. This makes no file
-/// call, so a session may call it.
+/// Ends, at all daemons, the wait for a dead daemon's clients under one name, because an
+/// administrator knows that they have stopped. This only queues the name for a background thread
+/// and makes no file call, so a session may call it.
 pub(crate) fn end_crash_delay(files: &Files, name: &LockName) {
     locked(&files.roster.kicked).insert(name.clone());
     files.roster.sweeper.wake();
 }
 
-/// Ends the delays that [`end_crash_delay`] has been asked to end. For each name, it creates a
-/// marker for every dead daemon that delays it and for every keeper that keeps it. Other daemons,
-/// and those keepers, look for the markers.
+/// Ends the waits that [`end_crash_delay`] has been asked to end: an administrator knows that the
+/// dead daemons' clients under these names have stopped.
+///
+/// For each name, it creates an empty marker file for every dead daemon that had the name in use,
+/// and for every keeper process that still has it locked for a dead daemon. Other daemons, and
+/// those keepers, look for the markers.
 pub(super) fn write_kicks(files: &Files) {
     let kicked = std::mem::take(&mut *locked(&files.roster.kicked));
     for name in kicked {

@@ -23,10 +23,13 @@ use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
 use distrilock_engine::time::{Millis, Moment};
 
-/// Makes the calling thread the roster's thread, for as long as the process lives.
+/// Runs the background work on the roster in the calling thread, for as long as the process lives.
+/// The roster is the shared table that shows which daemons live and which names they use.
 ///
-/// Each round unlists the names that were released, and writes this daemon's changes. At intervals,
-/// a round also advances the heartbeat and checks the whole table. `after_round` follows each.
+/// Each round removes released names from this daemon's list, and writes its changes. At intervals,
+/// a round also advances the heartbeat and checks the whole table, so that the wait for a dead
+/// daemon's clients starts at its death rather than at the next request. `after_round` follows each
+/// round.
 pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
     let roster = &files.roster;
     roster.sweeper.thread.get_or_init(thread::current);
@@ -78,8 +81,10 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
     }
 }
 
-/// Advances the thread's `counter`, and makes it the heartbeat in this daemon's record. Only a
-/// daemon that has names in use on a file server has a heartbeat; any other shows 0.
+/// Advances the thread's `counter`, and makes it the heartbeat in this daemon's record. If the
+/// heartbeat stops, other daemons can tell since when this host has been cut off from the file
+/// server, and need not wait as long for its clients. So only a daemon that has names in use on a
+/// file server has a heartbeat; any other shows 0.
 fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     // It wraps around to 1, since 0 means no heartbeat.
     *counter = *counter % u16::MAX + 1;
@@ -87,7 +92,8 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     own.record.heartbeat = if needs_heartbeat { *counter } else { 0 };
 }
 
-/// The duration between two checks of the table. On a file server, it is a fraction of the lease.
+/// Returns the time between two checks of the shared table for dead daemons. On a file server, it
+/// is a fraction of the lease.
 fn check_interval(files: &Files) -> Millis {
     match files.network().and_then(Network::timing) {
         Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
@@ -95,8 +101,9 @@ fn check_interval(files: &Files) -> Millis {
     }
 }
 
-/// Reads the table once, repairs this daemon's part of it, and deals with daemons that have died or
-/// left. If this daemon is missing from the table, or has no table, it joins again.
+/// Reads the roster, the shared table of daemons, repairs this daemon's part of it, and deals with
+/// daemons that have died or left. If this daemon is missing from the table, or has no table, it
+/// joins again: otherwise nobody would wait for its clients if it died.
 fn check_roster(files: &Files) -> io::Result<()> {
     ensure_joined(files)?;
     let is_registered = with_table(files, |open| {
@@ -111,7 +118,9 @@ fn check_roster(files: &Files) -> io::Result<()> {
     ensure_joined(files)
 }
 
-/// Clears this daemon's buckets that have no names left, and repeats writes that have failed.
+/// Brings this daemon's part of the shared table up to date: clears the bits that stand for no name
+/// in use any more, and repeats writes that have failed.
+///
 /// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
 /// table. It then has to join again.
 fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
@@ -140,8 +149,11 @@ fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> i
     Ok(true)
 }
 
-/// Whether the open table has been deleted, replaced by another file, or truncated. This uses
-/// stat(2), since closing a second descriptor of the table would drop the liveness lock.
+/// Returns whether the open roster file has been deleted, replaced by another file, or truncated,
+/// so that other daemons no longer see this one in it.
+///
+/// This uses stat(2) instead of opening the path. Closing a second descriptor of the file would
+/// drop the process-associated lock that shows this daemon as alive.
 fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
     let opened = table.0.metadata()?;
     match fs::symlink_metadata(dir.path.join(ROSTER)) {
@@ -154,8 +166,10 @@ fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
     }
 }
 
-/// Records the deaths of other daemons, counts their delays down, and vacates the indexes of those
-/// that have left or whose delays are over.
+/// Deals with the other daemons in `entries`, the records just read from the shared table. It
+/// records those that have died, so that their names are not granted while their clients may still
+/// work. It writes back how much of that time is left, and frees the records of daemons that have
+/// left or whose time is over.
 fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
     let table = &open.table;
     let mut to_count_down = Vec::new();
@@ -195,11 +209,12 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
     Ok(())
 }
 
-/// Remembers another daemon's record, and returns whether to test its liveness lock now.
+/// Remembers another daemon's record, and returns whether to test now if that daemon still holds
+/// the lock which shows that it lives.
 ///
-/// Locally, every daemon is tested. On a file server each test is a call, so only new daemons are,
-/// and those whose heartbeats have stopped less than the silence time ago. A grant tests the
-/// daemons that matter to it in any case.
+/// Locally, every daemon is tested. On a file server each test is a call. So only new daemons are,
+/// and those whose heartbeat, a counter in the record, has stopped less than the tolerated silence
+/// ago. That is safe because a grant tests the daemons that matter to it in any case.
 fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
     let Some(timing) = files.network().and_then(Network::timing) else {
         return true;

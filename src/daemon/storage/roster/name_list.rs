@@ -23,20 +23,23 @@ const LOST: [u8; KEY_BYTES] = [0; KEY_BYTES];
 /// A longer file counts as damaged: this is room for four million names.
 const BYTES_MAX: u64 = 32 << 20;
 
-/// The name of the file of the daemon with this ID.
+/// Returns the name of the file in which the daemon with this ID lists the lock names that it has
+/// in use.
 pub(super) fn file_name(id: u64) -> String {
     format!("{HELD_PREFIX}{id:016x}")
 }
 
-/// Deletes the file of the daemon with this ID. The ID 0 is that of no daemon, and has no file.
+/// Deletes the file in which the daemon with this ID has listed its names in use. The ID 0 is that
+/// of no daemon, and has no file.
 pub(super) fn remove_file_of(dir: &DaemonDir, id: u64) {
     if id != 0 {
         dir.remove(&file_name(id));
     }
 }
 
-/// Reads the keys in a dead daemon's file. Returns `None` if the file cannot be read or is damaged:
-/// it may then lack a name that was in use, so nothing in it can be relied on.
+/// Reads the hashes of the names that a dead daemon had in use, from its file. Returns `None` if
+/// the file cannot be read or is damaged: it may then lack a name that was in use, so nothing in it
+/// can be relied on.
 pub(super) fn read(file: File) -> Option<HashSet<Key>> {
     let mut bytes = Vec::new();
     // The extra byte makes a file that is too long end in a partial key.
@@ -64,10 +67,12 @@ pub(super) struct NameList {
 }
 
 impl NameList {
-    /// Adds a key, and returns its position.
+    /// Adds the hash of a name that is in use, in memory only, and returns its position in the
+    /// list.
     pub(super) fn add(&mut self, key: Key) -> usize {
         self.make_room();
         let position = self.gaps.pop().expect("room has been made");
+        debug_assert!(self.keys[position] == GAP, "a new name must not overwrite one that is in use");
         self.keys[position] = key.0.to_le_bytes();
         self.mark_dirty(position..position + 1);
         *self.bucket_count(key) += 1;
@@ -88,7 +93,8 @@ impl NameList {
         self.gaps.len() == self.keys.len()
     }
 
-    /// The buckets that have at least one name of the list.
+    /// Returns the summary of this list for the table that all daemons share: a bit for each class
+    /// of hashes, or bucket, of which the list has at least one.
     pub(super) fn buckets(&self) -> Buckets {
         let mut buckets = [0; ROWS];
         for (row, counts) in self.counts.iter().enumerate() {
@@ -116,7 +122,8 @@ impl NameList {
         self.write(file)
     }
 
-    /// Appends a page of gaps if no gap is left.
+    /// Makes sure that the list has a free position, by appending a page of them if none is left.
+    /// The file grows by whole pages, so a reader can tell that it is not cut short.
     fn make_room(&mut self) {
         if !self.gaps.is_empty() {
             return;
@@ -139,7 +146,8 @@ impl NameList {
         }
     }
 
-    /// The number of listed names in a key's bucket.
+    /// Returns the number of listed names whose hashes are in the same class, or bucket, as `key`.
+    /// The bucket's bit in the shared table may be cleared only when that is 0.
     fn bucket_count(&mut self, key: Key) -> &mut u32 {
         let bucket = key.bucket();
         let bit = bucket.mask.trailing_zeros() as usize;

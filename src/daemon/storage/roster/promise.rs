@@ -27,7 +27,9 @@ pub(super) struct Promises {
 }
 
 impl Promises {
-    /// Makes a promise that lasts until `until`, unless it is dropped before.
+    /// Records that a holder has been told that it keeps its locks until `until`, as by `kick
+    /// --after`. Other daemons have to wait that long if this one dies. The promise ends earlier if
+    /// the result is dropped.
     pub(super) fn add(&self, until: Moment) -> Promise {
         let promised = Arc::new(until);
         let mut all = locked(&self.all);
@@ -36,8 +38,8 @@ impl Promises {
         Promise { _until: promised }
     }
 
-    /// Forgets the promises that were dropped or whose time is over, and works out anew when the
-    /// last of the others ends.
+    /// Forgets the promised times that are over or whose holders have left, and works out anew when
+    /// the last of the others ends. Other daemons then need not wait as long if this one dies.
     pub(super) fn forget_ended(&self) {
         let now = clock::now();
         let mut last_until = Moment::BOOT;
@@ -53,7 +55,8 @@ impl Promises {
         self.last_until_ms.store(last_until.0, Ordering::SeqCst);
     }
 
-    /// The moment at which the last promise ends, if there is any.
+    /// Returns the latest moment until which a holder has been told that it keeps its locks, if any
+    /// has been.
     pub(super) fn until(&self) -> Option<Moment> {
         match self.last_until_ms.load(Ordering::SeqCst) {
             0 => None,
@@ -61,7 +64,8 @@ impl Promises {
         }
     }
 
-    /// How much is left of the longest promise. Without one, this reads no clock.
+    /// Returns for how much longer some holder has been told that it keeps its locks. If none has
+    /// been, this is zero, and reads no clock.
     pub(super) fn time_left(&self) -> Millis {
         match self.until() {
             Some(until) => until.since(clock::now()),

@@ -16,8 +16,10 @@ use crate::daemon::storage::network::Network;
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
-/// Makes sure that the roster shows the name of a file that has just been locked, and the current
-/// delay. A name that is still listed from its last use costs no write.
+/// Makes sure that the roster, the shared table of daemons, shows the name of a file that has just
+/// been locked, and how long this daemon's clients may work after its death. Both must be there
+/// before the grant, since a daemon that is killed writes nothing more. A name that is still listed
+/// from its last use costs no write.
 #[inline]
 pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
     if let Some(listing) = &file.listing
@@ -29,15 +31,17 @@ pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> 
     write_registration(files, Some(Key::of(name)))
 }
 
-/// Adds the name of a locked file to this daemon's list in memory. Other daemons see it only after
-/// the next write.
+/// Adds the name of a locked file to this daemon's list of names in use, in memory. Other daemons
+/// read that list if this one dies, but see the name only after the next write.
 pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName, file: &mut OpenFile) {
+    debug_assert!(file.is_locked(), "only the name of a locked file is in use");
     let roster = &files.roster;
     let mut own = locked(&roster.own);
     let position = own.names.add(Key::of(name));
     file.listing = Some(Listing::new(position, &roster.sweeper));
 
-    // The roster's thread notes the first grant in the keeper file, and starts the heartbeat.
+    // The background thread has work to do: it saves on the disk that this daemon has granted
+    // something, and starts the counter by which others see that this host reaches the server.
     let is_first_grant = !roster.has_granted.swap(true, Ordering::SeqCst);
     let lacks_heartbeat = own.record.is_remote && own.record.heartbeat == 0;
     if is_first_grant || lacks_heartbeat {
@@ -45,8 +49,9 @@ pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName,
     }
 }
 
-/// Records that a holder may work on for `delay` after this daemon's death. The
-/// delay never falls, and the roster has it before the next grant.
+/// Records that a holder may keep working for `delay` after this daemon's death, so that other
+/// daemons wait that long before they grant its names. That time never falls, and is written into
+/// the shared table before the next grant.
 pub(crate) fn raise_delay(files: &Files, delay: Millis) {
     let previous = Millis(files.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
     if delay > previous {
@@ -54,7 +59,9 @@ pub(crate) fn raise_delay(files: &Files, delay: Millis) {
     }
 }
 
-/// Writes the delay that this daemon's holders need, if it has risen since the last write.
+/// Writes into the roster, the shared table of daemons, how long this daemon's clients may keep
+/// working after its death, if that has risen since the last write. Call it before a grant: other
+/// daemons wait only as long as the table says.
 #[inline]
 pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
     let roster = &files.roster;
@@ -93,11 +100,13 @@ pub(crate) fn promise_until(files: &Files, until: Moment) -> Option<Promise> {
     Some(promise)
 }
 
-/// Writes what has changed in this daemon's list of names and in its record, and sets the bit of a
-/// name that has just been listed (`new_key`). It clears no bit: the roster's thread does that.
+/// Writes what has changed in this daemon's part of the roster, from which other daemons learn
+/// after its death which names to hold back and for how long. That is its list of names and its
+/// record in the shared table. `new_key` is the hash of a name that has just been listed, whose bit
+/// in the table gets set. No bit is cleared here: the background thread does that.
 ///
-/// Locks are granted even on a full disk. So this fails only if the table is lost, where joining
-/// again can help; any other failure is reported as a [`fault`].
+/// Locks are granted even on a full disk. So this fails only if the file server has dropped the
+/// table, where joining again can help; any other failure is reported as a [`fault`].
 pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Result<()> {
     let roster = &files.roster;
     with_table(files, |open| {
@@ -121,7 +130,8 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
     })
 }
 
-/// Why other daemons might not wait for this one's holders, if there is a reason.
+/// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
+/// Other daemons might then not wait for its clients if it is killed.
 #[must_use]
 pub(crate) fn fault(files: &Files) -> Option<String> {
     files.roster.current_fault()

@@ -31,8 +31,8 @@ pub(super) struct Written {
 }
 
 impl Registration {
-    /// The buckets that the table shows for this daemon. They may include some whose names have
-    /// been removed from the list since.
+    /// Returns the bits that the shared table has for this daemon, one for each class of names of
+    /// which it has any in use. Some may stand for names that have been released since.
     pub(super) fn written_buckets(&self) -> Buckets {
         match &self.written {
             Some(written) => written.buckets,
@@ -40,8 +40,9 @@ impl Registration {
         }
     }
 
-    /// Sets the duration for which holders may work on after the daemon's death: as long as they
-    /// usually need, or what is left of a promise if that is longer.
+    /// Sets, in memory, how long other daemons have to wait for this one's clients after its death.
+    /// That is the `usual` time that they need to stop, or what is left of a time that a holder was
+    /// `promised`, as by `kick --after`, if that is longer.
     pub(super) fn set_delay(&mut self, usual: Millis, promised: Millis) {
         // The table has no room for more, and a record has to equal what was written of it.
         self.record.delay = usual.max(promised.min(Millis(CRASH_DELAY_MS_MAX)));
@@ -52,8 +53,10 @@ impl Registration {
         }
     }
 
-    /// Creates the file for the list of names, and writes the whole list. If either fails, the
-    /// daemon goes on without a list: the next [`write`](Self::write) says so in the record.
+    /// Creates the file from which other daemons learn, after this one's death, exactly which names
+    /// it had in use, and writes the whole list. If either fails, the daemon goes on without it.
+    /// The next [`write`](Self::write) says so in its record, and others then use its coarser bits
+    /// in the shared table.
     pub(super) fn create_name_list(&mut self, dir: &DaemonDir) {
         self.file = None;
         if let Ok(file) = dir.open_for_all(&name_list::file_name(self.record.id))
@@ -63,8 +66,9 @@ impl Registration {
         }
     }
 
-    /// Writes what has changed in the list of names, in `buckets` and in the record. A daemon
-    /// without an index writes nothing.
+    /// Writes what has changed in the three things that other daemons read after this one's death:
+    /// its list of names in use, the bits that sum up that list in the shared table (`buckets`),
+    /// and its record there. A daemon that has no record in the table writes nothing.
     pub(super) fn write(&mut self, table: &Table, buckets: &Buckets) -> io::Result<()> {
         let Some(written) = &mut self.written else {
             return Ok(());

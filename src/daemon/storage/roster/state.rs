@@ -100,7 +100,7 @@ pub(super) enum NamesInUse {
 }
 
 impl NamesInUse {
-    /// Whether the daemon had no name in use.
+    /// Returns whether the dead daemon had no name in use, so that nobody has to wait for it.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Listed(keys) => keys.is_empty(),
@@ -108,7 +108,8 @@ impl NamesInUse {
         }
     }
 
-    /// Whether the daemon may have had the name with this key in use.
+    /// Returns whether the dead daemon may have had the name with this hash in use. Without its
+    /// list, every name counts whose class has its bit set.
     fn contains(&self, key: Key) -> bool {
         match self {
             Self::Listed(keys) => keys.contains(&key),
@@ -127,7 +128,8 @@ impl DeadDaemon {
         self.index == index && self.id == id
     }
 
-    /// For how much longer this death delays names, or `None` once the delay is over.
+    /// Returns for how much longer this dead daemon's names are not granted, because its clients
+    /// may still work. Returns `None` once that time is over.
     fn time_left(&self) -> Option<Millis> {
         let now = clock::now();
         if now > self.until {
@@ -136,8 +138,9 @@ impl DeadDaemon {
         Some(self.until.since(now))
     }
 
-    /// For how much longer this death delays a name. Returns `None` if the delay is
-    /// over, the daemon did not have the name in use, or an administrator has ended the delay.
+    /// Returns for how much longer the name with this hash is not granted, because a client of this
+    /// dead daemon may still work under it. Returns `None` if that time is over, the daemon did not
+    /// have the name in use, or an administrator has ended the wait.
     pub(super) fn delay_left(&self, key: Key) -> Option<Millis> {
         let time_left = self.time_left()?;
         if !self.names.contains(key) || self.kicked.contains(&key) {
@@ -146,8 +149,8 @@ impl DeadDaemon {
         Some(time_left)
     }
 
-    /// The names that this death still delays, as far as they are known, to show to clients.
-    /// Returns `None` once the delay is over.
+    /// Returns the names that are not granted because this dead daemon's clients may still work, as
+    /// far as they are known, to show to clients. Returns `None` once the wait is over.
     fn kept_locks(&self) -> Option<KeptLocks> {
         let mut locks = Vec::new();
         for name in self.shown.as_deref().unwrap_or_default() {
@@ -161,55 +164,64 @@ impl DeadDaemon {
 }
 
 impl Roster {
-    /// Whether this daemon takes part in the roster: it has asked to join, and has not left.
+    /// Returns whether this daemon takes part in the roster, the shared table by which daemons wait
+    /// for the clients of a dead one: it has asked to join, and has not left.
     #[inline]
     pub(super) fn is_used(&self) -> bool {
         self.delay_max_ms.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether other daemons can tell from the roster which names this one has in use.
+    /// Returns whether other daemons can tell from the shared table which names this one has in
+    /// use, and so would hold back just those if it died.
     pub(in crate::daemon::storage) fn shows_own_names(&self) -> bool {
         self.is_used() && self.current_fault().is_none()
     }
 
-    /// Why other daemons might not wait for this one's holders, if there is a reason.
+    /// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
+    /// Others might then not wait for its clients if it is killed.
     pub(super) fn current_fault(&self) -> Option<String> {
         locked(&self.fault).clone()
     }
 
-    /// The moment at which the last promise to a holder ends, if there is any.
+    /// Returns the latest moment until which a holder has been told that it keeps its locks, as by
+    /// `kick --after`, if any has been.
     pub(in crate::daemon::storage) fn promised_until(&self) -> Option<Moment> {
         self.promises.until()
     }
 
-    /// Locks the open table for making calls on it.
+    /// Returns the open roster file, if any, under a read guard that keeps other threads from
+    /// closing it. This takes no file lock.
     pub(super) fn table(&self) -> RwLockReadGuard<'_, Option<OpenTable>> {
         self.open.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the open table for closing or replacing it.
+    /// Returns the open roster file, if any, under a write guard, for closing or replacing it. This
+    /// takes no file lock.
     pub(super) fn table_mut(&self) -> RwLockWriteGuard<'_, Option<OpenTable>> {
         self.open.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the next grant, or the roster's thread, open the table again and join anew.
+    /// Makes the next grant, or the background thread, open the shared table of daemons again and
+    /// enter this daemon anew. Call it if other daemons may no longer see this one as alive.
     pub(super) fn request_rejoin(&self) {
         self.opened_in.store(0, Ordering::SeqCst);
     }
 
-    /// For how much longer the known deaths delay a name, if any does. The name has to
-    /// wait for the holders of all dead daemons, so the longest delay counts.
+    /// Returns for how much longer a name is not granted because clients of dead daemons may still
+    /// work under it, if that is so. It has to wait for all of them, so the longest time counts.
     pub(in crate::daemon::storage) fn withheld_for(&self, name: &LockName) -> Option<Millis> {
         let all_dead = locked(&self.dead);
         all_dead.iter().filter_map(|dead| dead.delay_left(Key::of(name))).max()
     }
 
-    /// The withheld names of each dead daemon whose delay still runs, to show to clients.
+    /// Returns, for each dead daemon whose clients may still work, the names that are not granted
+    /// meanwhile, to show to clients.
     pub(in crate::daemon::storage) fn kept_locks(&self) -> Vec<KeptLocks> {
         locked(&self.dead).iter().filter_map(DeadDaemon::kept_locks).collect()
     }
 
-    /// The IDs of the dead daemons that delay a name.
+    /// Returns the IDs of the dead daemons whose clients may still be working under a name. It may
+    /// be granted only if there is none.
     pub(super) fn ids_delaying(&self, name: &LockName) -> Vec<u64> {
         let mut ids = Vec::new();
         for dead in locked(&self.dead).iter() {
@@ -228,8 +240,9 @@ impl Roster {
         }
     }
 
-    /// Records the result of an attempt to keep this daemon in the roster. An error becomes the
-    /// current fault, and a success clears it. Only the first error in a row is logged.
+    /// Records the result of an attempt to keep this daemon's entry in the shared table of daemons,
+    /// for the health checks. An error becomes the current fault, and a success clears it. Only the
+    /// first error in a row is logged.
     pub(super) fn report(&self, result: &io::Result<()>) {
         let fault = result.as_ref().err().map(ToString::to_string);
         let previous_fault = std::mem::replace(&mut *locked(&self.fault), fault);

@@ -57,13 +57,16 @@ pub(super) struct Bucket {
 }
 
 impl Key {
-    /// The key of a name. It is never all zeros or all ones, which mean a lost page and a gap in a
-    /// list of names.
+    /// Returns the hash that stands for a name in the files that daemons read after another's
+    /// death. It is never all zeros or all ones, which mean a lost page and a free position in
+    /// those files.
     pub(in crate::daemon::storage) fn of(name: &LockName) -> Self {
         Self(fnv1a_64(name.as_str().as_bytes()).clamp(1, u64::MAX - 1))
     }
 
-    /// The bucket to which the key belongs. This choice of bytes is part of the file's format.
+    /// Returns the class of hashes to which this one belongs. The shared table has only a bit for
+    /// each class and daemon, so that one read shows who may use a name. This choice of bytes is
+    /// part of the file's format.
     pub(super) fn bucket(self) -> Bucket {
         let bytes = self.0.to_le_bytes();
         Bucket { row: usize::from(bytes[0] ^ bytes[4]) % ROWS, mask: 1 << (bytes[5] % 8) }
@@ -87,13 +90,15 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The record of a daemon that has left. It keeps the ID until its buckets are cleared.
+    /// Returns the record of a daemon that has ended with no holder left, so that nobody waits for
+    /// it. It keeps the ID until another daemon has cleared the bits of its names.
     pub(super) fn left(id: u64) -> Self {
         Self { id, ..Self::default() }
     }
 
-    /// Decodes the fields in their order, little-endian. A damaged record may be that of a daemon
-    /// with holders, so it counts as one with a long delay and without a list of names.
+    /// Decodes a daemon's record in the shared table: the fields in their order, little-endian. A
+    /// damaged record may be that of a daemon whose clients still work. So it counts as one for
+    /// which others wait a default time, and whose list of names they do not trust.
     fn decode(bytes: &[u8; RECORD_BYTES]) -> Self {
         let [id @ .., d0, d1, d2, d3, h0, h1, lacks_list, is_remote] = *bytes;
         let id = u64::from_le_bytes(id);
@@ -108,7 +113,8 @@ impl Record {
         Self { id, delay: Millis(delay_ms), heartbeat, lacks_list: lacks_list == 1, is_remote: is_remote == 1 }
     }
 
-    /// Encodes the fields in their order, little-endian. The delay is capped, and takes four bytes.
+    /// Encodes a daemon's record for the shared table: the fields in their order, little-endian.
+    /// The time for which others wait after its death is capped, and takes four bytes.
     fn encode(self) -> Vec<u8> {
         let delay = self.delay.0.min(CRASH_DELAY_MS_MAX).to_le_bytes();
         let mut bytes = Vec::with_capacity(RECORD_BYTES);
@@ -151,7 +157,8 @@ impl Table {
         }
     }
 
-    /// Reads the records of all indexes that are not vacant, in the order of the indexes.
+    /// Reads the records of all daemons in the table, in the order of their indexes. Records that
+    /// are all zeros belong to nobody, and are left out.
     pub(super) fn entries(&self) -> io::Result<Vec<Entry>> {
         let mut records = [[0; RECORD_BYTES]; DAEMONS];
         self.0.fill(records.as_flattened_mut(), 0)?;
@@ -171,13 +178,14 @@ impl Table {
         Ok(Record::decode(&bytes))
     }
 
-    /// Writes the record at an index. The caller must have the right to write that index.
+    /// Writes a daemon's record at `index`. The caller must have [locked](Self::lock_record) it.
     pub(super) fn write_record(&self, index: usize, record: Record) -> io::Result<()> {
         self.0.write_all_at(&record.encode(), record_offset(index))
     }
 
-    /// The indexes of the other daemons that may have a name in use, because they have set the bit
-    /// of its key's bucket. This takes one read.
+    /// Returns the indexes of the other daemons that may have the name with hash `key` in use. Each
+    /// daemon has a bit for each class of hashes, and those of one class are in one row, so this
+    /// takes one read. Names share their bits, so it can return too many.
     pub(super) fn other_users(&self, key: Key, own_index: Option<usize>) -> io::Result<Vec<usize>> {
         let bucket = key.bucket();
         let mut row = [0; DAEMONS];
@@ -195,15 +203,18 @@ impl Table {
         Ok((0..DAEMONS).filter(|index| row[*index] & bucket.mask != 0).collect())
     }
 
-    /// Reads the buckets of the daemon at an index: its byte of each row.
+    /// Reads the bits that show of which classes of names the daemon at `index` has any in use.
+    /// They are spread over the table, one byte in each row.
     pub(super) fn buckets(&self, index: usize) -> io::Result<Buckets> {
         let mut rows = vec![0; ROWS * DAEMONS];
         self.0.fill(&mut rows, row_offset(0, 0))?;
         Ok(std::array::from_fn(|row| rows[row * DAEMONS + index]))
     }
 
-    /// Changes the buckets at an index from `written` to `wanted`, with one write for each byte
-    /// that differs. `written` follows each write, so it matches the file even after an error.
+    /// Changes the bits that show which classes of names the daemon at `index` uses from `written`
+    /// to `wanted`. The bytes between them belong to other daemons, so each byte that differs takes
+    /// a write of its own. `written` follows each write, so it matches the file even after an
+    /// error.
     pub(super) fn write_buckets(&self, index: usize, written: &mut Buckets, wanted: &Buckets) -> io::Result<()> {
         // Comparing the whole arrays first is the fast way to find that nothing is left.
         while written != wanted
@@ -215,18 +226,22 @@ impl Table {
         Ok(())
     }
 
-    /// Takes the right to write an index. Returns false if another process has it.
+    /// Locks the first byte of the record at `index`, which gives this process the right to write
+    /// it. Returns false if another process has that. This does not make the record's daemon look
+    /// alive.
     pub(super) fn lock_record(&self, index: usize) -> io::Result<bool> {
         self.set_lock(Some(Mode::Exclusive), index, WRITE_LOCK_BYTES)
     }
 
-    /// Takes the liveness lock of an index, besides the right to write it. Returns false if another
-    /// process has either.
+    /// Locks the first two bytes of the record at `index`. The first gives the right to write it,
+    /// and the second shows other daemons that its owner runs. Returns false if another process has
+    /// either.
     pub(super) fn lock_as_alive(&self, index: usize) -> io::Result<bool> {
         self.set_lock(Some(Mode::Exclusive), index, BOTH_LOCKS_BYTES)
     }
 
-    /// Gives up the right to write an index, and its liveness lock if this process has that.
+    /// Gives up the right to write the record at `index`, and the lock that shows its daemon as
+    /// alive if this process has that.
     pub(super) fn unlock(&self, index: usize) -> io::Result<()> {
         self.set_lock(None, index, BOTH_LOCKS_BYTES)?;
         Ok(())
@@ -239,7 +254,9 @@ impl Table {
         Ok(ofd_lock::set_for_process(&*self.0, mode, ByteRange { start, length })?)
     }
 
-    /// Whether the daemon at an index, or its keeper, holds its liveness lock.
+    /// Returns whether the daemon at `index` still holds the lock on the second byte of its record,
+    /// which the kernel drops with the process. After a crash, the keeper process holds it for as
+    /// long as it keeps the daemon's lock files locked.
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
         let liveness_byte = record_offset(index).cast_signed() + WRITE_LOCK_BYTES;
         let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, ByteRange::byte(liveness_byte))?;
@@ -252,7 +269,8 @@ fn record_offset(index: usize) -> u64 {
     (index * RECORD_BYTES) as u64
 }
 
-/// The place in the file of the byte that an index has in a row.
+/// Returns the offset in the file of the byte that the daemon at `index` has in a row. The rows
+/// follow the records, and each has eight classes of names for every daemon.
 const fn row_offset(row: usize, index: usize) -> u64 {
     (RECORDS_BYTES + row * DAEMONS + index) as u64
 }
