@@ -25,7 +25,8 @@ pub(crate) struct KeptLock {
 }
 
 impl KeptLock {
-    /// Keeps a lock file of the dead daemon.
+    /// Takes over a lock file of the dead daemon, which stays locked until the result is dropped.
+    /// The keeper process does that while the daemon's clients may still work.
     #[must_use]
     pub(crate) fn new(file: OwnedFd) -> Self {
         let name = lock_name_of(&file);
@@ -59,14 +60,16 @@ pub(crate) struct KeptFile {
 }
 
 impl KeptFile {
-    /// Takes over the daemon's keeper file. Its locks are kept until `until` at most.
+    /// Takes over the file in which a daemon that has just died described itself to the others. The
+    /// caller is its keeper process, which keeps its lock files locked until `until` at most.
     #[must_use]
     pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: InRoster) -> Self {
         Self { file: file.into(), until, in_roster, is_announced: false }
     }
 
-    /// Shows other daemons which locks are kept, unless that is done: it writes their names, and
-    /// renames the file from `keeper-UUID` to `kept-UUID`.
+    /// Shows other daemons which locks of the dead daemon this keeper process still holds, unless
+    /// that is done, so that they can explain the wait and end it on a kick. It writes their names,
+    /// and renames the file from `keeper-UUID` to `kept-UUID`.
     ///
     /// This needs /proc and room on the disk, so call it again from time to time. Until it
     /// succeeds, the others take the daemon for one that lives and does not answer. The locks are
@@ -86,8 +89,9 @@ impl KeptFile {
         }
     }
 
-    /// Writes the record, with the time that is left and the first names of the locks. Each name
-    /// that does not fit into the record follows on a line of its own.
+    /// Writes which of the dead daemon's locks this process still holds, and for how much longer,
+    /// for other daemons to show. The first names are in a line of JSON. Older releases cannot read
+    /// a longer one, so each further name follows on a line of its own.
     fn write(&self, locks: &[KeptLock]) -> io::Result<()> {
         let names: Vec<&LockName> = locks.iter().filter_map(|lock| lock.name.as_ref()).collect();
         let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
@@ -106,7 +110,9 @@ impl KeptFile {
         self.file.write_all_at(&content, 0)
     }
 
-    /// Closes, and so unlocks, the lock files whose delay an administrator has ended with a kick.
+    /// Closes, and so unlocks, those of the dead daemon's lock files for which an administrator has
+    /// run `kick --after 0`, knowing that their clients have stopped. A daemon reports that by
+    /// creating a marker file.
     pub(crate) fn release_kicked(&self, locks: &mut Vec<KeptLock>) {
         let kicked = self.with_folder_and_name(kick_marker::keys).unwrap_or_default();
         if kicked.is_empty() {
@@ -123,7 +129,9 @@ impl KeptFile {
         }
     }
 
-    /// Deletes the file and its kick markers. Call it when all holders have stopped.
+    /// Deletes the dead daemon's file, and the marker files of kicks that refer to it. Other
+    /// daemons then no longer wait for that daemon's clients, so call it only when all have
+    /// stopped.
     pub(crate) fn remove(self) {
         self.with_folder_and_name(kick_marker::remove_all);
         let path = path_of(&self.file);
@@ -147,7 +155,8 @@ impl KeptFile {
     }
 }
 
-/// The path `kept-UUID` for a path `keeper-UUID`; `None` for a path of any other form.
+/// Returns the path `kept-UUID` for a path `keeper-UUID`, or `None` for a path of any other form.
+/// The new name tells other daemons that the file's daemon has died.
 fn kept_path(keeper_path: &Path) -> Option<PathBuf> {
     let unique = keeper_path.file_name()?.to_str()?.strip_prefix(KEEPER_PREFIX)?;
     Some(keeper_path.with_file_name(format!("{KEPT_PREFIX}{unique}")))

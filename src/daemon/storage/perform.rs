@@ -30,7 +30,8 @@ impl Files {
     }
 
     /// Carries out one operation on a name's lock file, and returns the full result, which also
-    /// says whether the file was deleted while it was locked. A take from a pool needs a `search`.
+    /// says whether the file was deleted while it was locked. An operation that takes members or
+    /// slots of a pool needs a `search`, which chooses them.
     ///
     /// A name under which a dead daemon's holder may still be working is reported as held by
     /// another process, even if its file can be locked.
@@ -60,8 +61,8 @@ impl Files {
             return Performed::plain(file, Outcome::Refused);
         }
 
-        // The file of a delayed name is closed but not deleted: it shows a daemon that starts later
-        // which name is delayed.
+        // While a dead daemon's client may work under the name, its file is closed but not deleted:
+        // it shows a daemon that starts later which name to hold back.
         if op == FileOp::Retire && is_local && self.roster.withheld_for(name).is_some() {
             drop(file);
             return Performed::plain(None, Outcome::Unlocked { file_gone: false });
@@ -70,9 +71,9 @@ impl Files {
         let is_probe = matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_));
         if is_probe || is_try {
             // Both can lead to a grant (I3), and after a probe it comes without a call of `admit`.
-            // So the roster must learn here how long our holders need to stop if this daemon dies.
-            // The write fails only if the file server has dropped the roster. The lock is then lost
-            // as well, so the error needs no report of its own.
+            // So the roster, the shared table of daemons, must learn here how long our holders need
+            // to stop if this daemon dies. The write fails only if the file server has dropped the
+            // roster. The lock is then lost as well, so the error needs no report of its own.
             let _ = roster::write_delay(self);
         }
 
@@ -99,15 +100,15 @@ impl Files {
         performed
     }
 
-    /// Makes the system calls of an operation with the executor for this kind of file system. It
-    /// does not check whether the name is withheld.
+    /// Makes the system calls of an operation, in the way that this kind of file system needs. It
+    /// does not check whether clients of a dead daemon may still work under the name.
     fn execute(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, search: Option<&Search<'_>>) -> Performed {
         let performed = match self.network() {
             Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, search),
             None => LocalExecutor::new(self, name, file).perform(op, search),
         };
-        // The keeper must know of a lock before the engine grants it. Otherwise it would not keep
-        // the file locked if the daemon died.
+        // The keeper, the process that keeps files locked if the daemon dies, must know of a lock
+        // before the engine grants it.
         if let Some(file) = &performed.file {
             file.publish_lock();
         }
@@ -132,8 +133,10 @@ impl Files {
         roster::is_delayed(self, name)
     }
 
-    /// Decides whether a file that a try has just locked may be granted. Returns `None` if it may,
-    /// and otherwise the outcome that the engine gets instead.
+    /// Decides whether a file that a try has just locked may be granted. It may not if the lock was
+    /// free only because its daemon was killed, whose client may still work, or if the file server
+    /// may have dropped our lock since. Returns `None` if it may, and otherwise the outcome that
+    /// the engine gets instead.
     fn reason_not_to_grant(&self, name: &LockName, file: &mut OpenFile) -> Option<Outcome> {
         // This lists the name as in use by us, and looks for a dead daemon that had it in use.
         match roster::admit(self, name, Some(file)) {
@@ -153,6 +156,8 @@ impl Files {
 
     /// Gives back what a successful try has locked, because it must not be granted. The caller
     /// replaces the outcome in the result.
+    ///
+    /// A take *joins* if sessions of this daemon hold other slots through the same file.
     fn undo_try(&self, name: &LockName, op: FileOp, mut tried: Performed) -> Performed {
         // If the take has joined other holders, their slots are locked through the same file and
         // must stay locked (I2). Only the new slots are given back.
@@ -174,8 +179,9 @@ impl Files {
         unlocked
     }
 
-    /// Builds the outcome of an operation that could not use the roster, and therefore cannot tell
-    /// whether the name is withheld.
+    /// Builds the outcome of an operation that could not read the roster, the shared table of
+    /// daemons. It cannot tell whether a dead daemon's client still works under the name, so it
+    /// fails.
     fn roster_failed(&self, error: &io::Error) -> Outcome {
         let path = self.dir.path.join(ROSTER);
         Outcome::Failed(Fault::io(Operation::Read, path.to_string_lossy(), error))

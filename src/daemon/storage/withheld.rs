@@ -51,14 +51,16 @@ pub(crate) struct KeptLocks {
 }
 
 impl Withheld {
-    /// Withholds these names until `until`.
+    /// Makes this daemon refuse these names until `until`, because clients of a killed daemon may
+    /// still work under them.
     pub(super) fn begin(&self, names: WithheldNames, until: Moment) {
-        // This cannot fail, since a daemon calls it only once, at its start.
-        let _ = self.period.set(Period { names, until });
+        let stored = self.period.set(Period { names, until });
+        debug_assert!(stored.is_ok(), "a daemon looks for crashes only once, at its start");
     }
 
-    /// What is withheld now, and for how much longer, or `None` if no delay is running. The names
-    /// include those whose delay an administrator has ended.
+    /// Returns which names this daemon refuses because clients of a killed daemon may still work,
+    /// and for how much longer, or `None` if it refuses none. The names include those for which an
+    /// administrator has ended the wait.
     pub(super) fn current(&self) -> Option<CurrentDelay<'_>> {
         let period = self.period.get()?;
         let now = clock::now();
@@ -68,7 +70,8 @@ impl Withheld {
         Some(CurrentDelay { names: &period.names, time_left: period.until.since(now) })
     }
 
-    /// For how much longer this name is withheld, if it is.
+    /// Returns for how much longer this name is refused because clients of a killed daemon may
+    /// still work under it, if it is.
     pub(super) fn time_left(&self, name: &LockName) -> Option<Millis> {
         let CurrentDelay { names, time_left } = self.current()?;
         let is_affected = names.all || names.with_files.contains(name);
@@ -78,15 +81,16 @@ impl Withheld {
         Some(time_left)
     }
 
-    /// The withheld names that have lock files, to show to clients. Returns `None` if nothing is
-    /// withheld.
+    /// Returns the names with lock files that are refused while clients of a killed daemon may
+    /// still work, to show to clients. Returns `None` if there is no such wait.
     pub(super) fn kept_locks(&self) -> Option<KeptLocks> {
         let CurrentDelay { names, time_left } = self.current()?;
         let not_exempt = names.with_files.iter().filter(|name| self.time_left(name).is_some());
         Some(KeptLocks { locks: not_exempt.cloned().collect(), time_left })
     }
 
-    /// Stops withholding a name, because an administrator has ended its delay.
+    /// Stops refusing a name after a crash, because an administrator knows that its holder has
+    /// stopped.
     pub(super) fn exempt(&self, name: &LockName) {
         if self.time_left(name).is_some() {
             locked(&self.exempt).insert(name.clone());

@@ -46,8 +46,13 @@ enum RosterState {
 }
 
 impl Crashed {
-    /// Looks for daemons that were killed together with their keepers, and returns `None` if there
-    /// are none. A keeper file that cannot be read may be that of such a daemon, and counts as one.
+    /// Looks for daemons that were killed together with their keepers, the processes that would
+    /// have kept their lock files locked. Their clients may still be working, although the locks
+    /// are free. Returns `None` if there is no such daemon.
+    ///
+    /// Each daemon has a *keeper file* in `.distrilock/`, which stays locked while it or its keeper
+    /// lives, and is deleted at a clean end. So an unlocked one shows a crash. One that cannot be
+    /// read may be unlocked, and counts as a crash too.
     #[must_use]
     pub(crate) fn find(files: &Files) -> Option<Self> {
         let own = KeeperRecord::of_this_process(Millis::ZERO);
@@ -96,8 +101,8 @@ impl Crashed {
         Some(crashed)
     }
 
-    /// Adds a dead daemon. The longest delay counts, up to a limit: anyone who can write the
-    /// directory can forge a keeper file.
+    /// Adds a dead daemon whose clients may still be working. The longest wait counts, up to a
+    /// limit: anyone who can write the directory can forge the file that states it.
     fn add(&mut self, crash: Crash) {
         self.delay = self.delay.max(crash.delay.min(Millis(CRASH_DELAY_MS_MAX)));
         self.unlisted_delay = self.unlisted_delay.max(crash.unlisted_delay.min(Millis(CRASH_DELAY_MS_MAX)));
@@ -106,9 +111,10 @@ impl Crashed {
         }
     }
 
-    /// Assumes a crash on this host, because a keeper file or their directory cannot be read.
+    /// Assumes that a daemon of this host has crashed and its clients still work, because a file
+    /// that would show that, or its directory, cannot be read.
     ///
-    /// Two kinds of `error` do not count. What is gone, or is no regular file, is no keeper file.
+    /// Two kinds of `error` do not count. What is gone, or is no regular file, is no daemon's file.
     /// And if it belongs to another user's daemon, this one could never tell whether that lives.
     fn add_unreadable(&mut self, error: &io::Error) {
         let is_forbidden = is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS]);
@@ -123,12 +129,12 @@ impl Crashed {
         });
     }
 
-    /// Makes this daemon grant nothing that the dead ones may have held, for the
-    /// `delay`. Call it before the first grant.
+    /// Makes this daemon grant nothing that the dead daemons may have held, for the `delay` in
+    /// which their clients may still work. Call it before the first grant.
     ///
-    /// The replacement of a dead daemon withholds every name, since others may have deleted its
-    /// lock files by now. Other hosts may find its keeper file weeks later, so they withhold only
-    /// the names whose lock files exist, unless those cannot be listed.
+    /// The replacement of a dead daemon holds back every name, since others may have deleted its
+    /// lock files by now. Other hosts may find the crash weeks later, so they hold back only the
+    /// names whose lock files exist, unless those cannot be listed.
     pub(crate) fn withhold(&self, files: &Files, delay: Millis) {
         let listed = files.lock_names().and_then(Iterator::collect);
         let all = self.is_of_this_host || listed.is_err();
@@ -136,8 +142,9 @@ impl Crashed {
         files.withheld.begin(names, clock::now() + delay);
     }
 
-    /// Waits until the holders have stopped, and deletes the files of their daemons. No lock file
-    /// may be collected before: a daemon that starts learns from them which names to withhold.
+    /// Sleeps until the dead daemons' clients have stopped, and then deletes the files that show
+    /// the crashes. No unused lock file may be deleted before: a daemon that starts learns from
+    /// them which names to hold back.
     pub(crate) fn outwait(self) {
         std::thread::sleep(clock::duration(self.delay));
         for path in &self.paths {
@@ -147,7 +154,10 @@ impl Crashed {
 }
 
 impl Crash {
-    /// Works out from an unlocked keeper file how long the holders of its daemon may still work.
+    /// Works out how long the clients of a killed daemon may still work, from the unlocked file
+    /// that it has left. It also says for how long this daemon has to hold names back by itself,
+    /// because the roster, the shared table of names in use, may lack them.
+    ///
     /// `own` is the record of this process, with its host and boot ID.
     fn of(files: &Files, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
         let mut record = match found.content {
@@ -177,8 +187,9 @@ impl Crash {
     }
 }
 
-/// Returns a moment by which the daemon of an unlocked keeper file had died: when the file was
-/// first found so during this boot. If that is now, it is noted in the file for later daemons.
+/// Returns a moment by which the daemon that left this unlocked `file` had died: when the file was
+/// first found so during this boot. The wait for its clients counts from then. If that moment is
+/// now, it is noted in the file, so that later daemons do not start the wait over.
 ///
 /// A different boot ID in the record does not date the death: a container gets a new one while the
 /// host's clock goes on.

@@ -12,8 +12,9 @@ use crate::limits::KEPT_NAMES_MAX;
 use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
-/// For how much longer this daemon withholds a name, if it does. This makes no file
-/// call, and so does not know what keepers keep.
+/// Returns for how much longer this daemon refuses a name because clients of a dead daemon may
+/// still work under it, if it does. This makes no file call, and so does not know of the locks that
+/// a dead daemon's keeper process still holds.
 #[must_use]
 pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
     let by_keeper_files = files.withheld.time_left(name);
@@ -22,8 +23,9 @@ pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
     by_keeper_files.max(by_roster)
 }
 
-/// What this daemon withholds, and what the keepers of dead daemons keep. This may wait for a file
-/// server.
+/// Lists the locks that nobody gets for now because their daemon has died and its clients may still
+/// work. Those are the names that this daemon refuses, and those that keepers hold: a keeper is the
+/// process that keeps a dead daemon's files locked. This may wait for a file server.
 #[must_use]
 pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
     let mut all = files.roster.kept_locks();
@@ -38,19 +40,23 @@ pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
     all
 }
 
-/// The file names of the keepers that keep a lock. Each file is read when the iterator reaches it.
+/// Returns the names of the `kept-UUID` files that list this lock. Each is written by a keeper, a
+/// process that keeps a dead daemon's files locked until its clients have stopped. Each file is
+/// read when the iterator reaches it.
 pub(in crate::daemon::storage) fn keepers_of(dir: &DaemonDir, name: &LockName) -> impl Iterator<Item = String> {
     let keeps_name = |file_name: &String| read_kept_file(dir, file_name).is_some_and(|kept| kept.locks.contains(name));
     kept_file_names(dir).into_iter().filter(keeps_name)
 }
 
-/// The file names of the keepers that have outlived their daemons; none if they cannot be listed.
+/// Lists the `kept-UUID` files: one for each keeper process that has outlived its daemon and holds
+/// its locks. They are only shown or kicked, and the locks hold either way, so a failure counts as
+/// none.
 fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
     dir.names(&[KEPT_PREFIX]).unwrap_or_default()
 }
 
-/// Reads which locks a keeper keeps, and for how much longer. Returns `None` if the keeper has
-/// ended, or its file cannot be read.
+/// Reads which locks a dead daemon's keeper process still holds, and for how much longer, from the
+/// file that it has written. Returns `None` if the keeper has ended, or the file cannot be read.
 fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
     let found = OtherKeeperFile::read(dir, file_name).ok()?;
     if !found.is_locked {

@@ -38,8 +38,9 @@ pub(crate) struct KeeperFile {
 }
 
 impl KeeperFile {
-    /// Prepares the keeper file of a daemon whose holders may work on for `delay`.
-    /// It exists only after [`create`](Self::create).
+    /// Prepares the file that tells other daemons how long this one's clients may keep working
+    /// after its death, which is `delay` at first. A daemon that starts and finds the file unlocked
+    /// waits that long. The file exists only after [`create`](Self::create).
     pub(crate) fn new(files: &Files, delay: Millis) -> Self {
         Self {
             delay_ms: AtomicU64::new(delay.0),
@@ -49,8 +50,12 @@ impl KeeperFile {
         }
     }
 
-    /// Creates the file, in place of any that the daemon has. The old file goes only when the new
-    /// one is locked and written, so that other daemons always find one.
+    /// Creates and locks the file from which a daemon that starts learns whether this one has
+    /// crashed, and how long its clients may keep working.
+    ///
+    /// It replaces any such file that this daemon has, whose lock a file server may have dropped.
+    /// The old file goes only when the new one is locked and written, so that other daemons always
+    /// find one.
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
@@ -68,7 +73,8 @@ impl KeeperFile {
         Ok(())
     }
 
-    /// Records that a holder may work on for `delay` after the daemon's death.
+    /// Records that a holder may keep working for `delay` after this daemon's death, so that a
+    /// daemon which starts after a crash waits that long.
     ///
     /// If that is longer than before, a new thread writes the file: that is seldom needed, and may
     /// wait for a file server. If it fails, the call for a later holder tries again.
@@ -80,9 +86,10 @@ impl KeeperFile {
         }
     }
 
-    /// Tells other daemons that this one honours a revision of the settings. It also repeats a
-    /// failed write, since a change of the settings may be waiting for it. This may wait for a file
-    /// server.
+    /// Writes into this daemon's file that it honours a revision of the settings of names (pools,
+    /// hosts and pauses). A daemon that changes those reads the files of all others to learn when
+    /// the change is in force. So this also repeats a failed write, for which a change may be
+    /// waiting. It may wait for a file server.
     pub(crate) fn confirm_settings(&self, revision: u64) {
         let has_changed = self.settings.swap(revision, Ordering::Relaxed) != revision;
         let has_settings = revision > 0;
@@ -91,16 +98,23 @@ impl KeeperFile {
         }
     }
 
-    /// Records whether the daemon is in the roster, has had names there, and has promised a holder
-    /// more time than usual. If any of that has changed, this writes the file, which may wait for
-    /// the disk or a file server.
+    /// Updates the facts from which a daemon that starts after this one's crash decides which names
+    /// to hold back, and for how long (`Crashed::find`). It reads them from this daemon's file in
+    /// `.distrilock/`, so they have to be on the disk before the crash.
+    ///
+    /// The facts come from the roster, the shared table of daemons and their names in use. If any
+    /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
     pub(crate) fn follow_roster(&self, files: &Files) {
+        // A holder may have been told that it keeps its locks for longer than usual, as by `kick
+        // --after`. Others then have to wait until that moment.
         let until = files.roster.promised_until().unwrap_or(Moment::BOOT);
         let has_promise_changed = self.promised_until_ms.swap(until.0, Ordering::Relaxed) != until.0;
 
+        // If the roster has our names, others hold back only those.
         let in_roster = files.roster.shows_own_names();
         let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
 
+        // If nothing was ever granted, nobody has to wait after a loss of power.
         let unused = is_unused(files);
         let has_use_changed = self.unused.swap(unused, Ordering::Relaxed) != unused;
 
@@ -125,13 +139,17 @@ impl KeeperFile {
         self.retry_at_ms.store(retry_at.0, Ordering::Relaxed);
     }
 
-    /// Brings the file up to date, and saves it. This may wait for the disk or a file server.
+    /// Rewrites the file that tells other daemons how long this one's clients may work after its
+    /// death, and syncs it: clients on other hosts outlive a loss of power here. This may wait for
+    /// the disk or a file server.
     pub(crate) fn write_and_sync(&self) {
         self.write();
         self.sync();
     }
 
-    /// Writes the current record, if the file exists. A failure is logged, and repeated later.
+    /// Writes this daemon's current [`KeeperRecord`], which other daemons read to wait for its
+    /// clients after a crash, if the file exists. A failure is logged, and the write is repeated
+    /// later.
     fn write(&self) {
         // The record is built under the mutex, so that an older one cannot overwrite a newer one.
         let guard = locked(&self.file);
@@ -172,8 +190,9 @@ impl KeeperFile {
         }
     }
 
-    /// What the file should say now. Its delay is the longest so far, or what is left of a promise
-    /// if that is longer.
+    /// Builds what this daemon's file should tell other daemons now. The time that they have to
+    /// wait after its death is the longest that any client has needed so far, or what is left of a
+    /// time that a holder was promised, as by `kick --after`, if that is longer.
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
         let in_roster = self.in_roster.load(Ordering::Relaxed);
@@ -183,8 +202,9 @@ impl KeeperFile {
         KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay) }
     }
 
-    /// Checks that the next daemon would find the file. A write that has failed is repeated first,
-    /// even if its retry is not due yet. This may wait for a file server.
+    /// Checks that a daemon which starts after this one's crash would find the file that makes it
+    /// wait for our clients. A write that has failed is repeated first, even if its retry is not
+    /// due yet. This may wait for a file server.
     pub(crate) fn check(&self) -> io::Result<()> {
         let guard = locked(&self.file);
         let Some(owned) = &*guard else {
@@ -205,8 +225,9 @@ impl KeeperFile {
         file.sync_all()
     }
 
-    /// Deletes the file for good. Call it only when no holder is left, or the next process has them
-    /// all: a daemon that starts no longer waits for this one.
+    /// Deletes this daemon's file for good, so that its end does not look like a crash. A daemon
+    /// that starts then grants at once, so call this only when no holder is left, or the next
+    /// process has them all.
     pub(crate) fn remove(&self) {
         // This comes first, so that a thread which is creating a new file discards that too.
         self.is_removed.store(true, Ordering::SeqCst);
@@ -217,14 +238,20 @@ impl KeeperFile {
     }
 }
 
-/// Whether a loss of power would leave no holder behind, because the daemon has granted nothing
-/// yet. That matters only on a local file system, so on any other this is false.
+/// Returns whether this daemon is on a local file system and has granted nothing yet, so that a
+/// loss of power would leave no client working. After such a loss the next daemon cannot trust the
+/// local list of names in use, which is not synced, and would otherwise hold back all names. A file
+/// server's list needs no such hint, so there this is false.
 fn is_unused(files: &Files) -> bool {
     files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
 }
 
-/// Creates a keeper file with `delay`, and gives it to the keeper. It is locked
-/// while it is still empty, and an empty one makes nobody wait.
+/// Creates the file which tells other daemons that this one's clients may keep working for `delay`
+/// after its death. They take it for a crashed daemon's if it is unlocked and not empty, so it is
+/// locked before it is written.
+///
+/// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
+/// crash.
 fn create_locked_file(files: &Files, delay: Millis) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
     let in_roster = files.roster.shows_own_names();
@@ -243,7 +270,8 @@ fn create_locked_file(files: &Files, delay: Millis) -> io::Result<OwnedFile> {
     Ok(owned)
 }
 
-/// Takes a keeper file of this daemon away from its keeper, and deletes it.
+/// Deletes a file by which this daemon has told others to wait for its clients after a crash. It is
+/// untagged first, so that the keeper process does not take it over if the daemon dies.
 fn discard(owned: OwnedFile) {
     owned.keep_as(None);
     // It is emptied while it is locked, so that nobody takes it for that of a killed daemon. If

@@ -97,12 +97,14 @@ impl KeeperRecord {
         Ok(line)
     }
 
-    /// Writes the record over the start of a keeper file.
+    /// Writes the record over the start of a daemon's file. The file is not truncated: an empty one
+    /// would tell other daemons that there is nobody to wait for.
     pub(super) fn write(&self, file: &File) -> io::Result<()> {
         file.write_all_at(&self.to_line()?, 0)
     }
 
-    /// Parses the first line of a keeper file. Returns `None` if that is no record.
+    /// Parses the record in the first line of a daemon's file. Returns `None` if that is no record.
+    /// What follows may be left over from an earlier, longer write.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let first_line = bytes.split(|byte| *byte == b'\n').next()?;
         serde_json::from_slice(first_line).ok()
@@ -123,8 +125,10 @@ pub(crate) struct OtherKeeperFile {
 }
 
 impl OtherKeeperFile {
-    /// Reads the keeper file with this name, and finds out whether it is locked. A file that this
-    /// finds unlocked and not empty was left by a daemon that was killed with its keeper.
+    /// Reads another daemon's keeper file, and finds out whether it is locked. Each daemon has such
+    /// a file, locked while it lives or while its keeper process keeps its lock files locked. So a
+    /// file that this finds unlocked and not empty shows that both were killed, and that clients
+    /// may still be working.
     pub(crate) fn read(dir: &DaemonDir, name: &str) -> io::Result<Self> {
         let file = dir.open(name)?;
         // The lock is tested before the read: a daemon that ends in between has emptied the file.
