@@ -50,9 +50,13 @@ struct Table {
 /// Set when the keeper is started.
 static TABLE: OnceLock<Table> = OnceLock::new();
 
-/// Gives a descriptor a tag, or takes it away (0). Take it away before the descriptor is closed:
-/// its number will be reused. This does nothing without a keeper, or for a descriptor beyond the
-/// limit with which the keeper was started.
+/// Marks a descriptor for the keeper, the process that shares this one's descriptors and outlives
+/// it. If this process dies, the keeper gets the tagged descriptors with their tags, and closes all
+/// others. Tagging writes shared memory, and takes no system call.
+///
+/// The tag 0 removes a tag. Do that before the descriptor is closed: its number will be reused.
+/// This does nothing without a keeper, or for a descriptor beyond the limit with which the keeper
+/// was started.
 #[inline]
 pub fn tag(descriptor: RawFd, tag: u32) {
     let Some(table) = TABLE.get() else {
@@ -72,7 +76,8 @@ pub fn tag(descriptor: RawFd, tag: u32) {
     entry.store(tag, Ordering::Relaxed);
 }
 
-/// The descriptors that have a tag, in ascending order, and their tags.
+/// Returns the descriptors that are [tagged](tag) to stay open if the daemon dies, in ascending
+/// order, each with its tag.
 pub fn tags() -> impl Iterator<Item = (RawFd, u32)> {
     let entries = match TABLE.get() {
         Some(table) => &table.tags[..table.used.load(Ordering::Relaxed)],
@@ -105,8 +110,9 @@ pub struct Untagged {
 }
 
 impl Keeper {
-    /// Starts the keeper, in a process group of its own and with all signals blocked. It calls
-    /// `prepare` at once, and `keep` when this process has ended. Descriptors below
+    /// Starts the keeper: a process that shares this one's table of descriptors, so that files stay
+    /// open and locked if this one dies. It has a process group of its own and blocks all signals.
+    /// It calls `prepare` at once, and `keep` when this process has ended. Descriptors below
     /// `descriptors_max` can have tags from now on.
     ///
     /// The process must have one thread: as after fork(2), the keeper has a copy of every mutex,
@@ -169,8 +175,9 @@ impl Keeper {
     }
 }
 
-/// The life of the keeper's process: it calls `prepare`, sleeps until the daemon has ended, and
-/// then passes the daemon's descriptors to `keep`.
+/// Runs the keeper, the child process that shares the daemon's descriptors so that they stay open
+/// if it dies. It calls `prepare`, sleeps until the daemon has ended, and then passes the daemon's
+/// descriptors to `keep`.
 fn run_keeper(daemon: Pid, tag_count: usize, prepare: fn(), keep: fn(Inherited)) {
     // A signal to the daemon's process group must not reach the keeper. If this fails, the keeper
     // still protects against all other deaths.
@@ -251,8 +258,8 @@ fn await_end_of(daemon: Pid) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Takes ownership of the daemon's descriptors. Call it only once, in the keeper, after the daemon
-/// has ended.
+/// Takes ownership of the dead daemon's descriptors, and separates those that it has tagged to stay
+/// open from the rest. Call it only once, in the keeper process, after the daemon has ended.
 fn inherit(descriptors_max: RawFd) -> Inherited {
     let mut tagged = Vec::new();
     let mut spared = vec![libc::STDERR_FILENO];

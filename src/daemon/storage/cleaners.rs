@@ -38,9 +38,12 @@ pub(super) fn make_sticky(file: &OwnedFd, stat: &FileStat) {
     }
 }
 
-/// Takes shared BSD locks that keep systemd-tmpfiles out of `.distrilock/` and, on NFSv4, out of
-/// the lock directory. They last until this process and its keeper have ended. Returns the
-/// descriptors that have them; a failure is only logged. This may wait for a file server.
+/// Takes shared BSD locks that keep systemd-tmpfiles from deleting old files in `.distrilock/` and,
+/// on NFSv4, in the lock directory. A deleted lock file would admit a second holder.
+///
+/// The locks last until this process has ended, and the keeper process that outlives it after a
+/// crash. Returns the descriptors that have them; a failure is only logged. This may wait for a
+/// file server.
 pub(super) fn lock_directories(dir: &DaemonDir, mount: &Mount) -> Vec<BorrowedFd<'static>> {
     let opened = match mount {
         Mount::Local => vec![open_daemon_dir(dir)],

@@ -66,7 +66,8 @@ impl Files {
     /// Deletes the lock files that nobody uses and that have not changed for `idle`, on every kind
     /// of file system. Calls `report` with what became of each file.
     ///
-    /// If a daemon was killed together with its keeper, this first waits for its holders to stop.
+    /// If a daemon was killed and nothing has kept its files locked, this first waits for its
+    /// clients to stop.
     ///
     /// # Errors
     /// If the directory cannot be read or written.
@@ -162,22 +163,23 @@ impl Files {
         Ok(())
     }
 
-    /// Returns true if deleting a lock file would lose nothing: it is empty, or has only a fence
-    /// that is no longer needed. A file with another program's content, or that cannot be read, has
-    /// to stay.
+    /// Returns true if deleting a lock file would lose nothing: it is empty, or has only the last
+    /// fence (fencing token) of its name, which is no longer needed. A file with another program's
+    /// content, or that cannot be read, has to stay.
     fn has_disposable_content(&self, name: &LockName, metadata: &fs::Metadata) -> bool {
         match content_of(&self.path(name.as_str()), metadata.len(), OFlag::empty()) {
             Ok(Content::Nothing) => true,
-            // If the directory's fence mark is missing, this fence is the evidence that there was
-            // one, and keeps fences from starting over (`fence::mark`).
+            // The directory's mark is a number at or above all fences. If it is missing, this fence
+            // is the evidence that there was one, and keeps fences from starting over
+            // (`fence::mark`).
             Ok(Content::Fence(_)) => self.mark.exists(),
             Ok(Content::Foreign) | Err(_) => false,
         }
     }
 
     /// Tries to delete a name's lock file, and returns true if it is gone afterwards. It takes the
-    /// steps of a daemon that retires the name, which delete a file only under a lock that excludes
-    /// every holder.
+    /// same steps as a daemon that no longer needs the file, which delete it only under a lock that
+    /// excludes every holder.
     fn delete_if_unused(&self, name: &LockName) -> bool {
         // On a network file system the steps open the file themselves. Local steps need it open.
         let mut file = None;

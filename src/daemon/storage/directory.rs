@@ -108,6 +108,7 @@ impl Directory {
     }
 
     /// Returns whether the directory is on an NFS server whose restarts the kernel does not show.
+    /// If that server grants delegations, a lock can then be granted twice unnoticed.
     #[must_use]
     pub(crate) fn hides_restarts(&self) -> bool {
         self.restarts.as_ref().is_some_and(|restarts| !restarts.are_counted())
@@ -133,9 +134,10 @@ impl Directory {
         DaemonDir::new(&self.path, &self.mount)
     }
 
-    /// Keeps systemd-tmpfiles from deleting files here until this process and its keeper have
-    /// ended, and for as long as copies of the returned descriptors are open. This may wait for a
-    /// file server.
+    /// Keeps systemd-tmpfiles from deleting files here, which could admit a second holder. That
+    /// lasts until this process has ended, and the keeper process that outlives it after a crash,
+    /// and for as long as copies of the returned descriptors are open. This may wait for a file
+    /// server.
     pub(crate) fn exclude_cleaners(&self) -> Vec<BorrowedFd<'static>> {
         cleaners::lock_directories(&self.daemon_dir(), &self.mount)
     }
@@ -255,7 +257,8 @@ fn checked_timing(settings: &Settings, path: &Path, mount: &Mount) -> Result<Opt
     Ok(Some(timing))
 }
 
-/// Starts to watch the NFS server under `path` for restarts.
+/// Starts to watch the NFS server under `path` for restarts. After one, a server that grants
+/// delegations can give one lock to two hosts.
 ///
 /// # Errors
 /// If the kernel's statistics of mounts cannot be read.

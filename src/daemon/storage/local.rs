@@ -39,7 +39,8 @@ impl<'a> LocalExecutor<'a> {
     }
 
     /// Carries out `op`: makes each system call that the engine's [`Steps`] ask for and passes the
-    /// result back, until they end with an outcome. Only a take from a pool has a `search`.
+    /// result back, until they end with an outcome. The engine decides the order so that a model
+    /// checker can test it. If `op` takes members or slots of a pool, `search` chooses them.
     pub(super) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // The steps of a plain unlock check nothing. After a long hold, we want to log it if the
         // file was deleted meanwhile; the result goes into `self.deletion_watch`.
@@ -136,7 +137,7 @@ impl<'a> LocalExecutor<'a> {
     }
 
     /// Locks the file for shared holders. Their lock ends before the byte that each of them has to
-    /// lock exclusively in order to take a fence.
+    /// lock exclusively in order to take a fence (fencing token).
     fn lock_shared(&mut self) -> CallResult {
         let was_exclusive = self.file().locked == Some(Mode::Exclusive);
         let answer = self.lock(Some(Mode::Shared), SHARED);

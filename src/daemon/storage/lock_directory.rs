@@ -63,8 +63,8 @@ impl Files {
         self.network.as_ref()
     }
 
-    /// Returns the epoch: a number that rises whenever the lease with the file server is broken. A
-    /// file that was opened in an earlier epoch has lost its locks.
+    /// Returns the epoch: a number that rises whenever this host's lease with the file server may
+    /// have expired. A lock that was taken in an earlier epoch may have been dropped.
     pub(crate) fn epoch(&self) -> u64 {
         match self.network() {
             Some(network) => network.epoch(),

@@ -138,8 +138,9 @@ pub(super) struct DeletionWatch {
 }
 
 impl DeletionWatch {
-    /// Notes whether the file is locked at the start of an operation. A lock that is already known
-    /// to be lost does not count.
+    /// Starts to watch, through one operation, whether somebody has deleted the file while it was
+    /// locked, which the daemon logs. A file that is not locked at the start, or whose lock is
+    /// already known to be lost, is not watched.
     pub(super) fn of(file: Option<&OpenFile>) -> Self {
         let is_still_held = match file {
             Some(file) => file.is_locked() && !file.lost,
@@ -284,10 +285,12 @@ impl OpenFile {
         self.is_locked() && locked_for >= Millis(LOOK_AFTER_MS)
     }
 
-    /// Tells the keeper and the roster about the current state of the file's lock.
+    /// Shows whether the file is locked to the two things that protect its holders if this daemon
+    /// dies. This must precede every grant.
     ///
-    /// The keeper is the process that keeps files locked if the daemon dies, until their holders
-    /// have stopped. It keeps only files that are tagged here, so this must precede every grant.
+    /// The keeper is a process that keeps the files tagged here locked until their holders have
+    /// stopped. The roster is a shared table of the names in use, by which other daemons wait if
+    /// the keeper dies too.
     pub(super) fn publish_lock(&self) {
         if self.is_locked() {
             keep(self.kept.0, Some(Kept::LockFile));
@@ -309,8 +312,9 @@ impl OpenFile {
 
 /// Calls on a local file system.
 impl OpenFile {
-    /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
-    /// state of the whole file, which then has no slots, and tells the keeper.
+    /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, this records that as
+    /// the state of the whole file, which then has no slots. It also tells the keeper, the process
+    /// that keeps the file locked if the daemon dies.
     pub(super) fn lock(&mut self, mode: Option<Mode>, range: ByteRange, now: Moment) -> CallResult {
         let answer = self.set_lock(mode, range);
         if answer != CallResult::Yes {

@@ -26,8 +26,9 @@ const GATE_RETRIES_MAX: usize = 20;
 const GATE_PAUSE: Duration = Duration::from_millis(10);
 
 impl Files {
-    /// Returns those of `members` that a job may be holding in `pool`, through any daemon or its
-    /// keeper. It errs towards "in use". This may wait for a file server.
+    /// Returns those of `members`, such as named devices, that a job may be holding in `pool`:
+    /// through any daemon, or through the keeper process that holds a dead daemon's locks. It errs
+    /// towards "in use". This may wait for a file server.
     ///
     /// # Errors
     /// If that cannot be found out at the moment.
@@ -49,7 +50,7 @@ impl Files {
             Err(_) => return Err(io::Error::other("its lock file is being deleted, or the lease is in doubt")),
         };
 
-        // If a daemon died together with its keeper, its holders have no locks but may still be
+        // If a daemon died together with its keeper, its clients have no locks but may still be
         // working, on any member. As before a grant, we check this after the file: a daemon looks
         // dead before its locks become free (decision 45).
         let is_known_withheld = self.withheld.time_left(pool).is_some() || roster::is_delayed(self, pool);

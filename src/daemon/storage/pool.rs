@@ -48,23 +48,27 @@ struct BusyPlaces {
 }
 
 impl<'a> Search<'a> {
-    /// Starts a search that knows of no busy place yet.
+    /// Starts the search for free slots or members of a pool, among which `plan` chooses. Each has
+    /// one byte of the lock file, its *place*. No place is known to be busy yet.
     pub(crate) fn new(plan: &'a Plan) -> Self {
         Self { plan, busy: RefCell::default(), may_skip_tests: Cell::new(false) }
     }
 
-    /// Returns the places that were found locked by other processes, in the order in which they
-    /// were found. The caller passes them on to the engine.
+    /// Returns the places, the numbers of a pool's slots and members, that were found locked by
+    /// other processes, in the order in which they were found. The caller passes them on to the
+    /// engine.
     pub(crate) fn into_busy(self) -> Vec<u32> {
         self.busy.into_inner().in_order
     }
 
-    /// Returns true if this search has already found `place` locked by another process.
+    /// Returns true if this search has already found the slot or member at `place` locked by
+    /// another process, so that it need not be tested again.
     fn is_known_busy(&self, place: u32) -> bool {
         self.busy.borrow().set.contains(&place)
     }
 
-    /// Records that another process has locked `place`, unless that is known already.
+    /// Records that another process has locked the slot or member at `place`, unless that is known
+    /// already.
     fn record_busy(&self, place: u32) {
         let mut busy = self.busy.borrow_mut();
         let is_new = busy.set.insert(place);
@@ -75,11 +79,12 @@ impl<'a> Search<'a> {
 }
 
 impl OpenFile {
-    /// Write-locks a random byte of [`GUARDS`]. Returns `No` if all the bytes that it tries are
-    /// locked by other processes.
+    /// Write-locks a random byte of [`GUARDS`], so that nobody gets the name shared while this
+    /// daemon holds a part of it as a pool. Returns `No` if all the bytes that it tries are locked
+    /// by other processes.
     ///
-    /// A pool's places lie beyond the range of a shared lock. The guard lies within that range, and
-    /// so keeps shared holders out. Write locks conflict, so each daemon needs its own byte.
+    /// The bytes of a pool's slots and members lie beyond the range of a shared lock, and these lie
+    /// within it. Write locks conflict, so each daemon needs its own byte.
     pub(super) fn lock_guard(&self) -> CallResult {
         for _ in 0..GUARD_TRIES_MAX {
             let guard = GUARDS.start + rand::random_range(0..GUARDS.length);
@@ -91,8 +96,8 @@ impl OpenFile {
         CallResult::No
     }
 
-    /// Returns true if a few tests show that a take from a large local pool would leave all its
-    /// requests waiting, so that the caller can refuse it without carrying it out.
+    /// Returns true if a few tests show that a large local pool has no free member for any of the
+    /// requests that `op` is for, so that the caller can refuse it without carrying it out.
     ///
     /// The tests do without the turn, the byte that lets one process at a time take from the pool.
     /// Locking it costs more than the tests, and keeps other daemons out. A member that is freed
@@ -116,11 +121,12 @@ impl OpenFile {
         self.check_path() == CallResult::Yes
     }
 
-    /// Locks the slots or members that the plan chooses, and returns them as `Slots`. Locks nothing
-    /// and returns `No` if no request can be served.
+    /// Locks free slots or members of a pool for the waiting requests, and returns them as `Slots`.
+    /// Each is one byte of the lock file, its *place*, and the engine's plan in `search` chooses
+    /// among the free ones. Locks nothing and returns `No` if no request can be served.
     ///
-    /// The caller has locked the turn, so a place that is found free stays free: other processes
-    /// can only give places back meanwhile.
+    /// The caller has locked the turn, the byte that lets one process at a time take places. So a
+    /// place that is found free stays free: other processes can only give places back meanwhile.
     pub(super) fn lock_part_of_pool(&self, search: &Search<'_>) -> CallResult {
         // A batch takes every free member only if no other process holds slots of the pool. If that
         // query fails, the general case below makes it again when it matters.
@@ -152,12 +158,12 @@ impl OpenFile {
         CallResult::Slots(chosen)
     }
 
-    /// Locks members for a batch of waiters that want one member each, and returns them as `Slots`.
-    /// Returns `No` if none is free.
+    /// Locks members of a pool for a batch of waiters that want one member each, and returns them
+    /// as `Slots`. Returns `No` if none is free.
     ///
-    /// The plan of a batch takes every member that it finds free. So we try to lock each member
-    /// instead of testing it first, which saves a call. A failed call ends the batch, and is
-    /// reported only if no member was locked before it.
+    /// For a batch, the engine's plan in `search` takes every member that it is told is free. So we
+    /// try to lock each member's byte instead of testing it first, which saves a call. A failed
+    /// call ends the batch, and is reported only if no member was locked before it.
     fn lock_batch(&self, search: &Search<'_>) -> CallResult {
         let mut failure = None;
         let mut try_lock = |place: u32| {
@@ -183,8 +189,9 @@ impl OpenFile {
         failure.unwrap_or(CallResult::No)
     }
 
-    /// Returns true if no other process has locked the member at `place`. A member that is found
-    /// busy is recorded in `search`, and is not tested again during this take.
+    /// Returns true if no other process has locked the byte of the pool's member with the number
+    /// `place`. A member that is found busy is recorded in `search`, and is not tested again during
+    /// this operation.
     fn is_member_free(&self, place: u32, search: &Search<'_>) -> Result<bool, CallResult> {
         if search.is_known_busy(place) {
             return Ok(false);
@@ -197,8 +204,10 @@ impl OpenFile {
         Ok(true)
     }
 
-    /// Lets the plan choose slots or members, given what other processes have locked. Locks
-    /// nothing. Returns `None` if no request can be served, and an error if any query fails.
+    /// Chooses the slots or members of a pool that the waiting requests get. The engine's plan in
+    /// `search` knows the requests and what this daemon holds; this tells it what other processes
+    /// have locked. It locks nothing. Returns `None` if no request can be served, and an error if
+    /// any query fails.
     fn choose(&self, search: &Search<'_>) -> Result<Option<Taken>, CallResult> {
         let plan = search.plan;
         // The plan's callback cannot return an error, so the first one is kept here. After it,
@@ -235,7 +244,8 @@ impl OpenFile {
         }
     }
 
-    /// Returns the places in `within` that are locked through other open files. The kernel reports
+    /// Returns the places in `within` that are locked through other open files. A place is the
+    /// number of a pool's slot or member, and has one byte of the lock file. The kernel reports
     /// only one conflicting lock for each query, so the places on both sides of that lock are
     /// queried in turn.
     pub(super) fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
@@ -258,8 +268,8 @@ impl OpenFile {
     }
 }
 
-/// Returns the places of `span` that a lock covers, which the kernel has reported as conflicting
-/// with `span`.
+/// Returns which of the slots or members in `span`, one byte each, a lock covers that the kernel
+/// has reported as conflicting with them. The result is never empty.
 fn places_covered(found: &flock, span: &Range<u32>) -> Range<u32> {
     // A lock without a positive length has no end.
     let found_end = if found.l_len > 0 { found.l_start.saturating_add(found.l_len) } else { i64::MAX };
@@ -272,7 +282,8 @@ fn places_covered(found: &flock, span: &Range<u32>) -> Range<u32> {
     covered
 }
 
-/// Converts an offset in the lock file to a place, clamped to the start and the end of `span`.
+/// Converts an offset in the lock file to the number of the slot or member that has this byte,
+/// clamped to the start and the end of `span`.
 fn place_at(offset: i64, span: &Range<u32>) -> u32 {
     let place = offset.saturating_sub(SLOTS).clamp(i64::from(span.start), i64::from(span.end));
     u32::try_from(place).expect("it lies in the span")

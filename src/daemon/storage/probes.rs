@@ -25,8 +25,8 @@ impl Files {
         reports_its_size && usage.f_bavail == 0
     }
 
-    /// Returns for how much longer this daemon withholds every name after a crash, or
-    /// `None` if it withholds only some names or none.
+    /// Returns for how much longer this daemon grants no name at all, because clients of a crashed
+    /// daemon may still work under any. Returns `None` if it holds back only some names or none.
     pub(crate) fn all_withheld_for(&self) -> Option<Millis> {
         let delay = self.withheld.current()?;
         if !delay.names.all {
@@ -35,8 +35,8 @@ impl Files {
         Some(delay.time_left)
     }
 
-    /// Returns the damage that the latest attempt to raise the fence mark has found, if an operator
-    /// has to repair it.
+    /// Returns the damage that was last found in the file with the directory's upper bound of
+    /// fences (fencing tokens), if an operator has to repair it.
     pub(crate) fn fence_fault(&self) -> Option<Fault> {
         self.mark.damage()
     }

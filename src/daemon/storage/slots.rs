@@ -31,12 +31,13 @@ impl Files {
         }
     }
 
-    /// Returns true if `op` is a take of slots on a network file system that would find too few of
-    /// them free, so that the caller can refuse it without carrying it out.
+    /// Returns true if `op` would take slots of a counting semaphore on a network file system and
+    /// find too few of them free, so that the caller can refuse it without carrying it out.
     ///
     /// This test costs the file server one call for each run of slots that others hold; a take
-    /// costs six more. But it does not lock the turn, and can miss a slot that is freed meanwhile.
-    /// It is therefore made only if `is_poll` says that the take is going to be repeated.
+    /// costs six more. But it does not lock the turn, the byte that lets one process at a time take
+    /// slots, and can miss a slot that is freed meanwhile. It is therefore made only if `is_poll`
+    /// says that the take is going to be repeated.
     pub(crate) fn lacks_slots(&self, op: FileOp, file: &OpenFile, is_poll: impl FnOnce() -> bool) -> bool {
         let FileOp::Take { of: total, take: wanted, joins, .. } = op else { return false };
         let Some(network) = self.network() else { return false };
@@ -67,7 +68,7 @@ impl OpenFile {
         self.lock_range(Mode::Exclusive, TURN)
     }
 
-    /// Unlocks the turn, so that another process can take slots.
+    /// Unlocks the turn, the byte that lets one process at a time take slots, so that another can.
     pub(super) fn unlock_turn(&mut self) -> CallResult {
         self.unlock_range(TURN)
     }
@@ -78,12 +79,13 @@ impl OpenFile {
         self.lock_range(Mode::Shared, SLOTS_HELD)
     }
 
-    /// Declares that the name has `total` slots, by a read lock on the byte for that number. If
-    /// another process has declared another number, or holds the name in another mode, this locks
-    /// nothing and returns `Uses` with that process's mode.
+    /// Declares that the name has `total` slots, by a read lock on the byte for that number. All
+    /// holders must agree on it, or more jobs could run than one of them allows (I1). If another
+    /// process has declared another number, or holds the name in another mode, this locks nothing
+    /// and returns `Uses` with that process's mode.
     ///
-    /// The caller has locked the turn, so nobody can declare a number between our test and our
-    /// lock.
+    /// The caller has locked the turn, the byte that lets one process at a time take slots. So
+    /// nobody can declare a number between our test and our lock.
     pub(super) fn lock_number(&mut self, total: u16) -> CallResult {
         let own_number = number(total);
         let lower_numbers = ByteRange { start: NUMBERS.start, length: own_number.start - NUMBERS.start };
@@ -129,8 +131,10 @@ impl OpenFile {
         if is_deletion { CallResult::No } else { CallResult::Uses(mode) }
     }
 
-    /// Locks the lowest `wanted` free slots of a name that has `total`, and returns them as
-    /// `Slots`. Locks none and returns `No` if too few are free. The caller has locked the turn.
+    /// Locks the lowest `wanted` free slots of a name that has `total`, one byte each, and returns
+    /// them as `Slots`. Locks none and returns `No` if too few are free. The caller has locked the
+    /// turn, the byte that lets one process at a time take slots, so a slot that is found free
+    /// stays free.
     ///
     /// If the name is a pool, `search` decides what to lock, and `wanted` is ignored.
     pub(super) fn lock_slots(&mut self, total: u16, wanted: u16, search: Option<&Search<'_>>) -> CallResult {
@@ -162,12 +166,16 @@ impl OpenFile {
                 return answer;
             }
         }
+        debug_assert!(
+            chosen.iter().all(|slot| !self.slots.as_slice().contains(slot)),
+            "I1: no slot goes to two sessions of this daemon"
+        );
         self.slots = LockedSlots::new([self.slots.as_slice(), &chosen].concat());
         CallResult::Slots(chosen.into())
     }
 
-    /// Unlocks `count` consecutive slots, or places of a pool, starting at `first`. The file keeps
-    /// its other locks.
+    /// Unlocks the bytes of `count` consecutive slots, or members of a pool, starting at `first`.
+    /// The file keeps its other locks, on which other sessions of this daemon rely.
     pub(super) fn unlock_slots(&mut self, first: u32, count: u32) -> CallResult {
         let span = first..first + count;
         let answer = self.unlock_range(places(&span));
@@ -224,7 +232,7 @@ fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
 }
 
 /// Returns the mode in which a process holds the name, given a lock of that process that overlaps
-/// [`NUMBERS`].
+/// [`NUMBERS`], the bytes by which holders declare how many slots the name has.
 fn mode_of(found: &flock) -> Mode {
     if i32::from(found.l_type) != F_RDLCK {
         return Mode::Exclusive;

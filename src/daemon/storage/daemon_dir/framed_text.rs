@@ -25,8 +25,9 @@ pub(crate) fn text(head: &str, content: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Returns the content of a framed text. Returns `None` if the text does not begin with `head`, or
-/// is torn: malformed, too short, or with a wrong checksum.
+/// Returns the content of a text that [`text`] has made: what follows a first line with `head`, a
+/// length and a checksum. Returns `None` if the text does not begin with `head`, or was written
+/// only in part: it is malformed, too short, or has a wrong checksum.
 pub(crate) fn content_of<'a>(head: &str, text: &'a [u8]) -> Option<&'a [u8]> {
     let after_head = text.strip_prefix(head.as_bytes())?;
     let (frame, after_frame) = after_head.split_at_checked(FRAME_BYTES)?;
@@ -42,7 +43,8 @@ pub(crate) fn content_of<'a>(head: &str, text: &'a [u8]) -> Option<&'a [u8]> {
     Some(content)
 }
 
-/// Returns a framed text whose content is `value` in JSON.
+/// Returns `value` as JSON, after a first line with `head`, its length and its checksum, by which a
+/// reader can tell a partly written text from a whole one.
 pub(crate) fn json_text(head: &str, value: &impl Serialize) -> Vec<u8> {
     text(head, &serde_json::to_vec(value).expect("it is plain text and numbers"))
 }

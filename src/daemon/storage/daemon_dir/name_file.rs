@@ -131,15 +131,16 @@ impl<'a> NameFile<'a> {
         Ok(())
     }
 
-    /// Creates the file, and its directory if necessary. Fails with `StampsFull` if the directory
-    /// has reached its limit.
+    /// Creates the file, and its directory if necessary. Names may contain dates, so such files
+    /// pile up, and their directory has a limit. Fails with `StampsFull` if that is reached.
     fn create(&self) -> Result<SharedFile, Cause> {
         let dir = &self.files.dir;
         let folder_name = self.kind.folder;
         dir.create_subfolder(folder_name).map_err(write_failed)?;
         let folder = dir.subfolder(folder_name).map_err(write_failed)?;
         let mode = dir.file_mode().map_err(write_failed)?;
-        // A valid tally shows that there is room, and saves listing a large directory.
+        // A stored count of the files, if it is still valid, shows that there is room. That saves
+        // listing a large directory.
         let tally = match Tally::read(dir, folder_name, &folder) {
             Some(tally) => tally,
             None => self.make_room_and_count(&folder)?,
@@ -170,8 +171,9 @@ fn write_failed(error: io::Error) -> Cause {
     Cause::io(Operation::WriteStamp, &error)
 }
 
-/// Deletes a few expired files of these `names`, and returns how many. A run is waiting for this,
-/// so each call examines only some of the names. `names` must not be empty.
+/// Deletes a few expired files of this `kind` among those of `names`, to make room in their
+/// directory, and returns how many. A client is waiting for this, so each call examines only some
+/// of the names. `names` must not be empty.
 pub(crate) fn delete_old(files: &Files, kind: &'static NameFileKind, folder: &Folder, names: &[LockName]) -> usize {
     debug_assert!(!names.is_empty(), "only a directory with many files is pruned");
     // Nothing is deleted on a network file system. If this host is cut off meanwhile, the deletion

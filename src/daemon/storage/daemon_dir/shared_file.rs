@@ -104,8 +104,9 @@ impl SharedFile {
     }
 }
 
-/// Notes in a daemon's board or history file that the daemon has just died, and closes the file,
-/// which unlocks it. The daemon's keeper calls this.
+/// Notes that a daemon has just died in one of its files for others to read: the one with its
+/// holders and waiters, or its history. It then closes the file, which unlocks it. The keeper
+/// process, which outlives the daemon, calls this.
 ///
 /// The note is a mode bit. Changing the mode sets the change time to now, and leaves the
 /// modification time, from which ages count (inode(7)).

@@ -33,14 +33,17 @@ pub(super) struct Tally {
 /// the file has it as a JSON array.
 type Version = (u64, i64, i64);
 
-/// Returns the directory's current version, or `None` if that cannot be read.
+/// Returns the directory's inode and change time, or `None` if they cannot be read. They change
+/// when a file is added or deleted, and so show whether a stored count is outdated.
 fn version(folder: &Folder) -> Option<Version> {
     let found = folder.descriptor.metadata().ok()?;
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }
 
 impl Tally {
-    /// Returns the tally after a count that found `files` files left and `deleted` expired ones.
+    /// Returns what to store after a directory's files were counted, so that the next creations
+    /// need not count again. `files` are left, and `deleted` expired ones were removed. The closer
+    /// the directory is to its limit, the fewer files may be added before the next count.
     pub(super) fn counted(files: usize, deleted: usize) -> Self {
         let room = STAMPS_MAX.saturating_sub(files);
         let mut credit = (files / 16).min(room / 4);
@@ -52,9 +55,10 @@ impl Tally {
         Self { files, credit }
     }
 
-    /// Reads the tally of the directory `folder_name`, which is open as `folder`. Returns `None` if
-    /// the caller has to count: the tally is missing, unreadable, outdated, or allows no more
-    /// files.
+    /// Reads the stored count of the files in the directory `folder_name`, which is open as
+    /// `folder`. It shows that there is room for another without listing them. Returns `None` if
+    /// the caller has to count: the stored count is missing, unreadable or outdated, or allows no
+    /// more files.
     pub(super) fn read(dir: &DaemonDir, folder_name: &str, folder: &Folder) -> Option<Self> {
         let bytes = dir.open(&format!("{folder_name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
         let (tally, recorded_version): (Self, Version) = json_of(HEAD, &bytes)?;
@@ -67,8 +71,9 @@ impl Tally {
         if is_current { Some(tally) } else { None }
     }
 
-    /// Stores the tally after one file has been added to `folder`. `mode` is for the tally's file.
-    /// Failures are ignored: without a current tally, the next creation counts the files.
+    /// Stores the count of the files in `folder` after one has been added, so that the next
+    /// creation need not list them. `mode` is for the file with the count. Failures are ignored:
+    /// without a current count, the next creation lists the files.
     pub(super) fn add(self, dir: &DaemonDir, folder_name: &str, folder: &Folder, mode: u32) {
         // A small directory is counted each time.
         if self.files < STAMPS_TALLIED {

@@ -129,7 +129,8 @@ impl Copies {
         Ok(Self { first, second })
     }
 
-    /// Returns the higher copy, which is the mark, or `None` if neither copy is whole.
+    /// Returns the higher of the two copies, which is the one that counts, or `None` if neither is
+    /// whole. There are two so that an interrupted write cannot destroy the number.
     fn higher(self) -> Option<u64> {
         // `None` is less than any number.
         self.first.max(self.second)
@@ -169,8 +170,9 @@ impl Drop for LockedFile {
 }
 
 impl Mark {
-    /// Describes the mark in `dir`, for lock files whose names end in `suffix`. No file is touched
-    /// until the first fence is needed.
+    /// Describes the file in `dir` with the *mark*: a number that is never below any fence (fencing
+    /// token) granted in this directory. `suffix` is how the names of lock files end. No file is
+    /// touched until the first fence is needed.
     pub(in crate::daemon::storage) fn new(dir: DaemonDir, suffix: &'static str) -> Self {
         Self {
             dir,
@@ -184,8 +186,12 @@ impl Mark {
         }
     }
 
-    /// Returns a name's next `count` fences, once the mark on the disk is not below any of them.
-    /// `last` is the fence in the name's lock file, whose path is needed only for an error.
+    /// Returns a name's next `count` fences (fencing tokens). `last` is the one in the name's lock
+    /// file, whose path is needed only for an error.
+    ///
+    /// A lock file can be lost, and the name's fences must still increase. So the directory has a
+    /// *mark*, a number on the disk above which the fences of new files start. This first raises
+    /// the mark if it is below any of the new fences.
     ///
     /// # Errors
     /// If the mark cannot be raised or trusted, or if the last fence is above it.
@@ -216,13 +222,15 @@ impl Mark {
         !self.dir.is_remote
     }
 
-    /// Returns true if the mark's file exists and is not empty.
+    /// Returns true if the file with the directory's upper bound of all granted fences exists and
+    /// is not empty.
     pub(in crate::daemon::storage) fn exists(&self) -> bool {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
 
-    /// Returns why the latest raise has failed, if an operator has to repair the mark. A failed
-    /// system call or a busy lock can pass by itself, and does not count as damage.
+    /// Returns why the latest attempt to raise the directory's upper bound of fences has failed, if
+    /// an operator has to repair its file. A failed system call or a busy lock can pass by itself,
+    /// and does not count as damage.
     pub(in crate::daemon::storage) fn damage(&self) -> Option<Fault> {
         let fault = locked(&self.last_fault).clone()?;
         match fault.cause {
@@ -245,9 +253,10 @@ impl Mark {
         Fault { cause: failure.cause, path: path.to_string_lossy().into() }
     }
 
-    /// Has the mark raised far enough for `need`, and returns the value that it had before. Threads
-    /// that call this at the same time share one raise: one of them carries it out, and the others
-    /// wait for its result.
+    /// Has the mark, the directory's upper bound of all granted fences, raised on the disk far
+    /// enough for `need`. Returns the value that it had before. A raise waits for the disk, so
+    /// threads that call this at the same time share one: one of them carries it out, and the
+    /// others wait for its result.
     ///
     /// A thread joins only a raise that has not begun. That raise reads the mark after the caller
     /// has read the lock file, so the mark that it finds is not below any fence that the name had.
@@ -281,9 +290,10 @@ impl Mark {
         }
     }
 
-    /// Locks the mark's file, checks that the mark can be trusted, and raises it on the disk far
-    /// enough for all `needs`. Returns the value that it had before, from which each thread
-    /// computes its own fences.
+    /// Raises the mark, the number on the disk that is never below any granted fence (fencing
+    /// token), far enough for all `needs`. It locks the mark's file, and first checks that the
+    /// number has not been lost or lowered, which would make fences repeat. Returns the value that
+    /// it had before, from which each thread computes its own fences.
     fn raise(&self, needs: &[Need]) -> Result<u64, MarkFailure> {
         let mut used = locked(&self.used);
         let locked_file = self.lock(used.as_ref())?;
@@ -314,6 +324,7 @@ impl Mark {
         }
 
         let new_mark = mark_needed_for(needs, mark);
+        debug_assert!(new_mark >= mark && mark >= known, "the mark never falls");
         if new_mark > mark {
             let offset = copies.offset_to_replace();
             file.write_all_at(text(new_mark).as_bytes(), offset).map_err(io_cause(Operation::Write))?;
@@ -333,9 +344,9 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Checks that the locked `file` is still the one at the mark's path, and is the one that this
-    /// process has `used` before, if any. Returns its identity. Another file may have a lower mark,
-    /// and a lock on a deleted one excludes no other daemon.
+    /// Checks that the locked `file` with the directory's upper bound of fences is still the one at
+    /// its path, and is the one that this process has `used` before, if any. Returns its identity.
+    /// Another file may have a lower number, and a lock on a deleted one excludes no other daemon.
     fn check_not_replaced(&self, file: &SharedFile, used: Option<&UsedFile>) -> Result<FileId, Cause> {
         let stat = fstat(&file.0).map_err(errno_cause(Operation::Stat))?;
         let id = FileId::from(&stat);
@@ -353,9 +364,9 @@ impl Mark {
         Ok(id)
     }
 
-    /// Locks the mark's file against other processes, and first opens it unless it is still open.
-    /// Creates it if there never was one. Fails with `MarkBusy` if another process keeps it locked
-    /// for too long.
+    /// Locks the file with the directory's upper bound of fences, so that one process at a time
+    /// raises it. It first opens the file unless that is still open, and creates it if there never
+    /// was one. Fails with `MarkBusy` if another process keeps it locked for too long.
     fn lock(&self, used: Option<&UsedFile>) -> Result<LockedFile, MarkFailure> {
         let file = match used {
             Some(UsedFile { file: Some(file), .. }) => Arc::clone(file),
@@ -384,8 +395,9 @@ impl Mark {
         }
     }
 
-    /// Opens the mark's file, or creates it if there never was one. If this process has `used` a
-    /// file that is now missing, it fails instead: a new mark would make fences start over.
+    /// Opens the file with the directory's upper bound of fences (fencing tokens), or creates it if
+    /// there never was one. If this process has `used` a file that is now missing, it fails
+    /// instead: a new one would make fences start over.
     fn open(&self, used: Option<&UsedFile>) -> Result<SharedFile, MarkFailure> {
         if let Some(file) = self.open_if_exists()? {
             return Ok(file);
@@ -401,8 +413,9 @@ impl Mark {
         if_exists(self.dir.open(FENCE_MARK)).map_err(io_cause(Operation::Open))
     }
 
-    /// Creates the mark's file, which the caller has found missing. Fails if fences were granted
-    /// before, because a new mark would make them start over.
+    /// Creates the file for the directory's upper bound of fences (fencing tokens), which the
+    /// caller has found missing. Fails if fences were granted before, because a new file would make
+    /// them start over.
     fn create(&self) -> Result<SharedFile, MarkFailure> {
         if let Err(failure) = self.check_no_fence_was_granted() {
             // Another daemon may have created the file and granted the first fence meanwhile.
@@ -415,8 +428,9 @@ impl Mark {
         Ok(created.file)
     }
 
-    /// Checks that a missing or empty mark may start from 0. Fails if there is evidence that fences
-    /// were granted in this directory: the note in `.distrilock/`, or a lock file with a fence.
+    /// Checks that fences (fencing tokens) may start from 0, given that the file with their upper
+    /// bound is missing or empty. Fails if there is evidence that any were granted in this
+    /// directory: the note in `.distrilock/`, or a lock file with a fence.
     fn check_no_fence_was_granted(&self) -> Result<(), MarkFailure> {
         // An NFS client's cache could hide evidence that another host has created.
         for directory in [&self.dir.lock_directory, &self.dir.path] {
@@ -438,6 +452,8 @@ impl Mark {
     }
 
     /// Returns true if an entry of the lock directory is a lock file that contains a fence.
+    ///
+    /// That shows that fences (fencing tokens) have been granted here, and must not start over.
     fn is_lock_file_with_fence(&self, entry: &fs::DirEntry) -> Result<bool, Cause> {
         if !entry.file_name().as_bytes().ends_with(self.suffix.as_bytes()) {
             return Ok(false);
@@ -463,8 +479,9 @@ impl Mark {
         sync_directory(&self.dir.lock_directory)
     }
 
-    /// Creates and syncs the note that fences were granted, unless it exists. A later process that
-    /// finds the note but no mark refuses fences instead of starting over.
+    /// Creates and syncs a file which records that fences (fencing tokens) were granted, unless it
+    /// exists. A later process that finds this note, but not the file with their upper bound,
+    /// refuses fences instead of starting over.
     fn write_note(&self) -> Result<(), Cause> {
         let create_and_sync = || {
             let file = match self.dir.folder()?.create_new(FENCE_NOTE, self.dir.file_mode()?) {
@@ -480,8 +497,9 @@ impl Mark {
     }
 }
 
-/// Returns the lowest value to which `mark` has to be raised to cover all `needs`. That is `mark`
-/// itself if it is high enough.
+/// Returns the lowest value to which `mark`, the directory's upper bound of all granted fences, has
+/// to be raised to cover the fences that `needs` ask for. That is `mark` itself if it is high
+/// enough.
 fn mark_needed_for(needs: &[Need], mark: u64) -> u64 {
     let mut needed = mark;
     for need in needs {
@@ -504,8 +522,9 @@ fn errno_cause(operation: Operation) -> impl Fn(Errno) -> Cause {
     move |errno| Cause::System { operation, errno: errno as i32 }
 }
 
-/// Reads the copy of the mark at `offset`. Returns `None` if the file ends before the copy does, or
-/// if its text is torn. A failed read is an error and not `None`: that copy may be the higher one.
+/// Reads the copy at `offset` of the directory's upper bound of fences. The file has two, and the
+/// higher one counts. Returns `None` if the file ends before the copy does, or if it was written
+/// only in part. A failed read is an error and not `None`: that copy may be the higher one.
 fn read_copy(file: &SharedFile, offset: u64) -> io::Result<Option<u64>> {
     let mut bytes = [0; TEXT_BYTES];
     let is_whole = file.fill(&mut bytes, offset)?;

@@ -32,8 +32,9 @@ use mark::{Mark, PAUSES};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
-    /// Takes the name's next fence while the file is locked in `mode`, and returns it as `Fence`.
-    /// This may wait for other processes and for the disk.
+    /// Takes the name's next fence, a fencing token that is higher than all earlier ones, and
+    /// returns it as `Fence`. The file is locked in `mode`. This may wait for other processes and
+    /// for the disk.
     pub(super) fn take_fence(&mut self, mode: Mode, mark: &Mark) -> CallResult {
         // An exclusive lock already keeps every other process from taking a fence.
         if mode == Mode::Exclusive {
@@ -68,8 +69,13 @@ impl OpenFile {
         CallResult::Failed(Fault { cause, path: self.path.to_string_lossy().into() })
     }
 
-    /// Returns the fence that follows the last one in the file, once the disk has a number that is
-    /// at least as high. The caller keeps all other processes from taking a fence meanwhile.
+    /// Returns the fence (fencing token) that follows the last one in the lock file, once the disk
+    /// has a number that is at least as high. The caller keeps all other processes from taking a
+    /// fence meanwhile.
+    ///
+    /// To save writes for a busy name, this may reserve a *block* of fences: it writes the highest
+    /// into the file, and later calls count up to it in memory. `mark` is the directory's upper
+    /// bound of all fences, above which a name starts if its file has none.
     fn next_fence(&mut self, mark: &Mark) -> CallResult {
         // The extra byte shows whether the file is longer than a fence's text, and thus not ours.
         let mut bytes = [0; TEXT_BYTES + 1];
@@ -121,8 +127,9 @@ impl OpenFile {
         fdatasync(self.descriptor())
     }
 
-    /// Locks the file exclusively, unless it is locked so already, and takes a fence from its block
-    /// of reserved ones, without waiting for the disk or for another process.
+    /// Locks the file exclusively, unless it is locked so already, and returns the next fence
+    /// (fencing token), without waiting for the disk or for another process. That works only if an
+    /// earlier write has reserved a block of fences of which some are left.
     ///
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
@@ -148,7 +155,8 @@ impl OpenFile {
         block.take(last)
     }
 
-    /// Locks an unlocked file exclusively and takes a fence from its block, for the fast path.
+    /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences
+    /// (fencing tokens) that an earlier write has reserved.
     ///
     /// Unlike [`fence_at_once`](Self::fence_at_once), this undoes its lock if it gets no fence. The
     /// request may then be refused before any file operation begins, and nothing would unlock the
