@@ -34,8 +34,9 @@ impl OpenFile {
     /// file stays open and keeps its locks.
     #[must_use]
     pub(crate) fn hand_over(self) -> (HandedFile, OwnedFd) {
-        // The block of reserved fences is not handed over. The file contains the highest of them,
-        // so the next process continues above the block, whichever release it is.
+        // The fences (fencing tokens) that this process has reserved are not handed over. The file
+        // contains the highest of them, so the next process continues above them, whichever release
+        // it is.
         let Self {
             kept,
             descriptor,
@@ -50,8 +51,9 @@ impl OpenFile {
             block: _,
             listing,
         } = self;
-        // Dropping these two would tell the keeper and the roster that the file is no longer
-        // locked. If the hand-over fails, both must still protect its holders.
+        // These two protect the holders if this process dies: the keeper process keeps the file
+        // locked, and the roster shows its name to other daemons. Dropping them would end that, and
+        // the hand-over may still fail.
         std::mem::forget(kept);
         std::mem::forget(listing);
         let handed = HandedFile { id, slots: slots.as_slice().into(), epoch, lost };
@@ -102,8 +104,9 @@ impl Files {
             block: None,
             listing: None,
         };
-        // The holders keep working, so this process's keeper and its entry in the roster have to
-        // protect them from now on, in case this process dies.
+        // The holders keep working, and need protection in case this process dies. So its keeper
+        // process has to know the file, and other daemons have to find the name in the roster,
+        // their shared table of names in use.
         file.publish_lock();
         if file.is_locked() {
             roster::list_unwritten(self, name, &mut file);

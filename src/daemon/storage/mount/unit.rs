@@ -77,9 +77,10 @@ pub(super) fn check_missing_mounts(directory: &Path, entries: &[MountEntry]) -> 
 }
 
 impl Plans<'_> {
-    /// Checks the plans for `directory` and each of its ancestors at which nothing is mounted.
-    /// Returns the first doubt, if there is one. `binds_left` limits how many more bind mounts are
-    /// followed to their source.
+    /// Checks whether a mount unit or /etc/fstab plans a mount at `directory`, or at one of its
+    /// ancestors, where nothing is mounted. If that would have shown files of other hosts, locks in
+    /// the empty directory exclude none of them. Returns the first doubt, if there is one.
+    /// `binds_left` limits how many more bind mounts are followed to their source.
     ///
     /// # Errors
     /// If a missing mount would have shown shared files, or if the system is short of resources.
@@ -116,7 +117,8 @@ impl Plans<'_> {
         Ok(first_doubt)
     }
 
-    /// Returns whose files the mount unit in `file` would show, if there is such a unit.
+    /// Returns whether the mount unit in `file` would show files of this host alone or files that
+    /// others share. If there is no such unit, nothing is missing, which counts as this host's own.
     fn judge_unit(&self, file: &Path, binds_left: u8) -> io::Result<ShownFiles> {
         let text = match read_plan(file)? {
             PlanFile::Text(text) => text,
@@ -136,8 +138,9 @@ impl Plans<'_> {
         Ok(self.judge_plan(source, kind, options, binds_left))
     }
 
-    /// Returns whose files the first line for `mount_point` in /etc/fstab would show, if there is
-    /// one (fstab(5)). Hosts without systemd have no other plans.
+    /// Returns whether the first line for `mount_point` in /etc/fstab (fstab(5)) would show files
+    /// of this host alone or files that others share. If there is none, nothing is missing, which
+    /// counts as this host's own. Hosts without systemd have no mount units, only this file.
     fn judge_fstab(&self, mount_point: &Path, binds_left: u8) -> io::Result<ShownFiles> {
         let text = match read_plan(self.fstab)? {
             PlanFile::Text(text) => text,

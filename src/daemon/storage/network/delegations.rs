@@ -42,8 +42,9 @@ pub(crate) fn remedy(nfs: &Nfs4) -> &'static str {
     }
 }
 
-/// Returns whether the server grants delegations. It locks scratch files and checks whether those
-/// locks reach the server, which takes a second if they all do.
+/// Returns whether the server grants write delegations, under which this host takes locks without
+/// asking it. After a restart of such a server, two hosts can get the same lock. This locks scratch
+/// files and checks whether those locks reach the server, which takes a second if they all do.
 ///
 /// # Errors
 /// If files cannot be created or locked.

@@ -93,8 +93,9 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Runs a file operation to its end: makes each call that the steps ask for, and passes the
-    /// result back to them. `search` chooses the parts if the operation takes from a pool.
+    /// Runs a file operation to its end: makes each call that the engine's [`Steps`] ask for, and
+    /// passes the result back to them. The engine decides the order so that a model checker can
+    /// test it. If `op` takes members or slots of a pool, `search` chooses them.
     pub(in crate::daemon::storage) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // A try that joins this daemon's holders of slots is exempt: it loses its slots with them.
         let is_new_lock = op.tries() && !op.joins();
@@ -139,8 +140,9 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Ends a try without locking anything, because no lock is trusted at the moment. The outcome
-    /// makes the engine try again for its waiters until the doubt is over.
+    /// Ends a try without locking anything, because the file server's locks cannot be trusted at
+    /// the moment, as after its restart. The outcome makes the engine try again for its waiters
+    /// until that is over.
     fn refuse_in_doubt(mut self) -> Performed {
         if self.file.as_ref().is_some_and(OpenFile::is_locked) {
             self.close();
@@ -150,7 +152,8 @@ impl<'a> NetworkExecutor<'a> {
         Performed { leaves_file, ..self.deletion_watch.end(self.file, Outcome::Disturbed) }
     }
 
-    /// Describes the state of the file and the ways of the file system, from which the steps begin.
+    /// Describes the state of the lock file and the traits of the file system, from which the
+    /// engine works out the calls of an operation.
     fn initial_state(&self) -> Start {
         let backend = self.network.backend();
         // Linux unlocks the range of an NFS lock call whose caller is killed, so a probe must not
@@ -168,8 +171,10 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     /// Opens the name's file and lets `read` query the locks on it, without taking any. Returns
-    /// `None` if there is no file. As in a peek, the gate keeps the file from being deleted while
-    /// it is open.
+    /// `None` if there is no file.
+    ///
+    /// NFS must not delete a file that is open on the same host. So this first takes a shared lock
+    /// on the name's byte of the *gate*, a file that deleting processes lock exclusively.
     ///
     /// # Errors
     /// `No` if the gate is busy or no lock is trusted; otherwise the result of the failed call.
@@ -294,8 +299,11 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Opens the name's file with these flags, and with the one that declines delegations (decision
-    /// 19). Locks on the file are trusted without a proof while the current epoch lasts.
+    /// Opens the name's file with these flags, and with the one that declines NFS delegations,
+    /// under which locks would stay on this host (decision 19).
+    ///
+    /// It notes the lease's epoch, which rises whenever the server may have dropped this host's
+    /// locks. Until then, locks on the file are trusted without asking the server.
     fn open(&mut self, flags: OFlag) -> CallResult {
         let flags = flags | self.files.dir.open_flags;
         match OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions()) {
@@ -323,8 +331,9 @@ impl<'a> NetworkExecutor<'a> {
         lost_as_gone(self.network, self.file().unlock_range(range))
     }
 
-    /// Locks the name in `mode`, or converts the lock that the file has. That takes the main range
-    /// first, and then brings the bytes for slots in line with the new mode.
+    /// Locks the name in `mode`, or converts the lock that the file has. It first locks the main
+    /// range, which says that the name is held. It then locks or unlocks the bytes with which the
+    /// name's slots are taken, as the new mode needs.
     fn lock(&mut self, mode: Mode) -> CallResult {
         let previous_mode = self.file().locked;
         let main = self.lock_range(mode, MAIN);
@@ -351,8 +360,9 @@ impl<'a> NetworkExecutor<'a> {
         slot_bytes
     }
 
-    /// Unlocks everything but the anchor. If both of its calls fail, it returns the failure on the
-    /// main range, which decides whether the name is held.
+    /// Unlocks the name, and keeps only the *anchor*: the byte that a process locks shared while it
+    /// has the file open, so that nobody deletes it. If both calls fail, this returns the failure
+    /// on the main range, which decides whether the name is held.
     fn unlock(&mut self) -> CallResult {
         // A plain exclusive lock has nothing beyond the anchor, which saves a call to the server.
         let has_only_main = self.file().locked == Some(Mode::Exclusive) && !self.has_touched_slots;
@@ -368,8 +378,9 @@ impl<'a> NetworkExecutor<'a> {
         beyond
     }
 
-    /// Asks the server, bypassing the caches, whether the open file is alive (`Yes`), marked dead
-    /// (`No`), or deleted (`Gone`). A lock on a dead or deleted file would exclude nobody.
+    /// Asks the server, bypassing the caches, whether the open file is still in use (`Yes`), marked
+    /// dead (`No`), or deleted (`Gone`). A process marks a file dead, by giving it a special size,
+    /// just before it deletes it. A lock on a dead or deleted file would exclude nobody.
     fn check_alive(&mut self) -> CallResult {
         let file = self.file();
         match statx(&file.descriptor, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS) {
@@ -381,13 +392,16 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Returns `Yes` if what was locked in `epoch` has certainly been locked ever since.
+    /// Returns `Yes` if the server has certainly kept this host's locks since the lease's counter
+    /// of possible expiries had the value `epoch`.
     fn unbroken_since(&self, epoch: u64) -> CallResult {
         if self.network.is_unbroken_since(epoch) { CallResult::Yes } else { CallResult::No }
     }
 
-    /// Asks the server whether it still knows the file's locks, by way of the anchor, which every
-    /// open file has. If it does, they are trusted again for the epoch of this proof.
+    /// Asks the server whether it still knows the file's locks, which it may have dropped while
+    /// this host was cut off. The question is about the *anchor*, a byte that is locked for as long
+    /// as the file is open. After `Yes`, the locks are trusted again until the lease may next have
+    /// expired.
     fn prove(&mut self) -> CallResult {
         let network = self.network;
         let file = self.file();
@@ -423,8 +437,9 @@ impl<'a> NetworkExecutor<'a> {
         found
     }
 
-    /// Answers like [`Self::check_name`], but first tries to create the file exclusively, so that
-    /// the server itself says whether the name exists.
+    /// Checks whether the path still leads to the open file (`Yes`), to another one (`No`), or to
+    /// none (`Gone`), before the file is deleted. It first tries to create the file exclusively, so
+    /// that the server itself says whether the name exists, and not a cache.
     fn check_name_by_creating(&mut self) -> CallResult {
         self.refresh_directory();
         let permissions = Permissions::from_bits_truncate(self.network.permissions());
@@ -454,7 +469,9 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Deletes the name's file from a helper process, which is killed before the lease can expire.
+    /// Deletes the name's file from a helper process, which is killed before this host's lease can
+    /// expire. A deletion that took effect later could remove a new file that another host has
+    /// locked.
     fn unlink(&self) -> CallResult {
         // The kernel turns the deletion of an open file into a rename that outlives the helper.
         debug_assert!(self.file.is_none(), "the steps close a file before they delete it");
@@ -472,7 +489,8 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Unlocks everything, the anchor included, and closes the file if it is open.
+    /// Unlocks everything, even the byte that keeps others from deleting the open file, and closes
+    /// the file if it is open.
     fn close(&mut self) -> CallResult {
         self.deletion_watch.record_unlock();
         if let Some(file) = self.file.take() {

@@ -70,8 +70,9 @@ impl Lease {
         Millis(self.silence_ms.load(Ordering::SeqCst))
     }
 
-    /// Changes the tolerated silence, and invalidates all earlier proofs, which rest on the old
-    /// timing. With zero, the lease is not relied on at all.
+    /// Changes for how long the server may be silent before this host's locks count as lost. With
+    /// zero, no lock is trusted at all. Every lock has to be confirmed by the server again, since
+    /// earlier confirmations rest on the old time.
     pub(crate) fn set_tolerated_silence(&self, silence: Millis) {
         // A longer time must not revive a proof that has expired.
         self.start_new_epoch();
@@ -87,8 +88,9 @@ impl Lease {
         self.tolerated_silence() > Millis::ZERO
     }
 
-    /// Continues the lease of the previous process, so that the proofs of its files stay valid. If
-    /// the lease can have expired in between, the next answer starts a new epoch.
+    /// Continues the lease of the daemon's previous process, so that the locks which it has handed
+    /// over stay trusted. If the lease can have expired in between, the server's next answer makes
+    /// them all need a new confirmation.
     pub(crate) fn take_over(&self, handed: HandedLease) {
         self.heard_at_ms.store(handed.heard_at.0, Ordering::SeqCst);
         self.epoch.store(handed.epoch, Ordering::SeqCst);
@@ -100,8 +102,9 @@ impl Lease {
         HandedLease { heard_at: Moment(self.heard_at_ms.load(Ordering::SeqCst)), epoch: self.epoch() }
     }
 
-    /// Records that the server has answered a read through a locked descriptor. If more than the
-    /// tolerated silence went before it, the lease may have expired, and a new epoch starts.
+    /// Records that the server has answered a read through a locked descriptor, which shows that
+    /// this host's lease was alive when the read was sent. If more than the tolerated silence went
+    /// before it, the lease may have expired in between, and every lock has to be confirmed again.
     pub(crate) fn record_answer(&self, sent_at: Moment) {
         // The new epoch comes first: a thread that sees the end of a silence must also see that
         // earlier proofs are invalid.
@@ -112,7 +115,8 @@ impl Lease {
         self.heard_at_ms.fetch_max(sent_at.0, Ordering::SeqCst);
     }
 
-    /// Invalidates all proofs made so far: each lock has to be proven again before it is trusted.
+    /// Records that the server may have dropped this host's locks. Each lock has to be confirmed by
+    /// a read through its descriptor before it is trusted again.
     pub(crate) fn start_new_epoch(&self) {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
@@ -142,7 +146,8 @@ impl Lease {
         now.since(Moment(self.heard_at_ms.load(Ordering::SeqCst)))
     }
 
-    /// Returns for how much longer the locks proven in this epoch are certainly held.
+    /// Returns for how much longer the server certainly keeps the locks that it has confirmed since
+    /// the lease could last have expired, even if it never answers again.
     #[must_use]
     pub(crate) fn valid_for(&self, now: Moment) -> Millis {
         if self.doubted_for(now) > Millis::ZERO {
@@ -151,7 +156,8 @@ impl Lease {
         self.tolerated_silence().saturating_sub(self.silent_for(now))
     }
 
-    /// Returns whether a lock that was proven in `epoch` is certainly still held at `now`.
+    /// Returns whether a lock that the server confirmed in `epoch` is certainly still held at
+    /// `now`. The epoch is a counter that rises whenever this host's lease may have expired.
     #[must_use]
     pub(crate) fn is_unbroken_since(&self, epoch: u64, now: Moment) -> bool {
         if self.valid_for(now) == Millis::ZERO {

@@ -47,14 +47,16 @@ impl LeaseTime {
         Self { start, state: Mutex::new(state) }
     }
 
-    /// Returns the last timing that was safe, with the longest stop time that was promised.
+    /// Returns the last timing under which holders stop before the server's lease expires, with the
+    /// longest time to stop that any session was told.
     pub(super) fn timing(&self) -> Timing {
         let state = locked(&self.state);
         Timing { stop: state.stop, ..state.timing }
     }
 
-    /// Records the lease time that the kernel shows at `now`, or that it
-    /// shows none. If that is a change, this adapts the silence that `lease` tolerates.
+    /// Records the server's lease time as the kernel shows it at `now`, or that it shows none. If
+    /// that is a change, this adapts how much silence of the server `lease` tolerates, so that
+    /// holders still stop before their locks can be given away.
     pub(super) fn record(&self, shown: Option<Duration>, now: Moment, lease: &Lease) {
         let mut state = locked(&self.state);
         if shown.is_some() {

@@ -108,8 +108,9 @@ impl Network {
         }
     }
 
-    /// Locks a name's byte of the gate in `mode`, or unlocks it if `mode` is `None`. The gate keeps
-    /// a lock file from being opened while it is deleted.
+    /// Locks a name's byte of the gate in `mode`, or unlocks it if `mode` is `None`. The *gate* is
+    /// a shared file that keeps a lock file from being opened while it is deleted: a process locks
+    /// the byte shared to open the file, and exclusively to delete it.
     ///
     /// Returns `No` if another process, or another name of this one, is using the byte. If the
     /// server has forgotten the open gate, this reopens it and tries once more.
@@ -145,15 +146,17 @@ impl Network {
         }
     }
 
-    /// Duplicates the descriptor through which a name's byte of the gate is locked, for the unlink
-    /// helper. The lock then outlives this process, until the duplicate is closed as well.
+    /// Duplicates the descriptor with the lock that keeps others from opening or deleting a name's
+    /// file, for the helper process that deletes it. The lock then lasts as long as the helper,
+    /// even if this process dies.
     pub(super) fn share_gate(&self, name: &LockName) -> io::Result<File> {
         let gate = locked(&self.gate).locked_through(name);
         gate.expect("the gate is locked before a file is deleted").try_clone()
     }
 
-    /// Closes the gate after this host's locks were lost. On CephFS, no daemon of this host can use
-    /// the gate while one of the lost locks remains on it.
+    /// Closes the gate, the shared file whose locks keep lock files from being opened during a
+    /// deletion, after this host's locks were lost. On CephFS, no daemon of this host can use the
+    /// gate while one of the lost locks remains on it.
     pub(crate) fn close_gate(&self) {
         locked(&self.gate).close();
     }
@@ -250,12 +253,14 @@ impl Network {
         self.permissions
     }
 
-    /// Returns whether a read through a locked descriptor proves the lock on this file system.
+    /// Returns whether this file system refuses a read through a descriptor whose locks it has
+    /// dropped, so that a successful read confirms them.
     pub(super) fn proves(&self) -> bool {
         self.lease.is_some()
     }
 
-    /// Returns the lease's current [epoch](Lease::epoch), or 0 if there is no lease.
+    /// Returns a counter that rises whenever the server may have dropped this host's locks, or 0 if
+    /// there is no lease to watch.
     pub(super) fn epoch(&self) -> u64 {
         self.lease.as_ref().map_or(0, Lease::epoch)
     }
@@ -299,8 +304,11 @@ impl Network {
         !lease.is_relied_on() || lease.doubted_for(clock::now()) > Millis::ZERO
     }
 
-    /// Returns whether a lock that was proven in `epoch` is certainly still held. After a restart
-    /// of the server, this blocks until it is known whether the server grants delegations.
+    /// Returns whether a lock that the server confirmed in `epoch` is certainly still held. The
+    /// epoch is a counter that rises whenever the server may have dropped this host's locks.
+    ///
+    /// After a restart of the server, this blocks until it is known whether the server grants
+    /// delegations, since only then can a restart give a lock to two hosts.
     pub(super) fn is_unbroken_since(&self, epoch: u64) -> bool {
         if let Some(restarts) = &self.restarts {
             while restarts.is_undecided() {

@@ -182,7 +182,9 @@ pub(crate) enum PresenceLock {
 }
 
 impl Presence {
-    /// Creates a presence file with `info` under a new name, and locks it.
+    /// Creates and locks this daemon's presence file, with `info` and under a new name. It tells
+    /// other hosts who this daemon is, and the daemon watches its lease by asking the server about
+    /// that lock.
     ///
     /// Until the file is locked, another daemon may mistake it for a dead daemon's and remove it.
     /// In that case this starts over with another name.
@@ -212,8 +214,9 @@ impl Presence {
         Err(io::Error::other("other daemons keep removing this one's file"))
     }
 
-    /// Asks the server whether it still knows the lock on the file, and records the answer in the
-    /// lease. This blocks while the server does not answer.
+    /// Asks the server whether it still knows the lock on this daemon's own file, and records the
+    /// answer in the lease. If it does not, all locks of this host are in doubt. This blocks while
+    /// the server does not answer.
     ///
     /// # Errors
     /// If the answer says nothing about the lock.
@@ -280,9 +283,9 @@ pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> 
     Ok(Others { running, is_complete: false })
 }
 
-/// Goes once through the presence files whose names are not in `judged` yet. It adds each name that
-/// it can judge to `judged`, and each running daemon to `running`. Returns whether it could judge
-/// them all.
+/// Goes once through the presence files, in which daemons say who they are, except those whose
+/// names are in `judged`. It adds each daemon that runs to `running`, and each file whose daemon is
+/// known to run or to have ended to `judged`. Returns whether it could tell for all.
 fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonInfo>) -> io::Result<bool> {
     let server_time = dir.time()?;
     let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
@@ -307,8 +310,9 @@ fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonI
     Ok(is_complete)
 }
 
-/// Returns the process IDs of the daemons whose presence files are locked. It leaves out releases
-/// that write no version, which have no keeper files.
+/// Returns the process IDs of the daemons that run on this network file system, each of which keeps
+/// a presence file locked. It leaves out releases that write no version: those do not confirm
+/// changes of the settings, for which the caller waits.
 pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
     let mut pids = Vec::new();
     for name in if_exists(dir.names(&[PRESENCE_PREFIX]))?.unwrap_or_default() {
@@ -340,9 +344,9 @@ enum DaemonState {
     Unknown,
 }
 
-/// Finds out whether the daemon of the presence file `name` runs, and removes the file if it is old
-/// and unlocked. `server_time` is the wall-clock time of the file system, by which it also
-/// dates the file.
+/// Finds out whether a daemon runs, from the presence file `name` that it keeps locked, and removes
+/// the file if it is old and unlocked. `server_time` is the present time on the clock that stamps
+/// the file.
 ///
 /// # Errors
 /// If the system is short of resources.

@@ -132,8 +132,9 @@ impl Restarts {
         Some(lease)
     }
 
-    /// Returns a restart that has not been handled yet, if the server may grant delegations. The
-    /// caller first stops trusting the locks, and then calls [`Self::mark_handled`].
+    /// Returns a restart of the server that has not been handled yet, if the server may grant
+    /// delegations: it can then give one lock to two hosts. The caller first stops trusting the
+    /// locks, and then calls [`Self::mark_handled`].
     #[must_use]
     pub(super) fn unhandled(&self) -> Option<Restart> {
         // If the kernel has never shown restarts, the daemon has warned of that at its start.
@@ -173,8 +174,8 @@ impl Restarts {
         self.mark_handled(Restart::Seen(introductions))
     }
 
-    /// Records that a restart has had its consequences. Returns false if it was recorded already,
-    /// perhaps by another thread.
+    /// Records that a restart of the server has been dealt with, so that it is not reported again.
+    /// Returns false if it was recorded already, perhaps by another thread.
     pub(super) fn mark_handled(&self, restart: Restart) -> bool {
         let introductions = match restart {
             Restart::Seen(introductions) => introductions,

@@ -66,8 +66,9 @@ impl Timing {
     }
 
     /// Adapts this timing to a lease that may be shorter, and to holders that may take longer to
-    /// stop. The tolerated silence shrinks in proportion to the lease, and further until holders
-    /// stop before the lease expires (B). Returns `None` if that leaves too little silence.
+    /// stop. The silence of the server after which locks count as lost shrinks in proportion to the
+    /// lease, and further until holders stop before the lease expires (inequality B of this
+    /// module). Returns `None` if that leaves too little silence.
     #[must_use]
     pub fn within(&self, lease: Duration, stop: Duration) -> Option<Self> {
         if lease == self.lease && stop == self.stop {
@@ -163,8 +164,9 @@ impl std::fmt::Display for Timing {
     }
 }
 
-/// Returns how long a deletion may last, given the tolerated silence. That is well
-/// below what is left of the lease when the tolerated silence ends.
+/// Returns how long the deletion of a lock file may last, given the `silence` of the server after
+/// which locks count as lost. That is well below what is then left of the lease, after which a
+/// deletion could remove another host's file.
 pub(super) fn unlink_time_max(silence: Millis) -> Millis {
     Millis(UNLINK_MS_MAX.min(silence.0 / 3))
 }

@@ -66,14 +66,17 @@ pub(super) struct GateByte {
 }
 
 impl UnlinkGuard {
-    /// Creates the guard. The gate is opened when the first byte is locked.
+    /// Prepares this process's use of the *gate*: a shared file with a byte for each name, whose
+    /// lock keeps the name's file from being opened while it is deleted. The gate is opened when
+    /// the first byte is locked.
     pub(super) fn new(backend: Backend, permissions: u32) -> Self {
         Self { backend, permissions, current: None, locked: HashMap::new() }
     }
 
-    /// Does the bookkeeping for locking a name's byte, or for unlocking it if `mode` is `None`, and
-    /// returns the byte. The caller makes the call itself, outside the mutex around this guard, and
-    /// reports a failure with [`Self::cancel`].
+    /// Does the bookkeeping for locking a name's byte of the gate, or for unlocking it if `mode` is
+    /// `None`, and returns the byte. Its lock keeps the name's file from being opened while it is
+    /// deleted. The caller makes the call itself, outside the mutex around this guard, since it can
+    /// block, and reports a failure with [`Self::cancel`].
     ///
     /// Returns `None` if there is no call to make: another name of this process has the byte that
     /// is to be locked, or the byte that is to be unlocked is not locked.
@@ -100,8 +103,9 @@ impl UnlinkGuard {
         Ok(Some(GateByte { file, offset }))
     }
 
-    /// Returns the open gate. It is opened again if it dates from another epoch of the lease, since
-    /// the server may have dropped its locks.
+    /// Returns the open gate, the file whose locks keep lock files from being opened during a
+    /// deletion. It is opened again if the lease's `epoch` has risen since, which means that the
+    /// server may have dropped its locks.
     fn file_for_epoch(&mut self, dir: &DaemonDir, epoch: u64) -> io::Result<Arc<SharedFile>> {
         if let Some(current) = &self.current
             && current.epoch == epoch
@@ -133,7 +137,9 @@ impl UnlinkGuard {
     }
 }
 
-/// Opens the gate, creating it if need be, and locks its anchor.
+/// Opens the gate, the shared file whose locks keep lock files from being opened during a deletion,
+/// and creates it if need be. It also locks the first byte shared, for as long as the file is open:
+/// knfsd may drop a new lock if its owner had no other.
 ///
 /// # Errors
 /// If a call fails, or if a daemon of an earlier release uses the directory on CephFS.
@@ -164,7 +170,8 @@ fn open_gate(dir: &DaemonDir, backend: Backend, permissions: u32) -> io::Result<
     Ok(file)
 }
 
-/// Returns the offset of a name's byte in the gate, from 61 bits of its FNV-1a hash, or 30 bits on
+/// Returns the offset of the byte that keeps a name's file from being opened while it is deleted,
+/// in the shared file `gate`. It comes from 61 bits of the name's FNV-1a hash, or 30 bits on
 /// CephFS. Daemons of every version have to agree on it. Names that share a byte wait for each
 /// other, and nothing worse happens.
 fn offset_of(backend: Backend, name: &LockName) -> i64 {

@@ -36,9 +36,12 @@ const HELPER_FLAG: &str = "--delete-before-the-lease-ends";
 /// If the deletion is refused, the helper's exit status is this plus the errno.
 const ERRNO_BASE: u8 = 100;
 
-/// If this process was started as the unlink helper, deletes the file and returns the exit status.
-/// Otherwise it returns `None`. Programs that use lock files on a network file system call this
-/// before anything else.
+/// If this process was started as the unlink helper, deletes a lock file and returns the exit
+/// status. Otherwise it returns `None`. Programs that use lock files on a network file system call
+/// this before anything else.
+///
+/// The deletion has a process of its own because only the death of its sender ends a request to the
+/// server. One that took effect after the lease could remove a file that another host has locked.
 #[must_use]
 pub(crate) fn run_as_unlink_helper() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
@@ -70,11 +73,12 @@ fn exit_code_of(errno: Errno) -> ExitCode {
     ExitCode::from(ERRNO_BASE.saturating_add(errno))
 }
 
-/// Deletes a file through the helper, or gives up with `ETIMEDOUT` at `deadline`. After that the
-/// deletion never takes effect. Returns `Gone` if the file was deleted already.
+/// Deletes a lock file through a helper process, or kills that at `deadline` and fails with
+/// `ETIMEDOUT`. After that the deletion never takes effect, and so cannot remove a later file of
+/// that name. Returns `Gone` if the file was deleted already.
 ///
-/// `gate` is the file through which the name's byte of the gate is locked. If it is an error,
-/// nothing is deleted, and that error is reported.
+/// `gate` has the lock that keeps others from opening or deleting the file meanwhile. If it is an
+/// error, nothing is deleted, and that error is reported.
 pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline: Moment, gate: io::Result<File>) -> CallResult {
     let errno = match run_helper(path, deadline, gate) {
         Ok(Some(0)) => return CallResult::Yes,
@@ -89,8 +93,9 @@ pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline: Moment, gate: io
     }
 }
 
-/// Runs this program again as the helper that deletes `path`, with the gate as its standard input.
-/// Returns its exit status, or `None` if a signal ended it.
+/// Runs this program again as the helper that deletes `path`, and returns its exit status, or
+/// `None` if a signal ended it. `gate` becomes its standard input, so that the lock which keeps
+/// others away from `path` lasts as long as the helper does.
 fn run_helper(path: &CStr, deadline: Moment, gate: io::Result<File>) -> io::Result<Option<i32>> {
     let gate = gate?;
     let deadline_text = deadline.0.to_string();
