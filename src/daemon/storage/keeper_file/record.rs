@@ -97,8 +97,8 @@ impl KeeperRecord {
         Ok(line)
     }
 
-    /// Writes the record over the start of a daemon's file. The file is not truncated: an empty one
-    /// would tell other daemons that there is nobody to wait for.
+    /// Writes the record over the start of the file in which a daemon describes itself to the
+    /// others. The file is not truncated, so the end of an earlier, longer write may follow.
     pub(super) fn write(&self, file: &File) -> io::Result<()> {
         file.write_all_at(&self.to_line()?, 0)
     }

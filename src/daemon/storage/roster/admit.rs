@@ -27,6 +27,7 @@ use distrilock_protocol::name::LockName;
 /// After false, the file is unlocked again, and the request takes the slow path.
 #[inline]
 pub(crate) fn admit_at_once(files: &Files, name: &LockName, file: &mut OpenFile) -> bool {
+    debug_assert!(file.is_locked(), "I2: a name is granted through a locked file");
     // An error counts as a refusal. The slow path repeats the checks, and reports their error.
     let is_admitted = admit(files, name, Some(file)).unwrap_or(false);
     if !is_admitted {
@@ -53,9 +54,6 @@ pub(in crate::daemon::storage) fn admit(
     name: &LockName,
     mut file: Option<&mut OpenFile>,
 ) -> io::Result<bool> {
-    if let Some(file) = &file {
-        debug_assert!(file.is_locked(), "I2: a name is granted through a locked file");
-    }
     if !files.roster.is_used() {
         return Ok(true);
     }

@@ -123,7 +123,7 @@ impl NameList {
     }
 
     /// Makes sure that the list has a free position, by appending a page of them if none is left.
-    /// The file grows by whole pages, so a reader can tell that it is not cut short.
+    /// The file has to grow by whole pages, since a reader takes any other length for damage.
     fn make_room(&mut self) {
         if !self.gaps.is_empty() {
             return;

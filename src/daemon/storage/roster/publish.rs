@@ -34,7 +34,6 @@ pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> 
 /// Adds the name of a locked file to this daemon's list of names in use, in memory. Other daemons
 /// read that list if this one dies, but see the name only after the next write.
 pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName, file: &mut OpenFile) {
-    debug_assert!(file.is_locked(), "only the name of a locked file is in use");
     let roster = &files.roster;
     let mut own = locked(&roster.own);
     let position = own.names.add(Key::of(name));
@@ -125,6 +124,9 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
             // The roster's thread repeats the write at each of its checks.
             roster.report(&Err(error));
         }
+        // This is stored even after a failure, so that not every grant repeats a write that fails.
+        // Grants would go ahead either way. The fault is reported, and the background thread keeps
+        // writing what the table lacks.
         roster.written_delay_ms.store(usual.0, Ordering::SeqCst);
         Ok(())
     })

@@ -34,7 +34,8 @@ pub(in crate::daemon::storage) struct Roster {
     pub(super) delay_ms: AtomicU64,
     /// The longer times that some holders have been promised.
     pub(super) promises: Promises,
-    /// The value of `delay_ms` at the last write into the roster. Storing 0 forces another write.
+    /// The value of `delay_ms` at the last attempt to write it into the roster. Storing 0 forces
+    /// another write.
     pub(super) written_delay_ms: AtomicU64,
     /// One more than the lease's epoch in which the table was opened; 0 if it has to be opened.
     pub(super) opened_in: AtomicU64,
