@@ -10,7 +10,7 @@ use super::shards::{Shard, ShardIndex};
 use super::storage_threads::Task;
 use super::{Locks, Source};
 use crate::base::clock;
-use crate::daemon::storage::OpenFile;
+use crate::daemon::storage::{DeletionCheck, OpenFile};
 use crate::daemon::storage::roster;
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Admission, BegunRelease, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
@@ -21,14 +21,6 @@ use distrilock_protocol::name::LockName;
 pub(crate) enum Fencing {
     Unfenced,
     Fenced,
-}
-
-/// Whether a release checks that the lock file still exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FileCheck {
-    Skip,
-    /// The client wants to know whether somebody has deleted the file, as in version 0.1.
-    ReportDeletion,
 }
 
 impl Locks {
@@ -58,8 +50,8 @@ impl Locks {
                     return None;
                 }
                 let locked = if fencing == Fencing::Fenced {
-                    Locked { fence: Some(file.lock_with_fence_at_once(now.0)?) }
-                } else if file.lock_at_once(now.0) {
+                    Locked { fence: Some(file.lock_with_fence_at_once(now)?) }
+                } else if file.lock_at_once(now) {
                     Locked { fence: None }
                 } else {
                     return None;
@@ -128,12 +120,11 @@ impl Locks {
         self: &Arc<Self>,
         name: &LockName,
         session: SessionId,
-        file_check: FileCheck,
+        check: DeletionCheck,
     ) -> bool {
-        let checks_file = file_check == FileCheck::ReportDeletion;
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now.0, checks_file);
+            let unlock = |file: &mut OpenFile| file.unlock_at_once(now, check);
             let past = engine.release_at_once(name, session, now, unlock)?;
             Some((past, ()))
         });
@@ -242,15 +233,15 @@ mod tests {
                 |locks: &Arc<Locks>| locks.grant_at_once(&name, Fencing::Unfenced, session, &mailbox).is_some();
             assert!(grants(&one) && !grants(&one) && !grants(&other));
             runtime.block_on(other.effects_done());
-            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, FileCheck::Skip));
+            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, DeletionCheck::AfterLongHold));
             assert!(
-                !one.release_at_once(&name, SessionId(2), FileCheck::Skip)
-                    && one.release_at_once(&name, session, FileCheck::Skip)
+                !one.release_at_once(&name, SessionId(2), DeletionCheck::AfterLongHold)
+                    && one.release_at_once(&name, session, DeletionCheck::AfterLongHold)
             );
             deleted += usize::from(!one.storage.files.path(name.as_str()).exists());
             other.shed();
             runtime.block_on(other.effects_done());
-            assert!(grants(&other) && other.release_at_once(&name, session, FileCheck::Skip));
+            assert!(grants(&other) && other.release_at_once(&name, session, DeletionCheck::AfterLongHold));
             other.shed();
         }
         assert!((1..500).contains(&deleted), "{deleted}");

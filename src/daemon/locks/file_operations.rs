@@ -61,7 +61,7 @@ impl Locks {
             return None;
         }
         let file = task.file.as_mut()?;
-        let fence = file.fence_at_once(clock::now().0)?;
+        let fence = file.fence_at_once(clock::now())?;
         // The file lock alone does not allow a grant. If storage does not admit the file, it
         // unlocks it again, and the usual operation finds out why.
         if !roster::admit_at_once(&self.storage.files, &task.name, file) {
@@ -258,7 +258,7 @@ impl Locks {
     #[inline]
     fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
         let search = plan.map(Search::new);
-        let performed = self.storage.files.perform_and_look(name, op, file, search.as_ref());
+        let performed = self.storage.files.perform_with_details(name, op, file, search.as_ref());
         if let Some(search) = search {
             let busy_places = search.into_busy();
             if !busy_places.is_empty() {

@@ -17,7 +17,7 @@ impl Locks {
     /// after a crash. `delay` is the lock delay that holders need by default. A failure is reported
     /// as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay: Millis) {
-        let own = Arc::new(KeeperFile::new(&self.storage.files, delay.0));
+        let own = Arc::new(KeeperFile::new(&self.storage.files, delay));
         let created = own.create(&self.storage.files);
         // Other threads get the file only after its creation. Otherwise it would lack a revision of
         // the settings that is confirmed while it is being created.

@@ -61,7 +61,7 @@ use distrilock_engine::time::Millis;
 use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken};
 use distrilock_protocol::name::LockName;
 pub(crate) use draining::Drain;
-pub(crate) use fast_path::{Fencing, FileCheck};
+pub(crate) use fast_path::Fencing;
 use gathering::Gatherings;
 use jobs::Jobs;
 use mailbox::{Mailbox, Mailboxes};

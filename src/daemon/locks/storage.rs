@@ -102,7 +102,7 @@ impl Storage {
         if self.on_silence != OnSilence::Fence {
             return None;
         }
-        Some(Millis(lease.valid_ms(clock::now().0)))
+        Some(lease.valid_for(clock::now()))
     }
 
     /// Returns what is known of the file server, if the directory is on one that grants leases.
@@ -113,8 +113,8 @@ impl Storage {
         let now = clock::now();
         Some(Server {
             minor: self.files.network().and_then(Network::minor),
-            silent_ms: lease.silent_ms(now.0),
-            margin_ms: lease.valid_ms(now.0),
+            silent_ms: lease.silent_for(now).0,
+            margin_ms: lease.valid_for(now).0,
             lease_ms: millis(timing.lease),
         })
     }

@@ -14,8 +14,9 @@ use super::live_daemons::daemons_with_keeper_files;
 use crate::daemon::storage::daemon_dir::{SharedFile, is_one_of, poll};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::presence::locked_pids;
-use crate::daemon::storage::ranges::ALL;
+use crate::daemon::storage::ranges::{ALL, ByteRange};
 use distrilock_engine::Mode;
+use distrilock_engine::time::Millis;
 
 /// The errors by which a directory shows that it will never take locks.
 const NEVER_LOCKABLE: [Errno; 6] =
@@ -29,7 +30,7 @@ impl RevisionLock {
     /// Shows that this daemon honours a revision, by unlocking its byte and all before it.
     pub(crate) fn confirm(&self, revision: u64) {
         // If this fails, a change of the settings waits for the next call.
-        let _ = self.0.unlock_range((0, byte_of(revision) + 1));
+        let _ = self.0.unlock_range(ByteRange { start: 0, length: byte_of(revision) + 1 });
     }
 }
 
@@ -57,12 +58,13 @@ pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64,
         let may_have_one = has_unlisted_daemon(files, revision).unwrap_or(true);
         Ok(!may_have_one)
     };
-    poll(wait_ms, &(pause_ms..=pause_ms), is_none_left) == Ok(true)
+    poll(Millis(wait_ms), &(Millis(pause_ms)..=Millis(pause_ms)), is_none_left) == Ok(true)
 }
 
 /// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
 fn has_unlisted_daemon(files: &Files, revision: u64) -> io::Result<bool> {
-    let is_revision_locked = with_local_directory(files, |directory| directory.is_locked((byte_of(revision), 1)))?;
+    let is_revision_locked =
+        with_local_directory(files, |directory| directory.is_locked(ByteRange::byte(byte_of(revision))))?;
     if is_revision_locked.unwrap_or(false) {
         return Ok(true);
     }
@@ -131,7 +133,7 @@ mod tests {
             (&*presence.file).write_all(&serde_json::to_vec(&info).unwrap()).unwrap();
             presence
         };
-        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, 0));
+        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, Millis::ZERO));
         keeper_file.create(&files).unwrap();
         assert!(await_unlisted_daemons(&files, 1, 0, 0));
         let unlisted = announce();

@@ -20,11 +20,12 @@ use serde::de::DeserializeOwned;
 use crate::base::checksum::{checked_line, number_of};
 use crate::daemon::storage::daemon_dir::framed_text;
 use crate::daemon::storage::daemon_dir::{
-    DaemonDir, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
+    DaemonDir, OpenedFile, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
 };
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
 use distrilock_engine::Mode;
+use distrilock_engine::time::Millis;
 
 /// What a copy of this version begins with. The revision is the first line of its content.
 const HEAD: &str = "distrilock settings 1 ";
@@ -33,7 +34,7 @@ const HEAD: &str = "distrilock settings 1 ";
 const NOTE_HEAD: &str = "distrilock note 1 ";
 
 /// The pause between two tries of a lock. It varies, so that daemons do not try in step.
-const PAUSE_MS: RangeInclusive<u64> = 5..=49;
+const PAUSES: RangeInclusive<Millis> = Millis(5)..=Millis(49);
 
 /// The settings of a lock directory.
 #[derive(Clone, Copy, Debug)]
@@ -285,8 +286,8 @@ impl<'a> SettingsFiles<'a> {
     /// Opens a copy or the note for writing. A new file gets the mode that the directory calls for,
     /// and its directory entry is synced.
     fn open_or_create(&self, name: &str) -> io::Result<SharedFile> {
-        let (file, new_mode) = self.dir.open_or_create(name)?;
-        if let Some(mode) = new_mode {
+        let OpenedFile { file, mode_if_new } = self.dir.open_or_create(name)?;
+        if let Some(mode) = mode_if_new {
             // A daemon that cannot read it grants nothing, so the umask does not count.
             file.set_mode(mode);
             sync_directory(&self.dir.path)?;
@@ -353,7 +354,7 @@ impl SettingsWriter<'_> {
 /// Locks a whole copy until it is closed. Fails with `TimedOut` if another daemon keeps it locked
 /// for [`SETTINGS_LOCK_WAIT_MS`].
 fn lock(file: &SharedFile, mode: Mode) -> io::Result<()> {
-    let is_locked = poll(SETTINGS_LOCK_WAIT_MS, &PAUSE_MS, || file.lock_range(mode, ALL))?;
+    let is_locked = poll(Millis(SETTINGS_LOCK_WAIT_MS), &PAUSES, || file.lock_range(mode, ALL))?;
     if !is_locked {
         return Err(io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish"));
     }

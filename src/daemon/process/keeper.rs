@@ -27,11 +27,12 @@ use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
 use crate::daemon::shared::Shared;
 use crate::daemon::storage::keeper_file::Crashed;
-use crate::daemon::storage::kept_file::{KeptFile, KeptLock};
+use crate::daemon::storage::kept_file::{InRoster, KeptFile, KeptLock};
 use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};
 use crate::settings::Settings;
 use crate::systemd::ids;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_keeper::Inherited;
 
 /// The keeper's name in the process table. It is not the daemon's, so that killall(1), pkill(1) and
@@ -165,12 +166,12 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let files = &shared.locks.storage.files;
     let delay_max = Millis(shared.settings.inherited_delay_ms_max());
     // Joining comes first: the search relies on the roster only if this daemon is in it.
-    roster::join(files, shared.settings.default_delay_ms(), delay_max.0);
+    roster::join(files, Millis(shared.settings.default_delay_ms()), delay_max);
     let crashed = Crashed::find(files);
     if let Some(crashed) = &crashed {
-        let delay = Millis(crashed.unlisted_ms).min(delay_max);
+        let delay = crashed.unlisted_delay.min(delay_max);
         if delay > Millis::ZERO {
-            crashed.withhold(files, delay.0);
+            crashed.withhold(files, delay);
             tracing::warn!(
                 MESSAGE_ID = ids::LOCKS_WITHHELD,
                 DELAY_MS = delay.0,
@@ -251,8 +252,8 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
         daemon_dir::note_death(board);
     }
 
-    let in_roster = roster.is_some();
-    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, (died_at + delay).0, in_roster));
+    let in_roster = if roster.is_some() { InRoster::Yes } else { InRoster::No };
+    let mut kept_file = keeper_file.map(|file| KeptFile::new(file, died_at + delay, in_roster));
     if let Some(kept_file) = &mut kept_file {
         kept_file.announce(&lock_files);
     }

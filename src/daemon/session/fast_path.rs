@@ -3,7 +3,8 @@
 //! for.
 
 use super::Session;
-use crate::daemon::locks::{Fencing, FileCheck};
+use crate::daemon::locks::Fencing;
+use crate::daemon::storage::DeletionCheck;
 use crate::limits::LOCKS_ALWAYS;
 use distrilock_engine::{Locked, Want};
 use distrilock_protocol::name::LockName;
@@ -30,7 +31,7 @@ impl Session {
                 true
             }
             Op::Release(lock) => {
-                if !self.release_at_once(lock, FileCheck::Skip) {
+                if !self.release_at_once(lock, DeletionCheck::AfterLongHold) {
                     return false;
                 }
                 self.codec.send_yes(request.id.as_ref(), lock, None, out);
@@ -61,7 +62,7 @@ impl Session {
 
     /// Releases an exclusive lock that nobody waits for. Returns false, having changed nothing, if
     /// the request needs the slow path.
-    pub(super) fn release_at_once(&mut self, lock: &LockName, check: FileCheck) -> bool {
+    pub(super) fn release_at_once(&mut self, lock: &LockName, check: DeletionCheck) -> bool {
         // Beyond the guaranteed minimum, a release has to give budget back.
         if !self.has_fast_paths() || self.held.len() > LOCKS_ALWAYS {
             return false;

@@ -8,7 +8,7 @@ use super::acquire::machine::Waiting;
 use super::budgets::LockLimit;
 use super::pending::PendingAcquire;
 use super::{End, ReplyTo, RequestKind, Session};
-use crate::daemon::locks::FileCheck;
+use crate::daemon::storage::DeletionCheck;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::{Answer, Input, Mode};
 use distrilock_protocol::Form;
@@ -99,7 +99,7 @@ impl Session {
             },
             // The original deletes the file, and reports if somebody has already done so.
             v0::RELEASE => {
-                if self.release_at_once(&name, FileCheck::ReportDeletion) {
+                if self.release_at_once(&name, DeletionCheck::Always) {
                     self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
                 } else {
                     self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook);

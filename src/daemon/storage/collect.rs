@@ -6,21 +6,23 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
-use super::daemon_dir::{SharedFile, safe_options};
+use super::daemon_dir::{SharedFile, safe_options, timestamp_ms, unix_time};
 use super::fence::text::{Content, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
 use super::ranges::ALL;
+use crate::base::wall_clock;
 use distrilock_engine::FileOp;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::UnixTime;
 use distrilock_protocol::name::LockName;
 
 /// What a collector did with one lock file.
@@ -64,7 +66,8 @@ impl Files {
     /// Deletes the lock files that nobody uses and that have not changed for `idle`, on every kind
     /// of file system. Calls `report` with what became of each file.
     ///
-    /// If a daemon was killed together with its keeper, this first waits for its holders to stop.
+    /// If a daemon was killed and nothing has kept its files locked, this first waits for its
+    /// clients to stop.
     ///
     /// # Errors
     /// If the directory cannot be read or written.
@@ -75,10 +78,9 @@ impl Files {
             crashed.outwait();
         }
         // Ages are measured on the clock that stamps the files, which may be a file server's.
-        let file_clock_ms = self.time_ms().map_err(|error| self.directory_fault(Operation::Write, &error))?;
-        let now_s = file_clock_ms.div_euclid(1000);
+        let now = self.dir.time().map_err(|error| self.directory_fault(Operation::Write, &error))?;
         self.for_each_lock_file(|name, metadata| {
-            if self.may_be_swept(name, metadata, now_s, idle) && self.delete_if_unused(name) {
+            if self.may_be_swept(name, metadata, now, idle) && self.delete_if_unused(name) {
                 report(name, Collected::Deleted);
             } else {
                 report(name, Collected::Used);
@@ -93,10 +95,9 @@ impl Files {
     /// # Errors
     /// If the directory cannot be read.
     pub(crate) fn survey(&self, idle: Duration, mut report: impl FnMut(&LockName, Collected)) -> Result<(), Fault> {
-        let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now_s = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
+        let now = wall_clock::now();
         self.for_each_lock_file(|name, metadata| {
-            if self.may_be_swept(name, metadata, now_s, idle) && !self.may_be_locked(name) {
+            if self.may_be_swept(name, metadata, now, idle) && !self.may_be_locked(name) {
                 report(name, Collected::Idle);
             } else {
                 report(name, Collected::Used);
@@ -124,12 +125,11 @@ impl Files {
     }
 
     /// Returns true if a sweep may try to delete a lock file: it has not changed for `idle` and, on
-    /// a local file system, contains nothing worth keeping. `now_s` is the wall-clock time in
-    /// seconds since 1970.
-    fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now_s: i64, idle: Duration) -> bool {
-        let idle_s = i64::try_from(idle.as_secs()).unwrap_or(i64::MAX);
-        let changed_at_s = metadata.mtime().max(metadata.ctime());
-        if changed_at_s > now_s.saturating_sub(idle_s) {
+    /// a local file system, contains nothing worth keeping. Ages count in whole seconds.
+    fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now: UnixTime, idle: Duration) -> bool {
+        let changed_at = unix_time(timestamp_ms(metadata.mtime().max(metadata.ctime()), 0));
+        let idle_from_second = (changed_at.0 / 1000).saturating_add(idle.as_secs());
+        if now.0 / 1000 < idle_from_second {
             return false;
         }
         // On a network file system only the engine's steps may open a lock file (`unlink_guard`),
@@ -163,22 +163,23 @@ impl Files {
         Ok(())
     }
 
-    /// Returns true if deleting a lock file would lose nothing: it is empty, or has only a fence
-    /// that is no longer needed. A file with another program's content, or that cannot be read, has
-    /// to stay.
+    /// Returns true if deleting a lock file would lose nothing: it is empty, or has only the last
+    /// fence (fencing token) of its name, which is no longer needed. A file with another program's
+    /// content, or that cannot be read, has to stay.
     fn has_disposable_content(&self, name: &LockName, metadata: &fs::Metadata) -> bool {
         match content_of(&self.path(name.as_str()), metadata.len(), OFlag::empty()) {
             Ok(Content::Nothing) => true,
-            // If the directory's fence mark is missing, this fence is the evidence that there was
-            // one, and keeps fences from starting over (`fence::mark`).
+            // The directory's mark is a number at or above all fences. If it is missing, this fence
+            // is the evidence that there was one, and keeps fences from starting over
+            // (`fence::mark`).
             Ok(Content::Fence(_)) => self.mark.exists(),
             Ok(Content::Foreign) | Err(_) => false,
         }
     }
 
     /// Tries to delete a name's lock file, and returns true if it is gone afterwards. It takes the
-    /// steps of a daemon that retires the name, which delete a file only under a lock that excludes
-    /// every holder.
+    /// same steps as a daemon that no longer needs the file, which delete it only under a lock that
+    /// excludes every holder.
     fn delete_if_unused(&self, name: &LockName) -> bool {
         // On a network file system the steps open the file themselves. Local steps need it open.
         let mut file = None;

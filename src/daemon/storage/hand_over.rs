@@ -15,6 +15,7 @@ use super::network::backend::Backend;
 use super::roster;
 use crate::base::kept::KeptUntilDropped;
 use distrilock_engine::Mode;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
 /// What the next process has to know about an open file, apart from its descriptor. The fields are
@@ -33,8 +34,9 @@ impl OpenFile {
     /// file stays open and keeps its locks.
     #[must_use]
     pub(crate) fn hand_over(self) -> (HandedFile, OwnedFd) {
-        // The block of reserved fences is not handed over. The file contains the highest of them,
-        // so the next process continues above the block, whichever release it is.
+        // The fences (fencing tokens) that this process has reserved are not handed over. The file
+        // contains the highest of them, so the next process continues above them, whichever release
+        // it is.
         let Self {
             kept,
             descriptor,
@@ -44,13 +46,14 @@ impl OpenFile {
             slots,
             epoch,
             lost,
-            low: _,
-            locked_ms: _,
+            is_on_ceph: _,
+            locked_at: _,
             block: _,
             listing,
         } = self;
-        // Dropping these two would tell the keeper and the roster that the file is no longer
-        // locked. If the hand-over fails, both must still protect its holders.
+        // These two protect the holders if this process dies: the keeper process keeps the file
+        // locked, and the roster shows its name to other daemons. Dropping them would end that, and
+        // the hand-over may still fail.
         std::mem::forget(kept);
         std::mem::forget(listing);
         let handed = HandedFile { id, slots: slots.as_slice().into(), epoch, lost };
@@ -96,13 +99,14 @@ impl Files {
             slots: LockedSlots::new(slots.into()),
             epoch,
             lost,
-            low: is_on_ceph,
-            locked_ms: 0,
+            is_on_ceph,
+            locked_at: Moment::BOOT,
             block: None,
             listing: None,
         };
-        // The holders keep working, so this process's keeper and its entry in the roster have to
-        // protect them from now on, in case this process dies.
+        // The holders keep working, and need protection in case this process dies. So its keeper
+        // process has to know the file, and other daemons have to find the name in the roster,
+        // their shared table of names in use.
         file.publish_lock();
         if file.is_locked() {
             roster::list_unwritten(self, name, &mut file);
@@ -120,7 +124,7 @@ mod tests {
     fn the_form_stays() {
         let text = r#"{"identity":[1,2],"slots":[3],"epoch":4,"lost":false}"#;
         let handed: HandedFile = serde_json::from_str(text).unwrap();
-        assert_eq!(handed.id, FileId(1, 2));
+        assert_eq!(handed.id, FileId { device: 1, inode: 2 });
         assert_eq!(serde_json::to_string(&handed).unwrap(), text);
     }
 }

@@ -12,7 +12,8 @@ use super::keeper_file::{KeeperRecord, RECORD_NAMES_MAX};
 use super::kick_marker;
 use super::lock_directory::Files;
 use super::roster::table::Key;
-use crate::base::clock::now_ms;
+use crate::base::clock;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 
 /// A lock file that stays locked until this is dropped.
@@ -24,7 +25,8 @@ pub(crate) struct KeptLock {
 }
 
 impl KeptLock {
-    /// Keeps a lock file of the dead daemon.
+    /// Takes over a lock file of the dead daemon, which stays locked until the result is dropped.
+    /// The keeper process does that while the daemon's clients may still work.
     #[must_use]
     pub(crate) fn new(file: OwnedFd) -> Self {
         let name = lock_name_of(&file);
@@ -38,27 +40,36 @@ fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
     Files::name_of(path.file_name()?.as_encoded_bytes())
 }
 
+/// Whether a dead daemon had an entry in the roster, from which other daemons learn the names that
+/// it had in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InRoster {
+    Yes,
+    No,
+}
+
 /// The keeper file of a daemon that has died, in its keeper.
 #[derive(Debug)]
 pub(crate) struct KeptFile {
     file: File,
     /// The moment until which the locks are kept at most.
-    until_ms: u64,
-    /// Whether the daemon had an index in the roster.
-    in_roster: bool,
+    until: Moment,
+    in_roster: InRoster,
     /// Whether the file has the names of the locks, and has been renamed.
     is_announced: bool,
 }
 
 impl KeptFile {
-    /// Takes over the daemon's keeper file. Its locks are kept until the moment `until_ms` at most.
+    /// Takes over the file in which a daemon that has just died described itself to the others. The
+    /// caller is its keeper process, which keeps its lock files locked until `until` at most.
     #[must_use]
-    pub(crate) fn new(file: OwnedFd, until_ms: u64, in_roster: bool) -> Self {
-        Self { file: file.into(), until_ms, in_roster, is_announced: false }
+    pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: InRoster) -> Self {
+        Self { file: file.into(), until, in_roster, is_announced: false }
     }
 
-    /// Shows other daemons which locks are kept, unless that is done: it writes their names, and
-    /// renames the file from `keeper-UUID` to `kept-UUID`.
+    /// Shows other daemons which locks of the dead daemon this keeper process still holds, unless
+    /// that is done, so that they can explain the wait and end it on a kick. It writes their names,
+    /// and renames the file from `keeper-UUID` to `kept-UUID`.
     ///
     /// This needs /proc and room on the disk, so call it again from time to time. Until it
     /// succeeds, the others take the daemon for one that lives and does not answer. The locks are
@@ -78,14 +89,15 @@ impl KeptFile {
         }
     }
 
-    /// Writes the record, with the time that is left and the first names of the locks. Each name
-    /// that does not fit into the record follows on a line of its own.
+    /// Writes which of the dead daemon's locks this process still holds, and for how much longer,
+    /// for other daemons to show. The first names are in a line of JSON. Older releases cannot read
+    /// a longer one, so each further name follows on a line of its own.
     fn write(&self, locks: &[KeptLock]) -> io::Result<()> {
         let names: Vec<&LockName> = locks.iter().filter_map(|lock| lock.name.as_ref()).collect();
         let (first, further) = names.split_at(names.len().min(RECORD_NAMES_MAX));
-        let left_ms = self.until_ms.saturating_sub(now_ms());
-        let mut record = KeeperRecord::of_this_process(left_ms);
-        record.in_roster = self.in_roster;
+        let time_left = self.until.since(clock::now());
+        let mut record = KeeperRecord::of_this_process(time_left);
+        record.in_roster = self.in_roster == InRoster::Yes;
         record.locks = first.iter().map(ToString::to_string).collect();
         if !further.is_empty() {
             record.further_locks = Some(further.len());
@@ -98,7 +110,9 @@ impl KeptFile {
         self.file.write_all_at(&content, 0)
     }
 
-    /// Closes, and so unlocks, the lock files whose delay an administrator has ended with a kick.
+    /// Closes, and so unlocks, those of the dead daemon's lock files for which an administrator has
+    /// run `kick --after 0`, knowing that their clients have stopped. A daemon reports that by
+    /// creating a marker file.
     pub(crate) fn release_kicked(&self, locks: &mut Vec<KeptLock>) {
         let kicked = self.with_folder_and_name(kick_marker::keys).unwrap_or_default();
         if kicked.is_empty() {
@@ -115,7 +129,9 @@ impl KeptFile {
         }
     }
 
-    /// Deletes the file and its kick markers. Call it when all holders have stopped.
+    /// Deletes the dead daemon's file, and the marker files of kicks that refer to it. Other
+    /// daemons then no longer wait for that daemon's clients, so call it only when all have
+    /// stopped.
     pub(crate) fn remove(self) {
         self.with_folder_and_name(kick_marker::remove_all);
         let path = path_of(&self.file);
@@ -139,7 +155,8 @@ impl KeptFile {
     }
 }
 
-/// The path `kept-UUID` for a path `keeper-UUID`; `None` for a path of any other form.
+/// Returns the path `kept-UUID` for a path `keeper-UUID`, or `None` for a path of any other form.
+/// The new name tells other daemons that the file's daemon has died.
 fn kept_path(keeper_path: &Path) -> Option<PathBuf> {
     let unique = keeper_path.file_name()?.to_str()?.strip_prefix(KEEPER_PREFIX)?;
     Some(keeper_path.with_file_name(format!("{KEPT_PREFIX}{unique}")))
@@ -148,6 +165,7 @@ fn kept_path(keeper_path: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::time::Millis;
 
     /// The file cannot get its new name at first, and gets it at a later try.
     #[test]
@@ -155,7 +173,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let old_path = directory.path().join(format!("{KEEPER_PREFIX}1"));
         let new_path = directory.path().join(format!("{KEPT_PREFIX}1"));
-        let mut kept = KeptFile::new(File::create(&old_path).unwrap().into(), now_ms() + 1000, false);
+        let mut kept =
+            KeptFile::new(File::create(&old_path).unwrap().into(), clock::now() + Millis(1000), InRoster::No);
         fs::create_dir(&new_path).unwrap();
         kept.announce(&[]);
         assert!(old_path.exists());

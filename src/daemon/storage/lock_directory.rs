@@ -63,8 +63,8 @@ impl Files {
         self.network.as_ref()
     }
 
-    /// Returns the epoch: a number that rises whenever the lease with the file server is broken. A
-    /// file that was opened in an earlier epoch has lost its locks.
+    /// Returns the epoch: a number that rises whenever this host's lease with the file server may
+    /// have expired. A lock that was taken in an earlier epoch may have been dropped.
     pub(crate) fn epoch(&self) -> u64 {
         match self.network() {
             Some(network) => network.epoch(),
@@ -98,7 +98,8 @@ impl Files {
     }
 
     /// Returns the wall-clock time, in milliseconds since 1970, on the clock that stamps the files
-    /// of this directory. It creates a temporary file to find that out.
+    /// of this directory. It creates a temporary file to find that out. The number is signed, as in
+    /// the file formats of the features that use it.
     ///
     /// # Errors
     /// If no file can be created.
@@ -141,7 +142,7 @@ impl Files {
             format!("network {} {}", lock_directory.st_ino, daemon_dir.st_ino)
         } else {
             // A device and an inode are unique only on one host, so the boot ID is added.
-            let FileId(device, inode) = self.directory_id()?;
+            let FileId { device, inode } = self.directory_id()?;
             let boot = libsystemd::id128::get_boot().map_err(io::Error::other)?;
             format!("local {} {device} {inode}", boot.dashed_hex())
         };

@@ -13,13 +13,14 @@ use nix::sys::stat::{FileStat, Mode as Permissions, SFlag, fstat, lstat};
 use super::cleaners::{STICKY, make_sticky};
 use super::file_id::FileId;
 use super::ofd_lock;
-use super::ranges::{ALL, Range, lowered, raised};
+use super::ranges::{ALL, ByteRange, lowered, raised};
 use super::roster::listing::Listing;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::limits::LOOK_AFTER_MS;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Mode, Outcome};
 
 /// The descriptor number that no lock file may keep, or [`NO_DESCRIPTOR`].
@@ -33,7 +34,7 @@ const NO_DESCRIPTOR: i32 = -1;
 ///
 /// When descriptors have run out, the server closes a spare one in order to accept a connection.
 /// A lock file that another thread opens just then must not keep the freed number.
-pub(crate) fn refuse_to_locks(descriptor: Option<BorrowedFd<'_>>) {
+pub(crate) fn reserve_descriptor(descriptor: Option<BorrowedFd<'_>>) {
     let number = match descriptor {
         Some(descriptor) => descriptor.as_raw_fd(),
         None => NO_DESCRIPTOR,
@@ -61,10 +62,10 @@ pub(crate) struct OpenFile {
     /// On a network file system: a probe has shown that the file's locks are gone.
     pub(super) lost: bool,
     /// The file is on CephFS, where every range is [`lowered`] before it is locked.
-    pub(super) low: bool,
-    /// On a local file system: the moment at which the file was locked, on the monotonic clock of
-    /// [`crate::base::clock`]. It is 0 if the previous process of the daemon locked the file.
-    pub(super) locked_ms: u64,
+    pub(super) is_on_ceph: bool,
+    /// On a local file system: the moment at which the file was locked. It is [`Moment::BOOT`] if
+    /// the previous process of the daemon locked the file.
+    pub(super) locked_at: Moment,
     /// On a local file system: the fences that this process has reserved in the file.
     pub(super) block: Option<Box<Block>>,
     /// The name's entry in the roster of names in use, from its first grant on.
@@ -95,6 +96,15 @@ impl LockedSlots {
     }
 }
 
+/// When a release checks that nobody has deleted the lock file while it was locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeletionCheck {
+    /// The client wants to know.
+    Always,
+    /// Only the log wants to know, and a short hold is not worth the system call.
+    AfterLongHold,
+}
+
 /// The result of an operation on a lock file.
 #[derive(Debug)]
 pub(crate) struct Performed {
@@ -120,16 +130,17 @@ impl Performed {
 /// turns out to be deleted or replaced under that lock, the lock has protected nothing, and the
 /// daemon logs that ([`Performed::gone_while_held`]).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HeldBefore {
+pub(super) struct DeletionWatch {
     /// The file was locked when the operation began, and has not been unlocked or closed since.
     is_still_held: bool,
     /// A check under that lock has found the file deleted or replaced.
     was_found_gone: bool,
 }
 
-impl HeldBefore {
-    /// Notes whether the file is locked at the start of an operation. A lock that is already known
-    /// to be lost does not count.
+impl DeletionWatch {
+    /// Starts to watch, through one operation, whether somebody has deleted the file while it was
+    /// locked, which the daemon logs. A file that is not locked at the start, or whose lock is
+    /// already known to be lost, is not watched.
     pub(super) fn of(file: Option<&OpenFile>) -> Self {
         let is_still_held = match file {
             Some(file) => file.is_locked() && !file.lost,
@@ -140,7 +151,7 @@ impl HeldBefore {
 
     /// Records the result of a check whether the open file is still in the lock directory. `No` and
     /// `Gone` mean that it was replaced or deleted.
-    pub(super) fn looked(&mut self, found: &CallResult) {
+    pub(super) fn record_check(&mut self, found: &CallResult) {
         let is_gone = matches!(found, CallResult::No | CallResult::Gone);
         if self.is_still_held && is_gone {
             self.was_found_gone = true;
@@ -148,7 +159,7 @@ impl HeldBefore {
     }
 
     /// Records that the file has been unlocked or closed. From then on, any daemon may delete it.
-    pub(super) fn given_up(&mut self) {
+    pub(super) fn record_unlock(&mut self) {
         self.is_still_held = false;
     }
 
@@ -165,26 +176,25 @@ impl OpenFile {
     /// Opens a lock file without locking it. `flags` are added to those that every lock file gets,
     /// and `permissions` are the mode of a file that is created.
     ///
-    /// Returns the file and `Yes`, or no file and the reason. Without `O_RDWR`, the caller only
-    /// wants to query the locks: the reason is then `Gone` if the path is missing or is not a
-    /// regular file. With `O_RDWR`, both cases are `Failed`.
-    pub(super) fn open(path: CString, flags: OFlag, permissions: u32) -> (Option<Self>, CallResult) {
+    /// Without `O_RDWR`, the caller only wants to query the locks: the error is then `Gone` if the
+    /// path is missing or is not a regular file. With `O_RDWR`, both cases are `Failed`.
+    pub(super) fn open(path: CString, flags: OFlag, permissions: u32) -> Result<Self, CallResult> {
         // O_NOFOLLOW keeps a symbolic link from making us create or lock a file outside the
         // directory. O_NONBLOCK keeps a FIFO or a device from blocking the call.
         let flags = flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         let is_read_only = !flags.contains(OFlag::O_RDWR);
         let (descriptor, stat) = match open_and_stat(&path, flags, permissions) {
             Ok(opened) => opened,
-            Err(Errno::ENOENT) if is_read_only => return (None, CallResult::Gone),
-            Err(errno) => return (None, failed(Operation::Open, &path, errno)),
+            Err(Errno::ENOENT) if is_read_only => return Err(CallResult::Gone),
+            Err(errno) => return Err(failed(Operation::Open, &path, errno)),
         };
 
         let is_regular_file = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits();
         if !is_regular_file {
             if is_read_only {
-                return (None, CallResult::Gone);
+                return Err(CallResult::Gone);
             }
-            return (None, failed(Operation::Open, &path, Errno::EINVAL));
+            return Err(failed(Operation::Open, &path, Errno::EINVAL));
         }
 
         // open(2) applies `permissions` only to a new file, so one that existed may lack the sticky
@@ -195,7 +205,7 @@ impl OpenFile {
             make_sticky(&descriptor, &stat);
         }
 
-        let file = Self {
+        Ok(Self {
             kept: KeptUntilDropped(descriptor.as_raw_fd()),
             descriptor,
             path,
@@ -204,22 +214,32 @@ impl OpenFile {
             slots: LockedSlots::default(),
             epoch: 0,
             lost: false,
-            low: false,
-            locked_ms: 0,
+            is_on_ceph: false,
+            locked_at: Moment::BOOT,
             block: None,
             listing: None,
-        };
-        (Some(file), CallResult::Yes)
+        })
     }
 
     pub(super) fn descriptor(&self) -> &OwnedFd {
         &self.descriptor
     }
 
-    /// Locks a range in `mode`, or unlocks it if `mode` is `None`, without waiting. Returns `No` if
-    /// another process has a conflicting lock. This only makes the system call: the caller has to
-    /// update `locked` and `slots`.
-    pub(super) fn set(&self, mode: Option<Mode>, range: Range) -> CallResult {
+    /// Locks a range in `mode`, without waiting. Returns `No` if another process has a conflicting
+    /// lock. This only makes the system call: the caller has to update `locked` and `slots`.
+    pub(super) fn lock_range(&self, mode: Mode, range: ByteRange) -> CallResult {
+        self.set_lock(Some(mode), range)
+    }
+
+    /// Unlocks a range. This only makes the system call: the caller has to update `locked` and
+    /// `slots`.
+    pub(super) fn unlock_range(&self, range: ByteRange) -> CallResult {
+        self.set_lock(None, range)
+    }
+
+    /// Makes the fcntl(2) call that locks a range in `mode`, or unlocks it if `mode` is `None`.
+    /// Returns `No` if another process has a conflicting lock.
+    fn set_lock(&self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         match ofd_lock::set(&self.descriptor, mode, self.range_for_kernel(range)) {
             Ok(true) => CallResult::Yes,
             Ok(false) => CallResult::No,
@@ -229,10 +249,10 @@ impl OpenFile {
 
     /// Returns a lock that would keep this file from locking `range` in `mode`, if there is one.
     /// Locks that were taken through this same open file are never reported.
-    pub(super) fn ask(&self, mode: Mode, range: Range) -> Result<Option<flock>, CallResult> {
+    pub(super) fn conflicting_lock(&self, mode: Mode, range: ByteRange) -> Result<Option<flock>, CallResult> {
         match ofd_lock::in_the_way(&self.descriptor, mode, self.range_for_kernel(range)) {
             // Callers work with the usual offsets, so those of CephFS are translated back.
-            Ok(Some(found)) if self.low => Ok(Some(raised(found))),
+            Ok(Some(found)) if self.is_on_ceph => Ok(Some(raised(found))),
             Ok(found) => Ok(found),
             Err(errno) => Err(self.failed(Operation::Lock, errno)),
         }
@@ -240,8 +260,8 @@ impl OpenFile {
 
     /// Returns the range to pass to fcntl(2): `range` itself, except on CephFS, which mishandles
     /// high offsets.
-    fn range_for_kernel(&self, range: Range) -> Range {
-        if self.low { lowered(range) } else { range }
+    fn range_for_kernel(&self, range: ByteRange) -> ByteRange {
+        if self.is_on_ceph { lowered(range) } else { range }
     }
 
     /// Builds the result of a system call on this file that has failed with `errno`.
@@ -260,15 +280,17 @@ impl OpenFile {
     ///
     /// Short holds skip the check. Somebody who deletes lock files by hand is slow, and one more
     /// system call would be felt where locks come and go ten thousand times a second.
-    pub(super) fn was_locked_for_long(&self, now_ms: u64) -> bool {
-        let locked_for_ms = now_ms.saturating_sub(self.locked_ms);
-        self.is_locked() && locked_for_ms >= LOOK_AFTER_MS
+    pub(super) fn was_locked_for_long(&self, now: Moment) -> bool {
+        let locked_for = now.since(self.locked_at);
+        self.is_locked() && locked_for >= Millis(LOOK_AFTER_MS)
     }
 
-    /// Tells the keeper and the roster about the current state of the file's lock.
+    /// Shows whether the file is locked to the two things that protect its holders if this daemon
+    /// dies. This must precede every grant.
     ///
-    /// The keeper is the process that keeps files locked if the daemon dies, until their holders
-    /// have stopped. It keeps only files that are tagged here, so this must precede every grant.
+    /// The keeper is a process that keeps the files tagged here locked until their holders have
+    /// stopped. The roster is a shared table of the names in use, by which other daemons wait if
+    /// the keeper dies too.
     pub(super) fn publish_lock(&self) {
         if self.is_locked() {
             keep(self.kept.0, Some(Kept::LockFile));
@@ -290,16 +312,17 @@ impl OpenFile {
 
 /// Calls on a local file system.
 impl OpenFile {
-    /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, records that as the
-    /// state of the whole file, which then has no slots, and tells the keeper.
-    pub(super) fn lock(&mut self, mode: Option<Mode>, range: Range, now_ms: u64) -> CallResult {
-        let answer = self.set(mode, range);
+    /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, this records that as
+    /// the state of the whole file, which then has no slots. It also tells the keeper, the process
+    /// that keeps the file locked if the daemon dies.
+    pub(super) fn lock(&mut self, mode: Option<Mode>, range: ByteRange, now: Moment) -> CallResult {
+        let answer = self.set_lock(mode, range);
         if answer != CallResult::Yes {
             return answer;
         }
         // Converting a lock to another mode does not restart its time.
         if self.locked.is_none() {
-            self.locked_ms = now_ms;
+            self.locked_at = now;
         }
         self.locked = mode;
         self.slots = LockedSlots::default();
@@ -312,7 +335,7 @@ impl OpenFile {
     ///
     /// A lock on a deleted or replaced file excludes nobody, because other daemons lock the new
     /// file. Comparing inodes is enough: an inode number is not reused while the file is open.
-    pub(super) fn check(&self) -> CallResult {
+    pub(super) fn check_path(&self) -> CallResult {
         match lstat(&*self.path) {
             Ok(stat) if FileId::from(&stat) == self.id => CallResult::Yes,
             Ok(_) => CallResult::No,
@@ -322,8 +345,8 @@ impl OpenFile {
     }
 
     /// Checks that the open file has not been deleted, and returns `No` if it has. This is cheaper
-    /// than [`check`](Self::check), but does not notice a rename.
-    pub(super) fn linked(&self) -> CallResult {
+    /// than [`check_path`](Self::check_path), but does not notice a rename.
+    pub(super) fn check_linked(&self) -> CallResult {
         match fstat(&self.descriptor) {
             Ok(stat) if stat.st_nlink > 0 => CallResult::Yes,
             Ok(_) => CallResult::No,
@@ -338,18 +361,18 @@ impl OpenFile {
     /// Locks an unlocked file exclusively on the fast path, and returns true if that has worked and
     /// the path still refers to the file. After false, the caller falls back to the full file
     /// operation, which finds out what is in the way.
-    pub(crate) fn lock_at_once(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn lock_at_once(&mut self, now: Moment) -> bool {
         if self.is_locked() {
             return false;
         }
-        if self.lock(Some(Mode::Exclusive), ALL, now_ms) != CallResult::Yes {
+        if self.lock(Some(Mode::Exclusive), ALL, now) != CallResult::Yes {
             return false;
         }
         // The check has to follow the lock: until then, another daemon may delete the file, and a
         // lock on a deleted file excludes nobody.
-        if self.check() != CallResult::Yes {
+        if self.check_path() != CallResult::Yes {
             // If the unlock fails, `locked` stays set, and the full operation starts from that.
-            self.lock(None, ALL, now_ms);
+            self.lock(None, ALL, now);
             return false;
         }
         true
@@ -358,20 +381,20 @@ impl OpenFile {
     /// Unlocks the file on the fast path, and returns true if that has worked. After false, the
     /// file is still locked, and the caller falls back to the full file operation.
     ///
-    /// If the lock was held for long, or the client wants to know (`must_check`), this first checks
-    /// that the file has not been deleted. The full operation reports a deletion.
-    pub(crate) fn unlock_at_once(&mut self, now_ms: u64, must_check: bool) -> bool {
-        let checks_file = must_check || self.was_locked_for_long(now_ms);
+    /// If the lock was held for long, or the client wants to know ([`DeletionCheck::Always`]), this
+    /// first checks that the file has not been deleted. The full operation reports a deletion.
+    pub(crate) fn unlock_at_once(&mut self, now: Moment, check: DeletionCheck) -> bool {
+        let checks_file = check == DeletionCheck::Always || self.was_locked_for_long(now);
         // The check has to precede the unlock, after which any daemon may delete the file.
-        if checks_file && self.linked() != CallResult::Yes {
+        if checks_file && self.check_linked() != CallResult::Yes {
             return false;
         }
-        self.lock(None, ALL, now_ms) == CallResult::Yes
+        self.lock(None, ALL, now) == CallResult::Yes
     }
 }
 
 /// Opens a path, and returns the descriptor and the file's status. If the file gets the descriptor
-/// number that [`refuse_to_locks`] has reserved, this closes it again and fails with EMFILE.
+/// number that [`reserve_descriptor`] has reserved, this closes it again and fails with EMFILE.
 fn open_and_stat(path: &CStr, flags: OFlag, permissions: u32) -> Result<(OwnedFd, FileStat), Errno> {
     let descriptor = open(path, flags, Permissions::from_bits_truncate(permissions))?;
     if descriptor.as_raw_fd() == RESERVED_DESCRIPTOR.load(Ordering::SeqCst) {
@@ -388,8 +411,9 @@ pub(super) fn failed(operation: Operation, path: &CStr, errno: Errno) -> CallRes
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::daemon::storage::Files;
-    use distrilock_engine::{FileOp, Mode, Outcome};
+    use distrilock_engine::FileOp;
     use distrilock_protocol::name::LockName;
 
     /// A file is locked at once if no other process locks it and the name still means it. Where
@@ -406,17 +430,20 @@ mod tests {
             file.unwrap()
         };
         let (mut one, mut other) = (opened(None), opened(None));
-        assert!(one.lock_at_once(0));
-        assert!(!other.lock_at_once(0) && !other.is_locked());
-        assert!(one.unlock_at_once(0, true) && !one.is_locked());
-        assert!(other.lock_at_once(0));
+        assert!(one.lock_at_once(Moment::BOOT));
+        assert!(!other.lock_at_once(Moment::BOOT) && !other.is_locked());
+        assert!(one.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && !one.is_locked());
+        assert!(other.lock_at_once(Moment::BOOT));
 
         std::fs::remove_file(files.path("n")).unwrap();
-        assert!(!other.unlock_at_once(0, true) && other.is_locked(), "the client is to learn that the file is gone");
-        assert!(other.unlock_at_once(0, false));
-        assert!(!one.lock_at_once(0) && !one.is_locked());
+        assert!(
+            !other.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && other.is_locked(),
+            "the client is to learn that the file is gone"
+        );
+        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::AfterLongHold));
+        assert!(!one.lock_at_once(Moment::BOOT) && !one.is_locked());
         let mut new = opened(Some(one));
-        assert!(!other.lock_at_once(0), "the name means another file");
-        assert!(new.lock_at_once(0));
+        assert!(!other.lock_at_once(Moment::BOOT), "the name means another file");
+        assert!(new.lock_at_once(Moment::BOOT));
     }
 }

@@ -26,8 +26,9 @@ const GATE_RETRIES_MAX: usize = 20;
 const GATE_PAUSE: Duration = Duration::from_millis(10);
 
 impl Files {
-    /// Returns those of `members` that a job may be holding in `pool`, through any daemon or its
-    /// keeper. It errs towards "in use". This may wait for a file server.
+    /// Returns those of `members`, such as named devices, that a job may be holding in `pool`:
+    /// through any daemon, or through the keeper process that holds a dead daemon's locks. It errs
+    /// towards "in use". This may wait for a file server.
     ///
     /// # Errors
     /// If that cannot be found out at the moment.
@@ -49,10 +50,10 @@ impl Files {
             Err(_) => return Err(io::Error::other("its lock file is being deleted, or the lease is in doubt")),
         };
 
-        // If a daemon died together with its keeper, its holders have no locks but may still be
+        // If a daemon died together with its keeper, its clients have no locks but may still be
         // working, on any member. As before a grant, we check this after the file: a daemon looks
         // dead before its locks become free (decision 45).
-        let is_known_withheld = self.withheld.left_ms(pool).is_some() || roster::is_delayed(self, pool);
+        let is_known_withheld = self.withheld.time_left(pool).is_some() || roster::is_delayed(self, pool);
         if is_known_withheld || !roster::admit(self, pool, None)? {
             return Ok(members.clone());
         }
@@ -75,9 +76,9 @@ impl Files {
             return executor.read_locks(|file| file.locked_members(members));
         }
         match OpenFile::open(self.c_path(pool), OFlag::O_RDONLY, 0) {
-            (Some(file), _) => file.locked_members(members).map(Some),
-            (None, CallResult::Gone) => Ok(None),
-            (None, failure) => Err(failure),
+            Ok(file) => file.locked_members(members).map(Some),
+            Err(CallResult::Gone) => Ok(None),
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -87,7 +88,7 @@ impl OpenFile {
     /// open files.
     fn locked_members(&self, members: &BTreeSet<String>) -> Result<BTreeSet<String>, CallResult> {
         // A job that holds the whole name exclusively may work on any of its members.
-        let is_held_exclusively = self.ask(Mode::Shared, HELD)?.is_some();
+        let is_held_exclusively = self.conflicting_lock(Mode::Shared, HELD)?.is_some();
         if is_held_exclusively {
             return Ok(members.clone());
         }
@@ -98,7 +99,7 @@ impl OpenFile {
         let mut locked = BTreeSet::new();
         for member in members {
             let place = place_of(member);
-            let conflict = self.ask(Mode::Exclusive, places(&(place..place + 1)))?;
+            let conflict = self.conflicting_lock(Mode::Exclusive, places(&(place..place + 1)))?;
             if conflict.is_some() {
                 locked.insert(member.clone());
             }

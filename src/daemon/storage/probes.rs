@@ -7,6 +7,7 @@ use rustix::fs::statvfs;
 
 use super::lock_directory::Files;
 use distrilock_engine::fault::Fault;
+use distrilock_engine::time::Millis;
 
 impl Files {
     /// Checks that this process has the permission to create lock files. This may wait for a file
@@ -24,18 +25,18 @@ impl Files {
         reports_its_size && usage.f_bavail == 0
     }
 
-    /// Returns for how many more milliseconds this daemon withholds every name after a crash, or
-    /// `None` if it withholds only some names or none.
-    pub(crate) fn all_withheld_ms(&self) -> Option<u64> {
-        let (names, left_ms) = self.withheld.now()?;
-        if !names.all {
+    /// Returns for how much longer this daemon grants no name at all, because clients of a crashed
+    /// daemon may still work under any. Returns `None` if it holds back only some names or none.
+    pub(crate) fn all_withheld_for(&self) -> Option<Millis> {
+        let delay = self.withheld.current()?;
+        if !delay.names.all {
             return None;
         }
-        Some(left_ms)
+        Some(delay.time_left)
     }
 
-    /// Returns the damage that the latest attempt to raise the fence mark has found, if an operator
-    /// has to repair it.
+    /// Returns the damage that was last found in the file with the directory's upper bound of
+    /// fences (fencing tokens), if an operator has to repair it.
     pub(crate) fn fence_fault(&self) -> Option<Fault> {
         self.mark.damage()
     }

@@ -10,7 +10,7 @@ use nix::libc::{F_RDLCK, flock};
 use super::lock_directory::Files;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::pool::Search;
-use super::ranges::{NUMBERS, SLOTS_HELD, TURN, number, places, slots};
+use super::ranges::{ByteRange, NUMBERS, SLOTS_HELD, TURN, number, places, slots};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
@@ -24,19 +24,20 @@ impl Files {
         if self.network().is_some() {
             return None;
         }
-        let (file, _) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0);
-        match file?.uses() {
+        let Ok(file) = OpenFile::open(self.c_path(name), OFlag::O_RDONLY, 0) else { return None };
+        match file.mode_held_elsewhere() {
             CallResult::Uses(mode) => Some(mode),
             _ => None,
         }
     }
 
-    /// Returns true if `op` is a take of slots on a network file system that would find too few of
-    /// them free, so that the caller can refuse it without carrying it out.
+    /// Returns true if `op` would take slots of a counting semaphore on a network file system and
+    /// find too few of them free, so that the caller can refuse it without carrying it out.
     ///
     /// This test costs the file server one call for each run of slots that others hold; a take
-    /// costs six more. But it does not lock the turn, and can miss a slot that is freed meanwhile.
-    /// It is therefore made only if `is_poll` says that the take is going to be repeated.
+    /// costs six more. But it does not lock the turn, the byte that lets one process at a time take
+    /// slots, and can miss a slot that is freed meanwhile. It is therefore made only if `is_poll`
+    /// says that the take is going to be repeated.
     pub(crate) fn lacks_slots(&self, op: FileOp, file: &OpenFile, is_poll: impl FnOnce() -> bool) -> bool {
         let FileOp::Take { of: total, take: wanted, joins, .. } = op else { return false };
         let Some(network) = self.network() else { return false };
@@ -64,45 +65,44 @@ impl OpenFile {
     /// Locks the turn: the byte that lets one process at a time take slots. Returns `No` if another
     /// process has locked that byte.
     pub(super) fn lock_turn(&mut self) -> CallResult {
-        self.set(Some(Mode::Exclusive), TURN)
+        self.lock_range(Mode::Exclusive, TURN)
     }
 
-    /// Unlocks the turn, so that another process can take slots.
+    /// Unlocks the turn, the byte that lets one process at a time take slots, so that another can.
     pub(super) fn unlock_turn(&mut self) -> CallResult {
-        self.set(None, TURN)
+        self.unlock_range(TURN)
     }
 
     /// Takes the read lock that all holders of slots share. It includes byte 0, so it shows that
     /// the name is held, and it keeps exclusive holders out.
     pub(super) fn lock_held(&mut self) -> CallResult {
-        self.set(Some(Mode::Shared), SLOTS_HELD)
+        self.lock_range(Mode::Shared, SLOTS_HELD)
     }
 
-    /// Declares that the name has `total` slots, by a read lock on the byte for that number. If
-    /// another process has declared another number, or holds the name in another mode, this locks
-    /// nothing and returns `Uses` with that process's mode.
+    /// Declares that the name has `total` slots, by a read lock on the byte for that number. All
+    /// holders must agree on it, or more jobs could run than one of them allows (I1). If another
+    /// process has declared another number, or holds the name in another mode, this locks nothing
+    /// and returns `Uses` with that process's mode.
     ///
-    /// The caller has locked the turn, so nobody can declare a number between our test and our
-    /// lock.
+    /// The caller has locked the turn, the byte that lets one process at a time take slots. So
+    /// nobody can declare a number between our test and our lock.
     pub(super) fn lock_number(&mut self, total: u16) -> CallResult {
-        let (numbers_start, numbers_length) = NUMBERS;
-        let numbers_end = numbers_start + numbers_length;
-        let (own_byte, _) = number(total);
-        let lower_numbers = (numbers_start, own_byte - numbers_start);
-        let higher_numbers = (own_byte + 1, numbers_end - own_byte - 1);
-        for (start, length) in [lower_numbers, higher_numbers] {
+        let own_number = number(total);
+        let lower_numbers = ByteRange { start: NUMBERS.start, length: own_number.start - NUMBERS.start };
+        let higher_numbers = ByteRange { start: own_number.end(), length: NUMBERS.end() - own_number.end() };
+        for other_numbers in [lower_numbers, higher_numbers] {
             // An empty range must be skipped: to fcntl(2), a length of 0 means "to the end".
-            if length <= 0 {
+            if other_numbers.length <= 0 {
                 continue;
             }
-            match self.ask(Mode::Exclusive, (start, length)) {
+            match self.conflicting_lock(Mode::Exclusive, other_numbers) {
                 Ok(None) => {}
                 Ok(Some(found)) => return CallResult::Uses(mode_of(&found)),
                 Err(failure) => return failure,
             }
         }
 
-        let answer = self.set(Some(Mode::Shared), number(total));
+        let answer = self.lock_range(Mode::Shared, own_number);
         if answer != CallResult::Yes {
             return answer;
         }
@@ -118,8 +118,8 @@ impl OpenFile {
     /// Finds out how other processes hold the name. Returns `Uses` with their mode, or `No` if none
     /// does. A single query of [`NUMBERS`] tells, because the kinds of holders lock these bytes in
     /// different ways.
-    pub(super) fn uses(&mut self) -> CallResult {
-        let found = match self.ask(Mode::Exclusive, NUMBERS) {
+    pub(super) fn mode_held_elsewhere(&self) -> CallResult {
+        let found = match self.conflicting_lock(Mode::Exclusive, NUMBERS) {
             Ok(Some(found)) => found,
             Ok(None) => return CallResult::No,
             Err(failure) => return failure,
@@ -131,8 +131,10 @@ impl OpenFile {
         if is_deletion { CallResult::No } else { CallResult::Uses(mode) }
     }
 
-    /// Locks the lowest `wanted` free slots of a name that has `total`, and returns them as
-    /// `Slots`. Locks none and returns `No` if too few are free. The caller has locked the turn.
+    /// Locks the lowest `wanted` free slots of a name that has `total`, one byte each, and returns
+    /// them as `Slots`. Locks none and returns `No` if too few are free. The caller has locked the
+    /// turn, the byte that lets one process at a time take slots, so a slot that is found free
+    /// stays free.
     ///
     /// If the name is a pool, `search` decides what to lock, and `wanted` is ignored.
     pub(super) fn lock_slots(&mut self, total: u16, wanted: u16, search: Option<&Search<'_>>) -> CallResult {
@@ -153,26 +155,30 @@ impl OpenFile {
         chosen.truncate(usize::from(wanted));
 
         for (locked_count, &slot) in chosen.iter().enumerate() {
-            let answer = self.set(Some(Mode::Exclusive), slots(slot, 1));
+            let answer = self.lock_range(Mode::Exclusive, slots(slot, 1));
             if answer != CallResult::Yes {
                 // The call has failed, or another program has locked the slot without the turn. A
                 // take gets all of its slots or none. If an unlock fails too, that slot stays
                 // locked but is not granted.
                 for &locked_slot in &chosen[..locked_count] {
-                    self.set(None, slots(locked_slot, 1));
+                    self.unlock_range(slots(locked_slot, 1));
                 }
                 return answer;
             }
         }
+        debug_assert!(
+            chosen.iter().all(|slot| !self.slots.as_slice().contains(slot)),
+            "I1: no slot goes to two sessions of this daemon"
+        );
         self.slots = LockedSlots::new([self.slots.as_slice(), &chosen].concat());
         CallResult::Slots(chosen.into())
     }
 
-    /// Unlocks `count` consecutive slots, or places of a pool, starting at `first`. The file keeps
-    /// its other locks.
+    /// Unlocks the bytes of `count` consecutive slots, or members of a pool, starting at `first`.
+    /// The file keeps its other locks, on which other sessions of this daemon rely.
     pub(super) fn unlock_slots(&mut self, first: u32, count: u32) -> CallResult {
         let span = first..first + count;
-        let answer = self.set(None, places(&span));
+        let answer = self.unlock_range(places(&span));
         if answer == CallResult::Yes {
             let before = self.slots.as_slice().iter().copied();
             let still_locked = before.filter(|slot| !span.contains(&u32::from(*slot))).collect();
@@ -199,7 +205,7 @@ impl OpenFile {
         if from == to {
             return Ok(());
         }
-        let Some(found) = self.ask(Mode::Exclusive, slots(from, to - from))? else {
+        let Some(found) = self.conflicting_lock(Mode::Exclusive, slots(from, to - from))? else {
             free.extend(from..to);
             return Ok(());
         };
@@ -220,21 +226,20 @@ impl OpenFile {
 
 /// Converts an offset in the lock file to a slot number, clamped to `from..=to`.
 fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
-    let (start, length) = slots(from, to - from);
-    let distance = (offset - start).clamp(0, length);
+    let range = slots(from, to - from);
+    let distance = (offset - range.start).clamp(0, range.length);
     from + u16::try_from(distance).expect("there are few slots")
 }
 
 /// Returns the mode in which a process holds the name, given a lock of that process that overlaps
-/// [`NUMBERS`].
+/// [`NUMBERS`], the bytes by which holders declare how many slots the name has.
 fn mode_of(found: &flock) -> Mode {
     if i32::from(found.l_type) != F_RDLCK {
         return Mode::Exclusive;
     }
     // A holder of slots read-locks only the byte for its number of slots. The read lock of a shared
     // holder begins before all of these bytes.
-    let (numbers_start, _) = NUMBERS;
-    match u16::try_from(found.l_start - numbers_start) {
+    match u16::try_from(found.l_start - NUMBERS.start) {
         Ok(total) => Mode::Slots(total),
         Err(_) => Mode::Shared,
     }

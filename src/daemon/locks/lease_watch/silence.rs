@@ -75,7 +75,7 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();
     let is_in_doubt = network.is_in_doubt();
-    let valid_for = Millis(lease.valid_ms(clock::now().0));
+    let valid_for = lease.valid_for(clock::now());
 
     let current = if valid_for == Millis::ZERO && locks.storage.on_silence == OnSilence::Fence {
         Confidence::Lost

@@ -7,8 +7,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
 use crate::daemon::storage::ofd_lock;
-use crate::daemon::storage::ranges::Range;
+use crate::daemon::storage::ranges::ByteRange;
 use distrilock_engine::Mode;
+use distrilock_engine::time::UnixTime;
 
 /// The mode bit (execute for the owner) that marks the file of a daemon that has died. The file's
 /// change time is then the time of the death.
@@ -28,17 +29,17 @@ impl Deref for SharedFile {
 
 impl SharedFile {
     /// Locks a range without waiting. Returns false if another open file has a conflicting lock.
-    pub(crate) fn lock_range(&self, mode: Mode, range: Range) -> io::Result<bool> {
+    pub(crate) fn lock_range(&self, mode: Mode, range: ByteRange) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, Some(mode), range)?)
     }
 
     /// Unlocks whatever this open file has locked in a range. Returns true if that has worked.
-    pub(crate) fn unlock_range(&self, range: Range) -> io::Result<bool> {
+    pub(crate) fn unlock_range(&self, range: ByteRange) -> io::Result<bool> {
         Ok(ofd_lock::set(&self.0, None, range)?)
     }
 
     /// Returns true if another open file has locked any part of a range, in any mode.
-    pub(crate) fn is_locked(&self, range: Range) -> io::Result<bool> {
+    pub(crate) fn is_locked(&self, range: ByteRange) -> io::Result<bool> {
         let conflict = ofd_lock::in_the_way(&self.0, Mode::Exclusive, range)?;
         Ok(conflict.is_some())
     }
@@ -103,8 +104,9 @@ impl SharedFile {
     }
 }
 
-/// Notes in a daemon's board or history file that the daemon has just died, and closes the file,
-/// which unlocks it. The daemon's keeper calls this.
+/// Notes that a daemon has just died in one of its files for others to read: the one with its
+/// holders and waiters, or its history. It then closes the file, which unlocks it. The keeper
+/// process, which outlives the daemon, calls this.
 ///
 /// The note is a mode bit. Changing the mode sets the change time to now, and leaves the
 /// modification time, from which ages count (inode(7)).
@@ -127,6 +129,17 @@ pub(crate) fn timestamp_ms(seconds: impl Into<i64>, nanoseconds: impl TryInto<i6
 /// Returns a file's modification time in milliseconds since 1970.
 pub(crate) fn modified_ms(metadata: &Metadata) -> i64 {
     timestamp_ms(metadata.mtime(), metadata.mtime_nsec())
+}
+
+/// Converts signed milliseconds since 1970, as files have them, to a wall-clock time. Anything
+/// before 1970 counts as the start of that year.
+pub(in crate::daemon::storage) fn unix_time(since_1970_ms: i64) -> UnixTime {
+    UnixTime(u64::try_from(since_1970_ms).unwrap_or(0))
+}
+
+/// Returns when a file was last written, on the clock that stamps files.
+pub(in crate::daemon::storage) fn modified_at(metadata: &Metadata) -> UnixTime {
+    unix_time(modified_ms(metadata))
 }
 
 #[cfg(test)]

@@ -27,12 +27,14 @@ use distrilock_engine::Mode;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
-use mark::{Mark, PAUSE_MS};
+use distrilock_engine::time::{Millis, Moment};
+use mark::{Mark, PAUSES};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
-    /// Takes the name's next fence while the file is locked in `mode`, and returns it as `Fence`.
-    /// This may wait for other processes and for the disk.
+    /// Takes the name's next fence, a fencing token that is higher than all earlier ones, and
+    /// returns it as `Fence`. The file is locked in `mode`. This may wait for other processes and
+    /// for the disk.
     pub(super) fn take_fence(&mut self, mode: Mode, mark: &Mark) -> CallResult {
         // An exclusive lock already keeps every other process from taking a fence.
         if mode == Mode::Exclusive {
@@ -40,7 +42,7 @@ impl OpenFile {
         }
         // Other daemons may hold the name too. Without a lock on the fence byte, two of them could
         // read the same last fence, and grant the same next one.
-        match poll(FENCE_WAIT_MS_MAX, &PAUSE_MS, || self.try_lock_fence_byte()) {
+        match poll(Millis(FENCE_WAIT_MS_MAX), &PAUSES, || self.try_lock_fence_byte()) {
             Ok(true) => {}
             Ok(false) => return self.fence_failed(Cause::FenceBusy),
             Err(failure) => return failure,
@@ -48,14 +50,14 @@ impl OpenFile {
         let fence = self.next_fence(mark);
         // If this unlock fails, the byte is unlocked together with the name. Until then, others
         // wait for it, and are refused with `FenceBusy`.
-        self.set(None, FENCE);
+        self.unlock_range(FENCE);
         fence
     }
 
     /// Tries once to lock the byte that lets one holder at a time take a fence. Returns false if
     /// another process has it.
     fn try_lock_fence_byte(&self) -> Result<bool, CallResult> {
-        match self.set(Some(Mode::Exclusive), FENCE) {
+        match self.lock_range(Mode::Exclusive, FENCE) {
             CallResult::Yes => Ok(true),
             CallResult::No => Ok(false),
             failure => Err(failure),
@@ -67,8 +69,13 @@ impl OpenFile {
         CallResult::Failed(Fault { cause, path: self.path.to_string_lossy().into() })
     }
 
-    /// Returns the fence that follows the last one in the file, once the disk has a number that is
-    /// at least as high. The caller keeps all other processes from taking a fence meanwhile.
+    /// Returns the fence (fencing token) that follows the last one in the lock file, once the disk
+    /// has a number that is at least as high. The caller keeps all other processes from taking a
+    /// fence meanwhile.
+    ///
+    /// To save writes for a busy name, this may reserve a *block* of fences: it writes the highest
+    /// into the file, and later calls count up to it in memory. `mark` is the directory's upper
+    /// bound of all fences, above which a name starts if its file has none.
     fn next_fence(&mut self, mark: &Mark) -> CallResult {
         // The extra byte shows whether the file is longer than a fence's text, and thus not ours.
         let mut bytes = [0; TEXT_BYTES + 1];
@@ -120,21 +127,22 @@ impl OpenFile {
         fdatasync(self.descriptor())
     }
 
-    /// Locks the file exclusively, unless it is locked so already, and takes a fence from its block
-    /// of reserved ones, without waiting for the disk or for another process.
+    /// Locks the file exclusively, unless it is locked so already, and returns the next fence
+    /// (fencing token), without waiting for the disk or for another process. That works only if an
+    /// earlier write has reserved a block of fences of which some are left.
     ///
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
-    pub(crate) fn fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn fence_at_once(&mut self, now: Moment) -> Option<u64> {
         let has_reserved_fence = self.block.as_ref().is_some_and(|block| block.has_more());
         if !has_reserved_fence {
             return None;
         }
         let is_held = if self.locked == Some(Mode::Exclusive) {
             // I3: a grant needs a fresh check that the path still refers to the locked file.
-            self.check() == CallResult::Yes
+            self.check_path() == CallResult::Yes
         } else {
-            self.lock_at_once(now_ms)
+            self.lock_at_once(now)
         };
         if !is_held {
             return None;
@@ -147,19 +155,20 @@ impl OpenFile {
         block.take(last)
     }
 
-    /// Locks an unlocked file exclusively and takes a fence from its block, for the fast path.
+    /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences
+    /// (fencing tokens) that an earlier write has reserved.
     ///
     /// Unlike [`fence_at_once`](Self::fence_at_once), this undoes its lock if it gets no fence. The
     /// request may then be refused before any file operation begins, and nothing would unlock the
     /// file.
-    pub(crate) fn lock_with_fence_at_once(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn lock_with_fence_at_once(&mut self, now: Moment) -> Option<u64> {
         if self.is_locked() {
             return None;
         }
-        let fence = self.fence_at_once(now_ms);
+        let fence = self.fence_at_once(now);
         if fence.is_none() && self.is_locked() {
             // If the unlock fails, `locked` stays set, and the next operation starts from that.
-            self.lock(None, ALL, now_ms);
+            self.lock(None, ALL, now);
         }
         fence
     }
@@ -190,7 +199,7 @@ mod tests {
     use distrilock_protocol::name::LockName;
 
     use super::*;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::{DeletionCheck, Files};
 
     /// A fence is taken at once only from a block, under the lock, in the file that the name means,
     /// and if nobody else has taken one.
@@ -206,28 +215,28 @@ mod tests {
         };
         let with_block = |file| {
             (0..FENCES_BEFORE_BLOCKS).fold(fenced(file), |(mut file, _), _| {
-                assert_eq!(file.fence_at_once(0), None);
+                assert_eq!(file.fence_at_once(Moment::BOOT), None);
                 fenced(Some(file))
             })
         };
         let (mut other, _) = fenced(None);
         let (mut one, last) = with_block(None);
-        assert!(other.lock_at_once(0));
-        assert_eq!(one.fence_at_once(0), None, "another process has the lock");
-        assert!(other.unlock_at_once(0, true));
-        assert_eq!(one.fence_at_once(0), Some(last + 1));
-        assert_eq!(one.fence_at_once(0), Some(last + 2), "it is locked already");
-        assert!(!other.lock_at_once(0) && one.unlock_at_once(0, true));
+        assert!(other.lock_at_once(Moment::BOOT));
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has the lock");
+        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
+        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 1));
+        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 2), "it is locked already");
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
 
-        assert_eq!(one.lock_with_fence_at_once(0), Some(last + 3));
-        assert!(!other.lock_at_once(0) && one.unlock_at_once(0, true));
+        assert_eq!(one.lock_with_fence_at_once(Moment::BOOT), Some(last + 3));
+        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
 
         fenced(Some(other));
-        assert!(one.lock_with_fence_at_once(0).is_none() && !one.is_locked());
-        assert_eq!(one.fence_at_once(0), None, "another process has taken a fence");
+        assert!(one.lock_with_fence_at_once(Moment::BOOT).is_none() && !one.is_locked());
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has taken a fence");
         let (mut one, _) = with_block(Some(one));
-        assert!(one.fence_at_once(0).is_some());
+        assert!(one.fence_at_once(Moment::BOOT).is_some());
         std::fs::remove_file(files.path("n")).unwrap();
-        assert_eq!(one.fence_at_once(0), None, "the file is deleted");
+        assert_eq!(one.fence_at_once(Moment::BOOT), None, "the file is deleted");
     }
 }

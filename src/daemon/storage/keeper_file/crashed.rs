@@ -4,17 +4,17 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use rustix::io::Errno;
 
 use super::record::{BootMoment, KeeperRecord, OtherKeeperFile};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, is_no_file, is_one_of};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::roster::orphaned_name_lists;
 use crate::daemon::storage::withheld::WithheldNames;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS};
+use distrilock_engine::time::{Millis, Moment};
 
 /// What the daemons that were killed together with their keepers have left behind.
 #[derive(Debug)]
@@ -22,9 +22,9 @@ pub(crate) struct Crashed {
     /// The files to delete once their holders have stopped.
     paths: Vec<PathBuf>,
     /// The duration for which their holders may still work.
-    delay_ms: u64,
+    delay: Millis,
     /// The duration for which those holders may still work whose names the roster may lack.
-    pub unlisted_ms: u64,
+    pub unlisted_delay: Millis,
     /// A daemon with such holders may have run on this host, so this daemon may be its replacement.
     is_of_this_host: bool,
 }
@@ -32,8 +32,8 @@ pub(crate) struct Crashed {
 /// What is known of one such daemon. The fields mean the same as in [`Crashed`].
 #[derive(Clone, Copy, Debug)]
 struct Crash {
-    delay_ms: u64,
-    unlisted_ms: u64,
+    delay: Millis,
+    unlisted_delay: Millis,
     is_of_this_host: bool,
 }
 
@@ -46,11 +46,16 @@ enum RosterState {
 }
 
 impl Crashed {
-    /// Looks for daemons that were killed together with their keepers, and returns `None` if there
-    /// are none. A keeper file that cannot be read may be that of such a daemon, and counts as one.
+    /// Looks for daemons that were killed together with their keepers, the processes that would
+    /// have kept their lock files locked. Their clients may still be working, although the locks
+    /// are free. Returns `None` if there is no such daemon.
+    ///
+    /// Each daemon has a *keeper file* in `.distrilock/`, which stays locked while it or its keeper
+    /// lives, and is deleted at a clean end. So an unlocked one shows a crash. One that cannot be
+    /// read may be unlocked, and counts as a crash too.
     #[must_use]
     pub(crate) fn find(files: &Files) -> Option<Self> {
-        let own = KeeperRecord::of_this_process(0);
+        let own = KeeperRecord::of_this_process(Millis::ZERO);
         let mut roster = RosterState::Unreliable;
         let mut orphaned_lists = Vec::new();
         // After an error the roster counts as unreliable, which only withholds more names.
@@ -63,7 +68,8 @@ impl Crashed {
             orphaned_lists = lists;
         }
 
-        let mut crashed = Self { paths: Vec::new(), delay_ms: 0, unlisted_ms: 0, is_of_this_host: false };
+        let mut crashed =
+            Self { paths: Vec::new(), delay: Millis::ZERO, unlisted_delay: Millis::ZERO, is_of_this_host: false };
         let names = match files.dir.names(&[KEEPER_PREFIX, KEPT_PREFIX]) {
             Ok(names) => names,
             Err(error) => {
@@ -84,7 +90,7 @@ impl Crashed {
         }
 
         if crashed.paths.is_empty() {
-            if crashed.delay_ms == 0 {
+            if crashed.delay == Millis::ZERO {
                 return None;
             }
         } else {
@@ -95,19 +101,20 @@ impl Crashed {
         Some(crashed)
     }
 
-    /// Adds a dead daemon. The longest delay counts, up to a limit: anyone who can write the
-    /// directory can forge a keeper file.
+    /// Adds a dead daemon whose clients may still be working. The longest wait counts, up to a
+    /// limit: anyone who can write the directory can forge the file that states it.
     fn add(&mut self, crash: Crash) {
-        self.delay_ms = self.delay_ms.max(crash.delay_ms.min(CRASH_DELAY_MS_MAX));
-        self.unlisted_ms = self.unlisted_ms.max(crash.unlisted_ms.min(CRASH_DELAY_MS_MAX));
-        if crash.is_of_this_host && crash.unlisted_ms > 0 {
+        self.delay = self.delay.max(crash.delay.min(Millis(CRASH_DELAY_MS_MAX)));
+        self.unlisted_delay = self.unlisted_delay.max(crash.unlisted_delay.min(Millis(CRASH_DELAY_MS_MAX)));
+        if crash.is_of_this_host && crash.unlisted_delay > Millis::ZERO {
             self.is_of_this_host = true;
         }
     }
 
-    /// Assumes a crash on this host, because a keeper file or their directory cannot be read.
+    /// Assumes that a daemon of this host has crashed and its clients still work, because a file
+    /// that would show that, or its directory, cannot be read.
     ///
-    /// Two kinds of `error` do not count. What is gone, or is no regular file, is no keeper file.
+    /// Two kinds of `error` do not count. What is gone, or is no regular file, is no daemon's file.
     /// And if it belongs to another user's daemon, this one could never tell whether that lives.
     fn add_unreadable(&mut self, error: &io::Error) {
         let is_forbidden = is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS]);
@@ -116,29 +123,30 @@ impl Crashed {
         }
         tracing::warn!("cannot tell whether holders of a killed daemon still work, so assuming it: {error}");
         self.add(Crash {
-            delay_ms: CRASH_DELAY_UNKNOWN_MS,
-            unlisted_ms: CRASH_DELAY_UNKNOWN_MS,
+            delay: Millis(CRASH_DELAY_UNKNOWN_MS),
+            unlisted_delay: Millis(CRASH_DELAY_UNKNOWN_MS),
             is_of_this_host: true,
         });
     }
 
-    /// Makes this daemon grant nothing that the dead ones may have held, for the duration
-    /// `delay_ms`. Call it before the first grant.
+    /// Makes this daemon grant nothing that the dead daemons may have held, for the `delay` in
+    /// which their clients may still work. Call it before the first grant.
     ///
-    /// The replacement of a dead daemon withholds every name, since others may have deleted its
-    /// lock files by now. Other hosts may find its keeper file weeks later, so they withhold only
-    /// the names whose lock files exist, unless those cannot be listed.
-    pub(crate) fn withhold(&self, files: &Files, delay_ms: u64) {
+    /// The replacement of a dead daemon holds back every name, since others may have deleted its
+    /// lock files by now. Other hosts may find the crash weeks later, so they hold back only the
+    /// names whose lock files exist, unless those cannot be listed.
+    pub(crate) fn withhold(&self, files: &Files, delay: Millis) {
         let listed = files.lock_names().and_then(Iterator::collect);
         let all = self.is_of_this_host || listed.is_err();
         let names = WithheldNames { with_files: listed.unwrap_or_default(), all };
-        files.withheld.begin(names, now_ms() + delay_ms);
+        files.withheld.begin(names, clock::now() + delay);
     }
 
-    /// Waits until the holders have stopped, and deletes the files of their daemons. No lock file
-    /// may be collected before: a daemon that starts learns from them which names to withhold.
+    /// Sleeps until the dead daemons' clients have stopped, and then deletes the files that show
+    /// the crashes. No unused lock file may be deleted before: a daemon that starts learns from
+    /// them which names to hold back.
     pub(crate) fn outwait(self) {
-        std::thread::sleep(Duration::from_millis(self.delay_ms));
+        std::thread::sleep(clock::duration(self.delay));
         for path in &self.paths {
             daemon_dir::remove(path);
         }
@@ -146,50 +154,54 @@ impl Crashed {
 }
 
 impl Crash {
-    /// Works out from an unlocked keeper file how long the holders of its daemon may still work.
+    /// Works out how long the clients of a killed daemon may still work, from the unlocked file
+    /// that it has left. It also says for how long this daemon has to hold names back by itself,
+    /// because the roster, the shared table of names in use, may lack them.
+    ///
     /// `own` is the record of this process, with its host and boot ID.
     fn of(files: &Files, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
         let mut record = match found.content {
             Some(record) => record,
             // The file is damaged, or was written on a full disk.
-            None => KeeperRecord::of_this_process(CRASH_DELAY_UNKNOWN_MS),
+            None => KeeperRecord::of_this_process(Millis(CRASH_DELAY_UNKNOWN_MS)),
         };
         let is_local = files.network().is_none();
         let is_of_this_host = is_local || record.host == own.host;
 
-        let died_by_ms = date_death(&mut record, &found.file, &own.boot);
-        let dead_for_ms = now_ms().saturating_sub(died_by_ms);
-        let delay_ms = record.delay_ms.saturating_sub(dead_for_ms);
+        let died_by = date_death(&mut record, &found.file, &own.boot);
+        let dead_for = clock::now().since(died_by);
+        let delay = record.delay().saturating_sub(dead_for);
 
         let is_in_roster = record.in_roster && roster == RosterState::Complete;
         let may_have_lost_power = is_local && record.boot != own.boot;
-        let unlisted_ms = if !is_in_roster {
-            delay_ms
+        let unlisted_delay = if !is_in_roster {
+            delay
         } else if may_have_lost_power && !record.unused {
             // A local roster is not synced, so a loss of power may have cut it short. That would
-            // have been before this host's clock started, so the delay counts from the moment 0.
-            record.delay_ms.saturating_sub(now_ms())
+            // have been before this host's clock started, so the delay counts from the boot.
+            record.delay().saturating_sub(clock::now().since(Moment::BOOT))
         } else {
-            0
+            Millis::ZERO
         };
-        Self { delay_ms, unlisted_ms, is_of_this_host }
+        Self { delay, unlisted_delay, is_of_this_host }
     }
 }
 
-/// Returns a moment by which the daemon of an unlocked keeper file had died: when the file was
-/// first found so during this boot. If that is now, it is noted in the file for later daemons.
+/// Returns a moment by which the daemon that left this unlocked `file` had died: when the file was
+/// first found so during this boot. The wait for its clients counts from then. If that moment is
+/// now, it is noted in the file, so that later daemons do not start the wait over.
 ///
 /// A different boot ID in the record does not date the death: a container gets a new one while the
 /// host's clock goes on.
-fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> u64 {
+fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment {
     if let Some(found) = &record.found
         && found.boot == own_boot
         && !own_boot.is_empty()
     {
-        return found.at_ms;
+        return found.at;
     }
-    record.found = Some(BootMoment { boot: own_boot.to_owned(), at_ms: now_ms() });
+    record.found = Some(BootMoment { boot: own_boot.to_owned(), at: clock::now() });
     // If this fails, the next daemon that starts waits longer.
     let _ = record.write(file);
-    now_ms()
+    clock::now()
 }

@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::record::KeeperRecord;
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::kept::Kept;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
 use crate::daemon::storage::lock_directory::Files;
+use distrilock_engine::time::{Millis, Moment};
 
-/// A write that has failed is tried again no earlier than this, in milliseconds.
-const RETRY_MS: u64 = 10_000;
+/// A write that has failed is tried again no earlier than this.
+const RETRY_AFTER: Millis = Millis(10_000);
 
 /// This daemon's own keeper file, and what it should say.
 #[derive(Debug, Default)]
@@ -37,24 +38,29 @@ pub(crate) struct KeeperFile {
 }
 
 impl KeeperFile {
-    /// Prepares the keeper file of a daemon whose holders may work on for the duration `delay_ms`.
-    /// It exists only after [`create`](Self::create).
-    pub(crate) fn new(files: &Files, delay_ms: u64) -> Self {
+    /// Prepares the file that tells other daemons how long this one's clients may keep working
+    /// after its death, which is `delay` at first. A daemon that starts and finds the file unlocked
+    /// waits that long. The file exists only after [`create`](Self::create).
+    pub(crate) fn new(files: &Files, delay: Millis) -> Self {
         Self {
-            delay_ms: AtomicU64::new(delay_ms),
+            delay_ms: AtomicU64::new(delay.0),
             in_roster: AtomicBool::new(files.roster.shows_own_names()),
             unused: AtomicBool::new(is_unused(files)),
             ..Self::default()
         }
     }
 
-    /// Creates the file, in place of any that the daemon has. The old file goes only when the new
-    /// one is locked and written, so that other daemons always find one.
+    /// Creates and locks the file from which a daemon that starts learns whether this one has
+    /// crashed, and how long its clients may keep working.
+    ///
+    /// It replaces any such file that this daemon has, whose lock a file server may have dropped.
+    /// The old file goes only when the new one is locked and written, so that other daemons always
+    /// find one.
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
     pub(crate) fn create(&self, files: &Files) -> io::Result<()> {
-        let fresh = create_locked_file(files, self.delay_ms.load(Ordering::Relaxed))?;
+        let fresh = create_locked_file(files, Millis(self.delay_ms.load(Ordering::Relaxed)))?;
         let mut current = locked(&self.file);
         let is_removed = self.is_removed.load(Ordering::SeqCst);
         // Another thread may have been faster, with a file of a later lease.
@@ -67,21 +73,23 @@ impl KeeperFile {
         Ok(())
     }
 
-    /// Records that a holder may work on for the duration `delay_ms` after the daemon's death.
+    /// Records that a holder may keep working for `delay` after this daemon's death, so that a
+    /// daemon which starts after a crash waits that long.
     ///
     /// If that is longer than before, a new thread writes the file: that is seldom needed, and may
     /// wait for a file server. If it fails, the call for a later holder tries again.
-    pub(crate) fn raise_to(self: &Arc<Self>, delay_ms: u64) {
-        let has_risen = self.delay_ms.fetch_max(delay_ms, Ordering::Relaxed) < delay_ms;
+    pub(crate) fn raise_to(self: &Arc<Self>, delay: Millis) {
+        let has_risen = self.delay_ms.fetch_max(delay.0, Ordering::Relaxed) < delay.0;
         let must_write = has_risen || self.take_due_retry();
         if must_write && self.spawn(Self::write_and_sync).is_err() {
             self.schedule_retry();
         }
     }
 
-    /// Tells other daemons that this one honours a revision of the settings. It also repeats a
-    /// failed write, since a change of the settings may be waiting for it. This may wait for a file
-    /// server.
+    /// Writes into this daemon's file that it honours a revision of the settings of names (pools,
+    /// hosts and pauses). A daemon that changes those reads the files of all others to learn when
+    /// the change is in force. So this also repeats a failed write, for which a change may be
+    /// waiting. It may wait for a file server.
     pub(crate) fn confirm_settings(&self, revision: u64) {
         let has_changed = self.settings.swap(revision, Ordering::Relaxed) != revision;
         let has_settings = revision > 0;
@@ -90,16 +98,23 @@ impl KeeperFile {
         }
     }
 
-    /// Records whether the daemon is in the roster, has had names there, and has promised a holder
-    /// more time than usual. If any of that has changed, this writes the file, which may wait for
-    /// the disk or a file server.
+    /// Updates the facts from which a daemon that starts after this one's crash decides which names
+    /// to hold back, and for how long (`Crashed::find`). It reads them from this daemon's file in
+    /// `.distrilock/`, so they have to be on the disk before the crash.
+    ///
+    /// The facts come from the roster, the shared table of daemons and their names in use. If any
+    /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
     pub(crate) fn follow_roster(&self, files: &Files) {
-        let until_ms = files.roster.promised_until_ms();
-        let has_promise_changed = self.promised_until_ms.swap(until_ms, Ordering::Relaxed) != until_ms;
+        // A holder may have been told that it keeps its locks for longer than usual, as by `kick
+        // --after`. Others then have to wait until that moment.
+        let until = files.roster.promised_until().unwrap_or(Moment::BOOT);
+        let has_promise_changed = self.promised_until_ms.swap(until.0, Ordering::Relaxed) != until.0;
 
+        // If the roster has our names, others hold back only those.
         let in_roster = files.roster.shows_own_names();
         let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
 
+        // If nothing was ever granted, nobody has to wait after a loss of power.
         let unused = is_unused(files);
         let has_use_changed = self.unused.swap(unused, Ordering::Relaxed) != unused;
 
@@ -113,23 +128,28 @@ impl KeeperFile {
     fn take_due_retry(&self) -> bool {
         let clear_if_due = |retry_at_ms: u64| {
             let is_scheduled = retry_at_ms > 0;
-            if is_scheduled && retry_at_ms <= now_ms() { Some(0) } else { None }
+            if is_scheduled && Moment(retry_at_ms) <= clock::now() { Some(0) } else { None }
         };
         self.retry_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
     }
 
-    /// Notes that the file may be out of date, and has to be written again after [`RETRY_MS`].
+    /// Notes that the file may be out of date, and has to be written again after [`RETRY_AFTER`].
     fn schedule_retry(&self) {
-        self.retry_at_ms.store(now_ms() + RETRY_MS, Ordering::Relaxed);
+        let retry_at = clock::now() + RETRY_AFTER;
+        self.retry_at_ms.store(retry_at.0, Ordering::Relaxed);
     }
 
-    /// Brings the file up to date, and saves it. This may wait for the disk or a file server.
+    /// Rewrites the file that tells other daemons how long this one's clients may work after its
+    /// death, and syncs it: clients on other hosts outlive a loss of power here. This may wait for
+    /// the disk or a file server.
     pub(crate) fn write_and_sync(&self) {
         self.write();
         self.sync();
     }
 
-    /// Writes the current record, if the file exists. A failure is logged, and repeated later.
+    /// Writes this daemon's current [`KeeperRecord`], which other daemons read to wait for its
+    /// clients after a crash, if the file exists. A failure is logged, and the write is repeated
+    /// later.
     fn write(&self) {
         // The record is built under the mutex, so that an older one cannot overwrite a newer one.
         let guard = locked(&self.file);
@@ -170,19 +190,21 @@ impl KeeperFile {
         }
     }
 
-    /// What the file should say now. Its delay is the longest so far, or what is left of a promise
-    /// if that is longer.
+    /// Builds what this daemon's file should tell other daemons now. The time that they have to
+    /// wait after its death is the longest that any client has needed so far, or what is left of a
+    /// time that a holder was promised, as by `kick --after`, if that is longer.
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
         let in_roster = self.in_roster.load(Ordering::Relaxed);
         let unused = self.unused.load(Ordering::Relaxed);
-        let promised_ms = self.promised_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms());
-        let delay_ms = self.delay_ms.load(Ordering::Relaxed).max(promised_ms);
-        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) }
+        let promised = Moment(self.promised_until_ms.load(Ordering::Relaxed)).since(clock::now());
+        let delay = Millis(self.delay_ms.load(Ordering::Relaxed)).max(promised);
+        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay) }
     }
 
-    /// Checks that the next daemon would find the file. A write that has failed is repeated first,
-    /// even if its retry is not due yet. This may wait for a file server.
+    /// Checks that a daemon which starts after this one's crash would find the file that makes it
+    /// wait for our clients. A write that has failed is repeated first, even if its retry is not
+    /// due yet. This may wait for a file server.
     pub(crate) fn check(&self) -> io::Result<()> {
         let guard = locked(&self.file);
         let Some(owned) = &*guard else {
@@ -203,8 +225,9 @@ impl KeeperFile {
         file.sync_all()
     }
 
-    /// Deletes the file for good. Call it only when no holder is left, or the next process has them
-    /// all: a daemon that starts no longer waits for this one.
+    /// Deletes this daemon's file for good, so that its end does not look like a crash. A daemon
+    /// that starts then grants at once, so call this only when no holder is left, or the next
+    /// process has them all.
     pub(crate) fn remove(&self) {
         // This comes first, so that a thread which is creating a new file discards that too.
         self.is_removed.store(true, Ordering::SeqCst);
@@ -215,19 +238,25 @@ impl KeeperFile {
     }
 }
 
-/// Whether a loss of power would leave no holder behind, because the daemon has granted nothing
-/// yet. That matters only on a local file system, so on any other this is false.
+/// Returns whether this daemon is on a local file system and has granted nothing yet, so that a
+/// loss of power would leave no client working. After such a loss the next daemon cannot trust the
+/// local list of names in use, which is not synced, and would otherwise hold back all names. A file
+/// server's list needs no such hint, so there this is false.
 fn is_unused(files: &Files) -> bool {
     files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
 }
 
-/// Creates a keeper file with the duration `delay_ms`, and gives it to the keeper. It is locked
-/// while it is still empty, and an empty one makes nobody wait.
-fn create_locked_file(files: &Files, delay_ms: u64) -> io::Result<OwnedFile> {
+/// Creates the file which tells other daemons that this one's clients may keep working for `delay`
+/// after its death. They take it for a crashed daemon's if it is unlocked and not empty, so it is
+/// locked before it is written.
+///
+/// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
+/// crash.
+fn create_locked_file(files: &Files, delay: Millis) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
     let in_roster = files.roster.shows_own_names();
     let unused = is_unused(files);
-    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay_ms) };
+    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay) };
     if record.write(&owned.file).is_err() {
         // Even on a full disk the file can get a length. It is then not empty and has no record,
         // which makes the next daemon wait for a default delay.
@@ -241,7 +270,8 @@ fn create_locked_file(files: &Files, delay_ms: u64) -> io::Result<OwnedFile> {
     Ok(owned)
 }
 
-/// Takes a keeper file of this daemon away from its keeper, and deletes it.
+/// Deletes a file by which this daemon has told others to wait for its clients after a crash. It is
+/// untagged first, so that the keeper process does not take it over if the daemon dies.
 fn discard(owned: OwnedFile) {
     owned.keep_as(None);
     // It is emptied while it is locked, so that nobody takes it for that of a killed daemon. If
@@ -260,7 +290,7 @@ mod tests {
     fn a_confirmation_that_failed_is_written_again() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().into());
-        let own = KeeperFile::new(&files, 0);
+        let own = KeeperFile::new(&files, Millis::ZERO);
         own.create(&files).unwrap();
         let name = files.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
         let confirmed = || OtherKeeperFile::read(&files.dir, &name).unwrap().content.unwrap().settings;
@@ -268,7 +298,7 @@ mod tests {
         own.schedule_retry();
         own.confirm_settings(7);
         assert_eq!(confirmed(), 0);
-        own.retry_at_ms.store(now_ms(), Ordering::Relaxed);
+        own.retry_at_ms.store(clock::now().0, Ordering::Relaxed);
         own.confirm_settings(7);
         assert_eq!(confirmed(), 7);
     }

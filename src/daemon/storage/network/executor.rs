@@ -18,31 +18,32 @@ use distrilock_engine::{FileOp, Outcome};
 use super::backend::Backend;
 use super::unlink_helper;
 use super::{Network, Proof};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::daemon::storage::daemon_dir::refresh;
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::Files;
-use crate::daemon::storage::lock_file::{HeldBefore, LockedSlots, OpenFile, Performed, failed};
-use crate::daemon::storage::ranges::{ALL, DELETION, FENCE, HELD, Range, TURN};
+use crate::daemon::storage::lock_file::{DeletionWatch, LockedSlots, OpenFile, Performed, failed};
+use crate::daemon::storage::ranges::{ALL, ByteRange, DELETION, FENCE, HELD, TURN};
 use crate::limits::UNLINK_MS_MAX;
 use distrilock_engine::Mode;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
 /// The offset of the anchor. The main lock ends before it.
 const ANCHOR_OFFSET: i64 = 1 << 61;
 
 /// The byte that every process locks shared while it has the file open, which prevents deletion.
-const ANCHOR: Range = (ANCHOR_OFFSET, 1);
+const ANCHOR: ByteRange = ByteRange::byte(ANCHOR_OFFSET);
 
 /// The range that a holder locks.
-const MAIN: Range = (0, ANCHOR_OFFSET);
+const MAIN: ByteRange = ByteRange { start: 0, length: ANCHOR_OFFSET };
 
 /// The bytes with which slots are taken. Shared holders lock them too, so that nobody takes slots
 /// beside them.
-const SLOT_BYTES: Range = (TURN.0, FENCE.0 - TURN.0);
+const SLOT_BYTES: ByteRange = ByteRange { start: TURN.start, length: FENCE.start - TURN.start };
 
 /// The rest of the file after the anchor. Everything that is locked for slots lies here.
-const BEYOND_ANCHOR: Range = (ANCHOR_OFFSET + 1, 0);
+const BEYOND_ANCHOR: ByteRange = ByteRange::all_from(ANCHOR_OFFSET + 1);
 
 /// The size of a file that is marked dead. No daemon writes that much into a lock file, and another
 /// program is unlikely to write exactly this much.
@@ -51,8 +52,8 @@ const DEAD_BYTES: i64 = 57_005;
 /// The pause before a peek that has met a deletion is repeated.
 const PEEK_RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
-/// For how many milliseconds such a peek is repeated: twice as long as a deletion may take.
-const PEEK_RETRY_MS_MAX: u64 = 2 * UNLINK_MS_MAX;
+/// For how long such a peek is repeated: twice as long as a deletion may take.
+const PEEK_RETRY_TIME_MAX: Millis = Millis(2 * UNLINK_MS_MAX);
 
 /// Makes the calls of one operation.
 pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
@@ -60,10 +61,11 @@ pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
     network: &'a Network,
     name: &'a LockName,
     file: Option<OpenFile>,
-    before: HeldBefore,
-    /// The monotonic moment at which the last call was sent that succeeded only because the server
+    /// Notices if the file was deleted under the lock that it had at the start.
+    deletion_watch: DeletionWatch,
+    /// The moment at which the last call was sent that succeeded only because the server
     /// knows our locks. A deletion has to be over soon after it.
-    proven_at_ms: u64,
+    proven_at: Moment,
     /// The lease's epoch just before the gate was locked. A deletion relies on that lock too.
     gate_epoch: u64,
     /// Whether the operation has made a call for slots, so that more than [`MAIN`] may be locked.
@@ -78,32 +80,42 @@ impl<'a> NetworkExecutor<'a> {
         name: &'a LockName,
         file: Option<OpenFile>,
     ) -> Self {
-        let before = HeldBefore::of(file.as_ref());
-        Self { files, network, name, file, before, proven_at_ms: 0, gate_epoch: 0, has_touched_slots: false }
+        let deletion_watch = DeletionWatch::of(file.as_ref());
+        Self {
+            files,
+            network,
+            name,
+            file,
+            deletion_watch,
+            proven_at: Moment::BOOT,
+            gate_epoch: 0,
+            has_touched_slots: false,
+        }
     }
 
-    /// Runs a file operation to its end: makes each call that the steps ask for, and passes the
-    /// result back to them. `search` chooses the parts if the operation takes from a pool.
+    /// Runs a file operation to its end: makes each call that the engine's [`Steps`] ask for, and
+    /// passes the result back to them. The engine decides the order so that a model checker can
+    /// test it. If `op` takes members or slots of a pool, `search` chooses them.
     pub(in crate::daemon::storage) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // A try that joins this daemon's holders of slots is exempt: it loses its slots with them.
         let is_new_lock = op.tries() && !op.joins();
         if is_new_lock && self.network.is_in_doubt() {
             return self.refuse_in_doubt();
         }
-        let start = self.start();
+        let start = self.initial_state();
         let (mut steps, mut next) = Steps::begin(op, start);
-        let mut disturbed_since_ms = None;
+        let mut disturbed_since = None;
         loop {
             match next {
                 Next::Call(call) => {
-                    let result = self.make(call, search);
+                    let result = self.make_call(call, search);
                     next = steps.returned(result);
                 }
                 // The peek has met a deletion. The engine repeats only tries, so we repeat it here.
                 Next::End(Outcome::Disturbed) if op == FileOp::Peek => {
-                    let checked_at_ms = now_ms();
-                    let since_ms = *disturbed_since_ms.get_or_insert_with(now_ms);
-                    if checked_at_ms > since_ms + PEEK_RETRY_MS_MAX {
+                    let checked_at = clock::now();
+                    let since = *disturbed_since.get_or_insert_with(clock::now);
+                    if checked_at > since + PEEK_RETRY_TIME_MAX {
                         let stalled = Fault { cause: Cause::StalledDeletion, path: self.name.as_str().into() };
                         next = Next::End(Outcome::Failed(stalled));
                     } else {
@@ -122,25 +134,27 @@ impl<'a> NetworkExecutor<'a> {
                         file.lost = true;
                     }
                     let leaves_file = steps.leaves_file();
-                    return Performed { leaves_file, ..self.before.end(self.file, outcome) };
+                    return Performed { leaves_file, ..self.deletion_watch.end(self.file, outcome) };
                 }
             }
         }
     }
 
-    /// Ends a try without locking anything, because no lock is trusted at the moment. The outcome
-    /// makes the engine try again for its waiters until the doubt is over.
+    /// Ends a try without locking anything, because the file server's locks cannot be trusted at
+    /// the moment, as after its restart. The outcome makes the engine try again for its waiters
+    /// until that is over.
     fn refuse_in_doubt(mut self) -> Performed {
         if self.file.as_ref().is_some_and(OpenFile::is_locked) {
             self.close();
         }
         // With the file closed, the duty to delete it remains with this daemon.
         let leaves_file = self.file.is_none() && self.network.deletes();
-        Performed { leaves_file, ..self.before.end(self.file, Outcome::Disturbed) }
+        Performed { leaves_file, ..self.deletion_watch.end(self.file, Outcome::Disturbed) }
     }
 
-    /// Describes the state of the file and the ways of the file system, from which the steps begin.
-    fn start(&self) -> Start {
+    /// Describes the state of the lock file and the traits of the file system, from which the
+    /// engine works out the calls of an operation.
+    fn initial_state(&self) -> Start {
         let backend = self.network.backend();
         // Linux unlocks the range of an NFS lock call whose caller is killed, so a probe must not
         // lock again where a read can prove the lock (decision 9).
@@ -157,8 +171,10 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     /// Opens the name's file and lets `read` query the locks on it, without taking any. Returns
-    /// `None` if there is no file. As in a peek, the gate keeps the file from being deleted while
-    /// it is open.
+    /// `None` if there is no file.
+    ///
+    /// NFS must not delete a file that is open on the same host. So this first takes a shared lock
+    /// on the name's byte of the *gate*, a file that deleting processes lock exclusively.
     ///
     /// # Errors
     /// `No` if the gate is busy or no lock is trusted; otherwise the result of the failed call.
@@ -170,11 +186,11 @@ impl<'a> NetworkExecutor<'a> {
         if self.network.is_in_doubt() {
             return Err(CallResult::No);
         }
-        let gated = self.make(Call::Gate(Some(Mode::Shared)), None);
+        let gated = self.make_call(Call::Gate(Some(Mode::Shared)), None);
         if gated != CallResult::Yes {
             return Err(gated);
         }
-        let found = match self.make(Call::OpenToRead, None) {
+        let found = match self.make_call(Call::OpenToRead, None) {
             CallResult::Yes => read(self.file()).map(Some),
             CallResult::Gone => Ok(None),
             failure => Err(failure),
@@ -182,12 +198,12 @@ impl<'a> NetworkExecutor<'a> {
         // The file must be closed before the gate lets a deletion in.
         self.close();
         // If this fails, a shared lock may stay on the gate, which only holds up deletions.
-        self.make(Call::Gate(None), None);
+        self.make_call(Call::Gate(None), None);
         found
     }
 
     /// Makes one call of the steps. [`Call`] documents what each one asks.
-    fn make(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
+    fn make_call(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         let network = self.network;
         match call {
             Call::Gate(mode) => {
@@ -227,7 +243,7 @@ impl<'a> NetworkExecutor<'a> {
             Call::MarkDead => self.record_as_proof(Self::mark_dead),
             Call::Unlink => self.unlink(),
             Call::Unlock => self.unlock(),
-            Call::Uses => lost_as_gone(network, self.file().uses()),
+            Call::Uses => lost_as_gone(network, self.file().mode_held_elsewhere()),
             Call::Fence(mode) => {
                 let mark = &self.files.mark;
                 self.file().take_fence(mode, mark)
@@ -253,10 +269,10 @@ impl<'a> NetworkExecutor<'a> {
     /// Makes a call that succeeds only if the server knows our locks. On success it records when
     /// the call was sent, since the deadline of a deletion counts from that moment.
     fn record_as_proof(&mut self, call: impl FnOnce(&mut Self) -> CallResult) -> CallResult {
-        let sent_at_ms = now_ms();
+        let sent_at = clock::now();
         let result = call(self);
         if result == CallResult::Yes {
-            self.proven_at_ms = sent_at_ms;
+            self.proven_at = sent_at;
         }
         result
     }
@@ -283,32 +299,41 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Opens the name's file with these flags, and with the one that declines delegations (decision
-    /// 19). Locks on the file are trusted without a proof while the current epoch lasts.
+    /// Opens the name's file with these flags, and with the one that declines NFS delegations,
+    /// under which locks would stay on this host (decision 19).
+    ///
+    /// It notes the lease's epoch, which rises whenever the server may have dropped this host's
+    /// locks. Until then, locks on the file are trusted without asking the server.
     fn open(&mut self, flags: OFlag) -> CallResult {
         let flags = flags | self.files.dir.open_flags;
-        let (file, result) = OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions());
-        self.file = file;
-        if let Some(file) = &mut self.file {
-            file.epoch = self.network.epoch();
-            // CephFS needs all ranges below 2^31 (decision 31).
-            file.low = self.network.backend() == Backend::Ceph;
+        match OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions()) {
+            Ok(file) => {
+                let file = self.file.insert(file);
+                file.epoch = self.network.epoch();
+                // CephFS needs all ranges below 2^31 (decision 31).
+                file.is_on_ceph = self.network.backend() == Backend::Ceph;
+                CallResult::Yes
+            }
+            Err(failure) => {
+                self.file = None;
+                lost_as_gone(self.network, failure)
+            }
         }
-        lost_as_gone(self.network, result)
     }
 
     /// Locks a range without waiting. Returns `Gone` if the server has dropped the file's locks.
-    fn lock_range(&mut self, mode: Mode, range: Range) -> CallResult {
-        lost_as_gone(self.network, self.file().set(Some(mode), range))
+    fn lock_range(&mut self, mode: Mode, range: ByteRange) -> CallResult {
+        lost_as_gone(self.network, self.file().lock_range(mode, range))
     }
 
     /// Unlocks a range. Returns `Gone` if the server has dropped the file's locks.
-    fn unlock_range(&mut self, range: Range) -> CallResult {
-        lost_as_gone(self.network, self.file().set(None, range))
+    fn unlock_range(&mut self, range: ByteRange) -> CallResult {
+        lost_as_gone(self.network, self.file().unlock_range(range))
     }
 
-    /// Locks the name in `mode`, or converts the lock that the file has. That takes the main range
-    /// first, and then brings the bytes for slots in line with the new mode.
+    /// Locks the name in `mode`, or converts the lock that the file has. It first locks the main
+    /// range, which says that the name is held. It then locks or unlocks the bytes with which the
+    /// name's slots are taken, as the new mode needs.
     fn lock(&mut self, mode: Mode) -> CallResult {
         let previous_mode = self.file().locked;
         let main = self.lock_range(mode, MAIN);
@@ -335,8 +360,9 @@ impl<'a> NetworkExecutor<'a> {
         slot_bytes
     }
 
-    /// Unlocks everything but the anchor. If both of its calls fail, it returns the failure on the
-    /// main range, which decides whether the name is held.
+    /// Unlocks the name, and keeps only the *anchor*: the byte that a process locks shared while it
+    /// has the file open, so that nobody deletes it. If both calls fail, this returns the failure
+    /// on the main range, which decides whether the name is held.
     fn unlock(&mut self) -> CallResult {
         // A plain exclusive lock has nothing beyond the anchor, which saves a call to the server.
         let has_only_main = self.file().locked == Some(Mode::Exclusive) && !self.has_touched_slots;
@@ -345,15 +371,16 @@ impl<'a> NetworkExecutor<'a> {
         if main != CallResult::Yes {
             return main;
         }
-        self.before.given_up();
+        self.deletion_watch.record_unlock();
         let file = self.file();
         file.locked = None;
         file.slots = LockedSlots::default();
         beyond
     }
 
-    /// Asks the server, bypassing the caches, whether the open file is alive (`Yes`), marked dead
-    /// (`No`), or deleted (`Gone`). A lock on a dead or deleted file would exclude nobody.
+    /// Asks the server, bypassing the caches, whether the open file is still in use (`Yes`), marked
+    /// dead (`No`), or deleted (`Gone`). A process marks a file dead, by giving it a special size,
+    /// just before it deletes it. A lock on a dead or deleted file would exclude nobody.
     fn check_alive(&mut self) -> CallResult {
         let file = self.file();
         match statx(&file.descriptor, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS) {
@@ -365,13 +392,16 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Returns `Yes` if what was locked in `epoch` has certainly been locked ever since.
+    /// Returns `Yes` if the server has certainly kept this host's locks since the lease's counter
+    /// of possible expiries had the value `epoch`.
     fn unbroken_since(&self, epoch: u64) -> CallResult {
         if self.network.is_unbroken_since(epoch) { CallResult::Yes } else { CallResult::No }
     }
 
-    /// Asks the server whether it still knows the file's locks, by way of the anchor, which every
-    /// open file has. If it does, they are trusted again for the epoch of this proof.
+    /// Asks the server whether it still knows the file's locks, which it may have dropped while
+    /// this host was cut off. The question is about the *anchor*, a byte that is locked for as long
+    /// as the file is open. After `Yes`, the locks are trusted again until the lease may next have
+    /// expired.
     fn prove(&mut self) -> CallResult {
         let network = self.network;
         let file = self.file();
@@ -403,12 +433,13 @@ impl<'a> NetworkExecutor<'a> {
             Err(Errno::ENOENT | Errno::ESTALE) => CallResult::Gone,
             Err(errno) => failed(Operation::Stat, &file.path, errno),
         };
-        self.before.looked(&found);
+        self.deletion_watch.record_check(&found);
         found
     }
 
-    /// Answers like [`Self::check_name`], but first tries to create the file exclusively, so that
-    /// the server itself says whether the name exists.
+    /// Checks whether the path still leads to the open file (`Yes`), to another one (`No`), or to
+    /// none (`Gone`), before the file is deleted. It first tries to create the file exclusively, so
+    /// that the server itself says whether the name exists, and not a cache.
     fn check_name_by_creating(&mut self) -> CallResult {
         self.refresh_directory();
         let permissions = Permissions::from_bits_truncate(self.network.permissions());
@@ -438,31 +469,34 @@ impl<'a> NetworkExecutor<'a> {
         }
     }
 
-    /// Deletes the name's file from a helper process, which is killed before the lease can expire.
+    /// Deletes the name's file from a helper process, which is killed before this host's lease can
+    /// expire. A deletion that took effect later could remove a new file that another host has
+    /// locked.
     fn unlink(&self) -> CallResult {
         // The kernel turns the deletion of an open file into a rename that outlives the helper.
         debug_assert!(self.file.is_none(), "the steps close a file before they delete it");
-        let deadline_ms = self.proven_at_ms + self.network.unlink_ms();
-        unlink_helper::unlink(&self.files.c_path(self.name), deadline_ms, self.network.share_gate(self.name))
+        let deadline = self.proven_at + self.network.unlink_time_max();
+        unlink_helper::unlink(&self.files.c_path(self.name), deadline, self.network.share_gate(self.name))
     }
 
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This
     /// takes no lock.
     fn query_holder(&mut self, mode: Mode) -> CallResult {
-        match self.file().ask(mode, HELD) {
+        match self.file().conflicting_lock(mode, HELD) {
             Ok(None) => CallResult::No,
             Ok(Some(_)) => CallResult::Yes,
             Err(failure) => lost_as_gone(self.network, failure),
         }
     }
 
-    /// Unlocks everything, the anchor included, and closes the file if it is open.
+    /// Unlocks everything, even the byte that keeps others from deleting the open file, and closes
+    /// the file if it is open.
     fn close(&mut self) -> CallResult {
-        self.before.given_up();
+        self.deletion_watch.record_unlock();
         if let Some(file) = self.file.take() {
             // A descriptor whose locks were lost refuses everything until it is unlocked. A failure
             // does not matter, since closing the file drops the locks as well.
-            file.set(None, ALL);
+            file.unlock_range(ALL);
         }
         CallResult::Yes
     }

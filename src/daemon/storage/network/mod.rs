@@ -33,14 +33,15 @@ use nix::sys::uio::pread;
 use super::daemon_dir::{DaemonDir, file_mode};
 use super::mount::{Ceph, Mount};
 use super::ofd_lock;
-use super::ranges::{Range, lowered};
-use crate::base::clock::{millis, now_ms};
+use super::ranges::{ByteRange, lowered};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::limits::{STORAGE_CHECK_MS, UNLINK_MS_MAX};
 use crate::systemd::ids;
 use backend::Backend;
 use distrilock_engine::Mode;
 use distrilock_engine::steps::call::CallResult;
+use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 use lease::Lease;
 use lease_time::LeaseTime;
@@ -96,7 +97,7 @@ impl Network {
         let deletes = timing.is_some() && backend != Backend::Nfs4(0);
         let permissions = file_mode(directory_mode);
         Self {
-            lease: timing.map(|timing| Lease::new(now_ms(), millis(timing.silence))),
+            lease: timing.map(|timing| Lease::new(clock::now(), Millis(millis(timing.silence)))),
             lease_time: timing.map(LeaseTime::new),
             restarts,
             backend,
@@ -107,8 +108,9 @@ impl Network {
         }
     }
 
-    /// Locks a name's byte of the gate in `mode`, or unlocks it if `mode` is `None`. The gate keeps
-    /// a lock file from being opened while it is deleted.
+    /// Locks a name's byte of the gate in `mode`, or unlocks it if `mode` is `None`. The *gate* is
+    /// a shared file that keeps a lock file from being opened while it is deleted: a process locks
+    /// the byte shared to open the file, and exclusively to delete it.
     ///
     /// Returns `No` if another process, or another name of this one, is using the byte. If the
     /// server has forgotten the open gate, this reopens it and tries once more.
@@ -122,7 +124,7 @@ impl Network {
                 Err(error) => return gate_failed(dir, error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
             };
             // The mutex is not held here: the call blocks while the server does not answer.
-            let result = ofd_lock::set(&byte.file.0, mode, (byte.offset, 1));
+            let result = ofd_lock::set(&byte.file.0, mode, ByteRange::byte(byte.offset));
             if result == Ok(true) {
                 return CallResult::Yes;
             }
@@ -144,15 +146,17 @@ impl Network {
         }
     }
 
-    /// Duplicates the descriptor through which a name's byte of the gate is locked, for the unlink
-    /// helper. The lock then outlives this process, until the duplicate is closed as well.
+    /// Duplicates the descriptor with the lock that keeps others from opening or deleting a name's
+    /// file, for the helper process that deletes it. The lock then lasts as long as the helper,
+    /// even if this process dies.
     pub(super) fn share_gate(&self, name: &LockName) -> io::Result<File> {
         let gate = locked(&self.gate).locked_through(name);
         gate.expect("the gate is locked before a file is deleted").try_clone()
     }
 
-    /// Closes the gate after this host's locks were lost. On CephFS, no daemon of this host can use
-    /// the gate while one of the lost locks remains on it.
+    /// Closes the gate, the shared file whose locks keep lock files from being opened during a
+    /// deletion, after this host's locks were lost. On CephFS, no daemon of this host can use the
+    /// gate while one of the lost locks remains on it.
     pub(crate) fn close_gate(&self) {
         locked(&self.gate).close();
     }
@@ -194,7 +198,7 @@ impl Network {
         if let Some(lease_time) = &self.lease_time
             && let Some(lease) = &self.lease
         {
-            lease_time.record(shown, now_ms(), lease);
+            lease_time.record(shown, clock::now(), lease);
         }
     }
 
@@ -234,12 +238,12 @@ impl Network {
         self.deletes
     }
 
-    /// Returns how many milliseconds a deletion may last, counted from the last proof that the
+    /// Returns how long a deletion may last, counted from the last proof that the
     /// server knows the lock under which it deletes. After that, the deleting process is killed.
-    pub(super) fn unlink_ms(&self) -> u64 {
+    pub(super) fn unlink_time_max(&self) -> Millis {
         match &self.lease {
-            Some(lease) => timing::unlink_ms(lease.silence_ms()),
-            None => UNLINK_MS_MAX,
+            Some(lease) => timing::unlink_time_max(lease.tolerated_silence()),
+            None => Millis(UNLINK_MS_MAX),
         }
     }
 
@@ -249,12 +253,14 @@ impl Network {
         self.permissions
     }
 
-    /// Returns whether a read through a locked descriptor proves the lock on this file system.
+    /// Returns whether this file system refuses a read through a descriptor whose locks it has
+    /// dropped, so that a successful read confirms them.
     pub(super) fn proves(&self) -> bool {
         self.lease.is_some()
     }
 
-    /// Returns the lease's current [epoch](Lease::epoch), or 0 if there is no lease.
+    /// Returns a counter that rises whenever the server may have dropped this host's locks, or 0 if
+    /// there is no lease to watch.
     pub(super) fn epoch(&self) -> u64 {
         self.lease.as_ref().map_or(0, Lease::epoch)
     }
@@ -268,7 +274,7 @@ impl Network {
         // The server may have come back with a longer lease, on which other hosts rely. If that
         // cannot be read, the longest one seen so far counts.
         restarts.read_lease();
-        lease.doubt_until(now_ms() + millis(restarts.longest_lease()));
+        lease.doubt_until(clock::now() + Millis(millis(restarts.longest_lease())));
         // The doubt must be set first. Otherwise another thread could find neither a restart nor a
         // doubt, and trust a lock.
         let is_first_to_handle = restarts.mark_handled(restart);
@@ -295,11 +301,14 @@ impl Network {
     #[must_use]
     pub(crate) fn is_in_doubt(&self) -> bool {
         let Some(lease) = &self.lease else { return false };
-        !lease.is_relied_on() || lease.doubted_ms(now_ms()) > 0
+        !lease.is_relied_on() || lease.doubted_for(clock::now()) > Millis::ZERO
     }
 
-    /// Returns whether a lock that was proven in `epoch` is certainly still held. After a restart
-    /// of the server, this blocks until it is known whether the server grants delegations.
+    /// Returns whether a lock that the server confirmed in `epoch` is certainly still held. The
+    /// epoch is a counter that rises whenever the server may have dropped this host's locks.
+    ///
+    /// After a restart of the server, this blocks until it is known whether the server grants
+    /// delegations, since only then can a restart give a lock to two hosts.
     pub(super) fn is_unbroken_since(&self, epoch: u64) -> bool {
         if let Some(restarts) = &self.restarts {
             while restarts.is_undecided() {
@@ -310,7 +319,7 @@ impl Network {
         // check catches that before the lock is trusted.
         self.check_for_restart();
         match &self.lease {
-            Some(lease) => lease.is_unbroken_since(epoch, now_ms()),
+            Some(lease) => lease.is_unbroken_since(epoch, clock::now()),
             // Where no lease can be watched, locks are never declared lost (decision 9).
             None => true,
         }
@@ -322,15 +331,15 @@ impl Network {
     ///
     /// # Errors
     /// If the answer says nothing about the locks.
-    fn prove(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<Proof, Errno> {
+    fn prove(&self, file: impl AsFd, mode: Mode, range: ByteRange) -> Result<Proof, Errno> {
         // Both are taken before the call. If the epoch ends while the call is under way, the answer
         // must not count for the next one: the server may have given it earlier.
         let epoch = self.epoch();
-        let sent_at_ms = now_ms();
+        let sent_at = clock::now();
         match self.read_through_lock(file, mode, range) {
             Ok(()) => {
                 if let Some(lease) = &self.lease {
-                    lease.record_answer(sent_at_ms);
+                    lease.record_answer(sent_at);
                 }
                 Ok(Proof::Held { epoch })
             }
@@ -347,7 +356,7 @@ impl Network {
 
     /// Makes the calls that succeed only while the server knows the file's lock on `range`. The
     /// file was opened with `O_DIRECT`, so the read bypasses the caches.
-    fn read_through_lock(&self, file: impl AsFd, mode: Mode, range: Range) -> Result<(), Errno> {
+    fn read_through_lock(&self, file: impl AsFd, mode: Mode, range: ByteRange) -> Result<(), Errno> {
         // On CephFS, reads are not answered by the metadata servers, which keep the locks. So we
         // ask those first. The read then shows that the descriptor belongs to this host's present
         // session with them, and not to one that has ended (decision 31).

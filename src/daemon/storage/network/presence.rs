@@ -18,10 +18,12 @@ use super::{Network, Proof};
 use crate::base::host::host_name;
 use crate::base::shortage::{is_shortage, unless_short};
 use crate::daemon::storage::daemon_dir::{
-    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, names_in, refresh, unique_name,
+    DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, modified_at, names_in, refresh,
+    unique_name,
 };
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
+use distrilock_engine::time::UnixTime;
 
 /// How many times a daemon creates its file if other daemons keep removing it.
 const ATTEMPTS_MAX: u8 = 20;
@@ -36,12 +38,12 @@ const SCANS_MAX: u8 = 10;
 const SCAN_PAUSE: Duration = Duration::from_millis(50);
 
 /// A file younger than this belongs to a running daemon, whether it is locked or not.
-const YOUNG_SECONDS: i64 = 60;
+const YOUNG_SECONDS: u64 = 60;
 
 /// A file that stays empty for this long belongs to a process that ended or stalled while creating
 /// it. If that process serves at all, it still has its previous file. A change of the settings
 /// waits longer than this.
-const UNWRITTEN_SECONDS: i64 = 4;
+const UNWRITTEN_SECONDS: u64 = 4;
 
 /// The longest content of a file that is read.
 const PRESENCE_BYTES_MAX: u64 = 4096;
@@ -70,9 +72,36 @@ pub(crate) struct DaemonInfo {
     pub pid: u32,
     /// The user that it runs as.
     pub user: u32,
-    /// Its release. Releases up to 0.3 do not write it; then it is empty.
+    /// Its release.
     #[serde(default)]
-    pub version: String,
+    pub version: StatedVersion,
+}
+
+/// The release that a daemon states in its presence file. In JSON it is a string, which is empty or
+/// missing if the daemon states none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum StatedVersion {
+    /// The daemon is of a release up to 0.3. Those write no version, and have no keeper files.
+    #[default]
+    Missing,
+    /// The daemon is of this release.
+    Stated(String),
+}
+
+impl From<String> for StatedVersion {
+    fn from(text: String) -> Self {
+        if text.is_empty() { Self::Missing } else { Self::Stated(text) }
+    }
+}
+
+impl From<StatedVersion> for String {
+    fn from(version: StatedVersion) -> Self {
+        match version {
+            StatedVersion::Missing => Self::new(),
+            StatedVersion::Stated(text) => text,
+        }
+    }
 }
 
 impl DaemonInfo {
@@ -100,7 +129,7 @@ impl DaemonInfo {
             instance: format!("{boot_id}/{namespace}"),
             mount,
             pid: std::process::id(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: StatedVersion::Stated(env!("CARGO_PKG_VERSION").to_owned()),
             user: nix::unistd::geteuid().as_raw(),
         })
     }
@@ -153,7 +182,9 @@ pub(crate) enum PresenceLock {
 }
 
 impl Presence {
-    /// Creates a presence file with `info` under a new name, and locks it.
+    /// Creates and locks this daemon's presence file, with `info` and under a new name. It tells
+    /// other hosts who this daemon is, and the daemon watches its lease by asking the server about
+    /// that lock.
     ///
     /// Until the file is locked, another daemon may mistake it for a dead daemon's and remove it.
     /// In that case this starts over with another name.
@@ -183,8 +214,9 @@ impl Presence {
         Err(io::Error::other("other daemons keep removing this one's file"))
     }
 
-    /// Asks the server whether it still knows the lock on the file, and records the answer in the
-    /// lease. This blocks while the server does not answer.
+    /// Asks the server whether it still knows the lock on this daemon's own file, and records the
+    /// answer in the lease. If it does not, all locks of this host are in doubt. This blocks while
+    /// the server does not answer.
     ///
     /// # Errors
     /// If the answer says nothing about the lock.
@@ -251,11 +283,11 @@ pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> 
     Ok(Others { running, is_complete: false })
 }
 
-/// Goes once through the presence files whose names are not in `judged` yet. It adds each name that
-/// it can judge to `judged`, and each running daemon to `running`. Returns whether it could judge
-/// them all.
+/// Goes once through the presence files, in which daemons say who they are, except those whose
+/// names are in `judged`. It adds each daemon that runs to `running`, and each file whose daemon is
+/// known to run or to have ended to `judged`. Returns whether it could tell for all.
 fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonInfo>) -> io::Result<bool> {
-    let server_time_seconds = dir.time_ms()?.div_euclid(1000);
+    let server_time = dir.time()?;
     let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);
     let names = names.collect::<io::Result<Vec<_>>>()?;
     let mut is_complete = true;
@@ -263,7 +295,7 @@ fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonI
         if judged.contains(&name) {
             continue;
         }
-        match judge_file(dir, &name, server_time_seconds)? {
+        match judge_file(dir, &name, server_time)? {
             DaemonState::Runs(info) => running.push(info),
             DaemonState::Ended | DaemonState::Foreign => {}
             DaemonState::Unknown => {
@@ -278,8 +310,9 @@ fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonI
     Ok(is_complete)
 }
 
-/// Returns the process IDs of the daemons whose presence files are locked. It leaves out releases
-/// that write no version, which have no keeper files.
+/// Returns the process IDs of the daemons that run on this network file system, each of which keeps
+/// a presence file locked. It leaves out releases that write no version: those do not confirm
+/// changes of the settings, for which the caller waits.
 pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
     let mut pids = Vec::new();
     for name in if_exists(dir.names(&[PRESENCE_PREFIX]))?.unwrap_or_default() {
@@ -294,7 +327,7 @@ pub(crate) fn locked_pids(dir: &DaemonDir) -> io::Result<Vec<u32>> {
         let text = file.read_all(0, PRESENCE_BYTES_MAX)?;
         // A daemon writes its file before it locks it, so other content is no daemon's.
         let Ok(info) = serde_json::from_slice::<DaemonInfo>(&text) else { continue };
-        if !info.version.is_empty() {
+        if info.version != StatedVersion::Missing {
             pids.push(info.pid);
         }
     }
@@ -311,13 +344,13 @@ enum DaemonState {
     Unknown,
 }
 
-/// Finds out whether the daemon of the presence file `name` runs, and removes the file if it is old
-/// and unlocked. `server_time_seconds` is the wall-clock time of the file system, by which it also
-/// dates the file.
+/// Finds out whether a daemon runs, from the presence file `name` that it keeps locked, and removes
+/// the file if it is old and unlocked. `server_time` is the present time on the clock that stamps
+/// the file.
 ///
 /// # Errors
 /// If the system is short of resources.
-fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Result<DaemonState> {
+fn judge_file(dir: &DaemonDir, name: &str, server_time: UnixTime) -> io::Result<DaemonState> {
     let file = match dir.open(name) {
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
@@ -334,7 +367,7 @@ fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Resu
 
     // A daemon whose lock was dropped creates a new file at once. So a daemon with a young file
     // runs, even if the file is not locked.
-    let age_seconds = server_time_seconds - metadata.mtime();
+    let age_seconds = (server_time.0 / 1000).saturating_sub(modified_at(&metadata).0 / 1000);
     let is_young = age_seconds < YOUNG_SECONDS;
     // If the lock call fails, nothing shows that the daemon has ended, and its file stays.
     if !is_young && file.lock_range(Mode::Exclusive, ALL).unwrap_or(false) {
@@ -353,6 +386,7 @@ fn judge_file(dir: &DaemonDir, name: &str, server_time_seconds: i64) -> io::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::time::Millis;
     use nix::errno::Errno;
 
     fn daemon(instance: &str, mount: &str) -> DaemonInfo {
@@ -400,8 +434,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let dir = DaemonDir::new(directory.path(), &crate::daemon::storage::mount::Mount::Local);
         dir.create().unwrap();
-        let created = fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap().mtime();
-        let after = |seconds| judge_file(&dir, "node-1", created + seconds).unwrap();
+        let created = modified_at(&fs::File::create(dir.path.join("node-1")).unwrap().metadata().unwrap());
+        let after = |seconds| judge_file(&dir, "node-1", created + Millis(1000).times(seconds)).unwrap();
         assert!(matches!([1, UNWRITTEN_SECONDS].map(after), [DaemonState::Unknown, DaemonState::Ended]));
     }
 

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use crate::limits::UNLINK_MS_MAX;
+use distrilock_engine::time::Millis;
 
 /// ρ: how much the rates of two hosts' clocks may differ. A thousandth is ten times the error of
 /// quartz clocks.
@@ -65,8 +66,9 @@ impl Timing {
     }
 
     /// Adapts this timing to a lease that may be shorter, and to holders that may take longer to
-    /// stop. The tolerated silence shrinks in proportion to the lease, and further until holders
-    /// stop before the lease expires (B). Returns `None` if that leaves too little silence.
+    /// stop. The silence of the server after which locks count as lost shrinks in proportion to the
+    /// lease, and further until holders stop before the lease expires (inequality B of this
+    /// module). Returns `None` if that leaves too little silence.
     #[must_use]
     pub fn within(&self, lease: Duration, stop: Duration) -> Option<Self> {
         if lease == self.lease && stop == self.stop {
@@ -162,10 +164,11 @@ impl std::fmt::Display for Timing {
     }
 }
 
-/// Returns how many milliseconds a deletion may last, given the tolerated silence. That is well
-/// below what is left of the lease when the tolerated silence ends.
-pub(super) fn unlink_ms(silence_ms: u64) -> u64 {
-    UNLINK_MS_MAX.min(silence_ms / 3)
+/// Returns how long the deletion of a lock file may last, given the `silence` of the server after
+/// which locks count as lost. That is well below what is then left of the lease, after which a
+/// deletion could remove another host's file.
+pub(super) fn unlink_time_max(silence: Millis) -> Millis {
+    Millis(UNLINK_MS_MAX.min(silence.0 / 3))
 }
 
 #[cfg(test)]
@@ -181,9 +184,9 @@ mod tests {
     #[test]
     fn a_deletion_ends_within_the_lease() {
         for lease_ms in [6000, 8000, 10_000, 90_000] {
-            let silence_ms = lease_ms * 2 / 3;
-            assert!(silence_ms + unlink_ms(silence_ms) < lease_ms, "{lease_ms}");
-            assert!(unlink_ms(silence_ms) > 1000, "{lease_ms}");
+            let silence = Millis(lease_ms * 2 / 3);
+            assert!(silence + unlink_time_max(silence) < Millis(lease_ms), "{lease_ms}");
+            assert!(unlink_time_max(silence) > Millis(1000), "{lease_ms}");
         }
     }
 

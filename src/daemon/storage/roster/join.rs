@@ -8,30 +8,34 @@ use std::sync::atomic::Ordering;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::access::is_join_current;
-use super::alone::{await_known, defer_grants_until_known};
+use super::alone::{defer_grants_until_known, wait_until_known_to_peers};
 use super::name_list;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
 use super::table::{Entry, Record, Table};
-use crate::base::clock::now_ms;
+use crate::base::clock;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::backend::Backend;
 use crate::limits::ROSTER_DAEMONS_MAX;
+use distrilock_engine::time::Millis;
 
 /// ceph-fuse drops locks of both kinds when their file is released, and Linux releases a dying
 /// process's files from the highest descriptor down. So the table gets the first of these numbers
 /// that the limit allows. A still higher one would slow down the start of each deleting process.
 const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 
-/// Joins the roster when the daemon starts. Its holders may work on for `delay_ms` after its death,
-/// and it waits for those of other daemons for up to `delay_max_ms`. Both are durations.
+/// Enters this daemon into the roster when it starts. The roster is a table that all daemons of the
+/// directory share. It shows whether each lives and which names it uses, so that the others do not
+/// grant those names while the clients of a killed daemon still work.
 ///
-/// Nothing happens if lock delays are off, or on a file system whose caches are unknown.
-pub(crate) fn join(files: &Files, delay_ms: u64, delay_max_ms: u64) {
-    if delay_max_ms == 0 {
+/// This daemon's clients may keep working for `delay` after its death, and it waits for those of
+/// other daemons for up to `delay_max`. Nothing happens if lock delays are off, or on a file system
+/// whose caches are unknown.
+pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
+    if delay_max == Millis::ZERO {
         return;
     }
     if files.network().is_some_and(|network| network.backend() == Backend::Unknown) {
@@ -39,19 +43,23 @@ pub(crate) fn join(files: &Files, delay_ms: u64, delay_max_ms: u64) {
     }
     let roster = &files.roster;
     // A record with a delay of 0 would say that the daemon has left.
-    roster.delay_ms.fetch_max(delay_ms.max(1), Ordering::SeqCst);
-    roster.delay_max_ms.store(delay_max_ms, Ordering::SeqCst);
+    roster.delay_ms.fetch_max(delay.0.max(1), Ordering::SeqCst);
+    roster.delay_max_ms.store(delay_max.0, Ordering::SeqCst);
     // A failure has been reported, and the first grant tries again.
     let _ = ensure_joined(files);
     if files.network().is_none() {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
-        await_known(roster, now_ms());
+        wait_until_known_to_peers(roster, clock::now());
     }
+    // The background thread sleeps while the roster is not used.
     roster.sweeper.wake();
 }
 
-/// Joins again if the file server may have dropped the liveness lock, or the table was found lost.
-/// Fails if the roster cannot be read although other daemons may be in it.
+/// Makes sure that this daemon is in the roster, the shared table of daemons, and shows as alive
+/// there. It joins again if the file server may have dropped the lock that shows that, or if the
+/// table was found lost.
+///
+/// Fails if the table cannot be read although other daemons may be in it.
 #[inline]
 pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
     if is_join_current(files) {
@@ -60,10 +68,12 @@ pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
     rejoin(files)
 }
 
-/// Closes the table if it is open, opens it again, and registers the daemon with all its names.
+/// Opens the roster file, the shared table of daemons, and enters this daemon with all the names
+/// that it has in use. If the file is open already, this closes it first: its lock, which shows
+/// this daemon as alive, may have been lost.
 ///
-/// Every failure is reported as a fault. It is returned only if the table could not be opened for a
-/// reason that may pass, since no grant can then be checked against dead daemons.
+/// Every failure is recorded for the health checks. It is returned only if the file could not be
+/// opened for a reason that may pass, since no grant can then be checked against dead daemons.
 #[cold]
 fn rejoin(files: &Files) -> io::Result<()> {
     let roster = &files.roster;
@@ -105,14 +115,16 @@ fn rejoin(files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether an error from opening the table means that there is none which this daemon could ever
-/// read. The daemon then grants without a roster.
+/// Returns whether an error from opening the roster, the shared table of daemons, means that there
+/// is none which this daemon could ever read. Refusing all locks for good would not help, so the
+/// daemon then grants without looking for dead daemons.
 fn is_unavailable(error: &io::Error) -> bool {
     is_no_file(error) || is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT])
 }
 
-/// Opens the table, and creates it if it is missing. A daemon that cannot open it for writing opens
-/// it for reading, so that it can still wait for the holders of others.
+/// Opens the roster file, the shared table of daemons, and creates it if it is missing. A daemon
+/// that cannot open it for writing opens it for reading, so that it can still wait for the clients
+/// of other daemons that die.
 fn open_table(files: &Files) -> io::Result<OpenTable> {
     files.dir.create()?;
     let mut is_writable = true;
@@ -133,8 +145,11 @@ fn open_table(files: &Files) -> io::Result<OpenTable> {
     Ok(OpenTable { kept, table: Table(file), is_writable, index: None })
 }
 
-/// Moves the table to the first of [`HIGH_DESCRIPTORS`] that the system allows, if any. The table
-/// must have no locks yet: closing its old descriptor would drop them.
+/// Moves the roster file to the first of [`HIGH_DESCRIPTORS`] that the system allows, if any. With
+/// ceph-fuse, a dying daemon then loses its lock on this file, and so looks dead, before its lock
+/// files become free.
+///
+/// The file must have no locks yet: closing its old descriptor would drop them.
 fn with_high_descriptor(file: SharedFile) -> SharedFile {
     for number in HIGH_DESCRIPTORS {
         if let Ok(high) = fcntl_dupfd_cloexec(&file.0, number) {
@@ -144,45 +159,58 @@ fn with_high_descriptor(file: SharedFile) -> SharedFile {
     file
 }
 
-/// Takes an index in the table under a new ID, and writes all that the daemon has in use.
+/// Gives this daemon a record in the roster, the table that all daemons of the directory share,
+/// under a new random ID. It locks the record to show that the daemon lives, and writes which names
+/// the daemon has in use and how long its clients may work after its death.
+///
+/// If the daemon is killed, the others find the record unlocked, and do not grant those names for
+/// that long. `own` has what is to be written, and is updated with what has been.
 fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
     if !open.is_writable {
         return Err(Errno::ACCESS.into());
     }
     let roster = &files.roster;
     let table = &open.table;
+    debug_assert!(open.index.is_none() && own.written.is_none(), "a daemon has at most one record");
     let former_id = own.record.id;
 
     table.allocate()?;
-    let Entry { index, record: previous } = take_index(table, former_id)?;
+    let Entry { index, record: previous } = claim_index(table, former_id)?;
+    // The record's previous owner has no holders left, or is this daemon, which lists its names
+    // anew below.
     name_list::remove_file_of(&files.dir, previous.id);
     // Writes change only what differs, so they must start from what the index's last user left.
     own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
     open.index = Some(index);
-    // If the daemon dies, its keeper holds the liveness lock, and leaves the roster in its place.
+    // The keeper is the process that keeps this daemon's files locked if it dies. It then holds the
+    // record's lock too, and gives the record up once the clients have stopped.
     let kept = u16::try_from(index).ok().map(|index| Kept::Roster { index });
     keep(open.kept.0, kept);
 
-    let delay_ms = roster.delay_ms.load(Ordering::SeqCst);
+    let delay = Millis(roster.delay_ms.load(Ordering::SeqCst));
     // The ID is new, since other daemons may have recorded the former one as dead.
     let id = rand::random_range(1..=u64::MAX);
     own.record = Record { id, is_remote: files.network().is_some(), ..Record::default() };
-    own.set_delay(delay_ms, roster.promises.left_ms());
+    own.set_delay(delay, roster.promises.time_left());
     own.create_name_list(&files.dir);
     let buckets = own.names.buckets();
     own.write(table, &buckets)?;
-    roster.written_delay_ms.store(delay_ms, Ordering::SeqCst);
+    roster.written_delay_ms.store(delay.0, Ordering::SeqCst);
 
     // The records are read after the write: of two daemons that join at once, at least one then
-    // sees the other.
+    // sees the other. A daemon that believes it is alone would not notice our death, so our grants
+    // wait until it cannot believe that any more.
     defer_grants_until_known(roster, &table.entries()?, index);
     name_list::remove_file_of(&files.dir, former_id);
     Ok(())
 }
 
-/// Takes the liveness lock of the index that the daemon had under `own_id`, or else of the first
-/// free one. Returns that index with the record that it has so far.
-fn take_index(table: &Table, own_id: u64) -> io::Result<Entry> {
+/// Claims a record in the roster, the shared table of daemons: the one that this daemon had under
+/// `own_id`, or otherwise the first free one. It takes the record's liveness lock, which shows
+/// other daemons that its owner runs. Returns the index, with the record that is there so far.
+///
+/// The record of a dead daemon is not free while its clients may still work.
+fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
     let entries = table.entries()?;
     let former = entries.iter().filter(|entry| entry.record.id == own_id).map(|entry| entry.index);
     let free = (0..ROSTER_DAEMONS_MAX).filter(|index| !has_active_record(&entries, *index));
@@ -202,13 +230,15 @@ fn take_index(table: &Table, own_id: u64) -> io::Result<Entry> {
     Err(io::Error::other(format!("it has room for {ROSTER_DAEMONS_MAX} daemons, and is full")))
 }
 
-/// Whether an index belongs to a daemon that runs, or whose holders may still work.
+/// Returns whether the record at `index` belongs to a daemon that runs, or whose clients may still
+/// work. No other daemon may take such a record.
 fn has_active_record(entries: &[Entry], index: usize) -> bool {
     entries.iter().any(|entry| entry.index == index && entry.record.is_active())
 }
 
-/// Leaves the roster for good. Call it only when no holder is left, or the next process has them
-/// all: other daemons no longer wait for this one.
+/// Takes this daemon out of the roster, the shared table of daemons, for good. Others then do not
+/// treat its end as a crash, and grant its names at once. So call it only when no holder is left,
+/// or the next process has them all.
 pub(crate) fn leave(files: &Files) {
     let roster = &files.roster;
     // This comes first, so that no other thread joins again.
@@ -224,8 +254,10 @@ pub(crate) fn leave(files: &Files) {
     }
 }
 
-/// Leaves the roster in place of a dead daemon. Its keeper calls this with the daemon's descriptor
-/// of the table and its index, once the holders have stopped.
+/// Takes a dead daemon out of the roster, the shared table of daemons, so that others grant its
+/// names at once. The caller is the keeper, the process that has kept the daemon's files locked
+/// since its death, and the daemon's clients have stopped by now. `table` is the daemon's
+/// descriptor of the roster file, and `index` that of its record.
 pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     let table = Table(SharedFile(table.into()));
     let departure = write_departure(&table, usize::from(index));
@@ -238,8 +270,9 @@ pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     }
 }
 
-/// Writes into the record at an index that its daemon has no holder left, and returns the daemon's
-/// ID. Another daemon clears its buckets later.
+/// Writes into the record at `index` of the shared table that its daemon has no holder left, so
+/// that nobody waits for it. Returns the daemon's ID. Another daemon clears the bits of its names
+/// later.
 fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
     let id = table.record(index)?.id;
     table.write_record(index, Record::left(id))?;

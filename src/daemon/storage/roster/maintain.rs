@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::thread;
-use std::time::Duration;
 
 use super::access::{note_if_table_lost, with_table};
 use super::alone::read_entries;
@@ -16,23 +15,26 @@ use super::publish::write_registration;
 use super::registration::Registration;
 use super::state::{OpenTable, SeenRecord};
 use super::table::{self, Entry, Record, Table};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir, ROSTER};
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
+use distrilock_engine::time::{Millis, Moment};
 
-/// Makes the calling thread the roster's thread, for as long as the process lives.
+/// Runs the background work on the roster in the calling thread, for as long as the process lives.
+/// The roster is the shared table that shows which daemons live and which names they use.
 ///
-/// Each round unlists the names that were released, and writes this daemon's changes. At intervals,
-/// a round also advances the heartbeat and checks the whole table. `after_round` follows each.
+/// Each round removes released names from this daemon's list, and writes its changes. At intervals,
+/// a round also advances the heartbeat and checks the whole table, so that the wait for a dead
+/// daemon's clients starts at its death rather than at the next request. `after_round` follows each
+/// round.
 pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
     let roster = &files.roster;
     roster.sweeper.thread.get_or_init(thread::current);
-    let sweep_interval_ms = if files.network().is_some() { SWEEP_NETWORK_MS } else { SWEEP_MS };
-    // The moment of the next check.
-    let mut check_at_ms = 0;
+    let sweep_interval = if files.network().is_some() { Millis(SWEEP_NETWORK_MS) } else { Millis(SWEEP_MS) };
+    let mut next_check_at = Moment::BOOT;
     let mut heartbeat = 0;
     loop {
         // Keepers delay names even where the roster is not used, so kicks come first.
@@ -48,7 +50,7 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
         for position in swept.as_deref().unwrap_or_default() {
             own.names.remove(*position);
         }
-        let is_check_due = now_ms() >= check_at_ms;
+        let is_check_due = clock::now() >= next_check_at;
         if is_check_due || own.record.heartbeat == 0 {
             advance_heartbeat(&mut own, &mut heartbeat);
         }
@@ -62,25 +64,27 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
             {
                 roster.report(&Err(error));
             }
-            let interval_ms = check_interval_ms(files);
-            check_at_ms = now_ms() + interval_ms;
+            let interval = check_interval(files);
+            next_check_at = clock::now() + interval;
         }
         find_withheld_names(files);
         after_round();
 
-        let until_check_ms = check_at_ms.saturating_sub(now_ms());
+        let until_check = next_check_at.since(clock::now());
         if swept.is_some() {
             // Names are being released. A sleep ignores their wake-ups, which leaves a busy name
             // the time to be locked again before the next sweep.
-            thread::sleep(Duration::from_millis(sweep_interval_ms.min(until_check_ms)));
+            thread::sleep(clock::duration(sweep_interval.min(until_check)));
         } else {
-            thread::park_timeout(Duration::from_millis(until_check_ms));
+            thread::park_timeout(clock::duration(until_check));
         }
     }
 }
 
-/// Advances the thread's `counter`, and makes it the heartbeat in this daemon's record. Only a
-/// daemon that has names in use on a file server has a heartbeat; any other shows 0.
+/// Advances the thread's `counter`, and makes it the heartbeat in this daemon's record. If the
+/// heartbeat stops, other daemons can tell since when this host has been cut off from the file
+/// server, and need not wait as long for its clients. So only a daemon that has names in use on a
+/// file server has a heartbeat; any other shows 0.
 fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     // It wraps around to 1, since 0 means no heartbeat.
     *counter = *counter % u16::MAX + 1;
@@ -88,16 +92,18 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     own.record.heartbeat = if needs_heartbeat { *counter } else { 0 };
 }
 
-/// The duration between two checks of the table. On a file server, it is a fraction of the lease.
-fn check_interval_ms(files: &Files) -> u64 {
+/// Returns the time between two checks of the shared table for dead daemons. On a file server, it
+/// is a fraction of the lease.
+fn check_interval(files: &Files) -> Millis {
     match files.network().and_then(Network::timing) {
-        Some(timing) => millis(timing.lease) / ROSTER_CHECKS_PER_LEASE,
-        None => ROSTER_CHECK_MS,
+        Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
+        None => Millis(ROSTER_CHECK_MS),
     }
 }
 
-/// Reads the table once, repairs this daemon's part of it, and deals with daemons that have died or
-/// left. If this daemon is missing from the table, or has no table, it joins again.
+/// Reads the roster, the shared table of daemons, repairs this daemon's part of it, and deals with
+/// daemons that have died or left. If this daemon is missing from the table, or has no table, it
+/// joins again: otherwise nobody would wait for its clients if it died.
 fn check_roster(files: &Files) -> io::Result<()> {
     ensure_joined(files)?;
     let is_registered = with_table(files, |open| {
@@ -112,7 +118,9 @@ fn check_roster(files: &Files) -> io::Result<()> {
     ensure_joined(files)
 }
 
-/// Clears this daemon's buckets that have no names left, and repeats writes that have failed.
+/// Brings this daemon's part of the shared table up to date: clears the bits that stand for no name
+/// in use any more, and repeats writes that have failed.
+///
 /// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
 /// table. It then has to join again.
 fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
@@ -141,8 +149,11 @@ fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> i
     Ok(true)
 }
 
-/// Whether the open table has been deleted, replaced by another file, or truncated. This uses
-/// stat(2), since closing a second descriptor of the table would drop the liveness lock.
+/// Returns whether the open roster file has been deleted, replaced by another file, or truncated,
+/// so that other daemons no longer see this one in it.
+///
+/// This uses stat(2) instead of opening the path. Closing a second descriptor of the file would
+/// drop the process-associated lock that shows this daemon as alive.
 fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
     let opened = table.0.metadata()?;
     match fs::symlink_metadata(dir.path.join(ROSTER)) {
@@ -155,8 +166,10 @@ fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
     }
 }
 
-/// Records the deaths of other daemons, counts their delays down, and vacates the indexes of those
-/// that have left or whose delays are over.
+/// Deals with the other daemons in `entries`, the records just read from the shared table. It
+/// records those that have died, so that their names are not granted while their clients may still
+/// work. It writes back how much of that time is left, and frees the records of daemons that have
+/// left or whose time is over.
 fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
     let table = &open.table;
     let mut to_count_down = Vec::new();
@@ -165,7 +178,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
             continue;
         }
         if !record.is_active() {
-            to_count_down.push(GoneDaemon { index, id: record.id, stopped_ms: 0 });
+            to_count_down.push(GoneDaemon { index, id: record.id, stopped_by: Moment::BOOT });
         } else if needs_liveness_test(files, index, record) && !table.is_alive(index)? {
             note_death(files, table, index)?;
         }
@@ -174,7 +187,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
     // This is a copy, since the mutex must not be held during file calls.
     let known_dead: Vec<GoneDaemon> = locked(&files.roster.dead)
         .iter()
-        .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_ms: dead.stopped_ms })
+        .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_by: dead.stopped_by })
         .collect();
     for gone in known_dead {
         // A grant may have found a death since `entries` were read, so each record is read again.
@@ -182,7 +195,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
         let is_still_in_table = record.id == gone.id && record.is_active();
         if is_still_in_table && Some(gone.index) != open.index {
             to_count_down.push(gone);
-        } else if gone.stopped_ms <= now_ms() {
+        } else if gone.stopped_by <= clock::now() {
             // A death is remembered until its holders have stopped, even if its record is gone.
             locked(&files.roster.dead).retain(|dead| !dead.is(gone.index, gone.id));
         }
@@ -196,11 +209,12 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
     Ok(())
 }
 
-/// Remembers another daemon's record, and returns whether to test its liveness lock now.
+/// Remembers another daemon's record, and returns whether to test now if that daemon still holds
+/// the lock which shows that it lives.
 ///
-/// Locally, every daemon is tested. On a file server each test is a call, so only new daemons are,
-/// and those whose heartbeats have stopped less than the silence time ago. A grant tests the
-/// daemons that matter to it in any case.
+/// Locally, every daemon is tested. On a file server each test is a call. So only new daemons are,
+/// and those whose heartbeat, a counter in the record, has stopped less than the tolerated silence
+/// ago. That is safe because a grant tests the daemons that matter to it in any case.
 fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
     let Some(timing) = files.network().and_then(Network::timing) else {
         return true;
@@ -210,9 +224,9 @@ fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
         && seen.record == record
     {
         let has_heartbeat = record.heartbeat != 0;
-        return has_heartbeat && now_ms() < seen.unchanged_since_ms + millis(timing.silence);
+        return has_heartbeat && clock::now() < seen.unchanged_since + Millis(millis(timing.silence));
     }
-    let previous = all_seen.insert(index, SeenRecord { record, unchanged_since_ms: now_ms() });
+    let previous = all_seen.insert(index, SeenRecord { record, unchanged_since: clock::now() });
     // A record that has changed under the same ID is not that of a new daemon.
     previous.is_none_or(|previous| previous.record.id != record.id)
 }

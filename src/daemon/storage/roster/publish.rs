@@ -8,15 +8,18 @@ use super::access::{note_if_table_lost, with_table};
 use super::listing::Listing;
 use super::promise::Promise;
 use super::table::Key;
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::lock_file::OpenFile;
 use crate::daemon::storage::network::Network;
+use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
-/// Makes sure that the roster shows the name of a file that has just been locked, and the current
-/// delay. A name that is still listed from its last use costs no write.
+/// Makes sure that the roster, the shared table of daemons, shows the name of a file that has just
+/// been locked, and how long this daemon's clients may work after its death. Both must be there
+/// before the grant, since a daemon that is killed writes nothing more. A name that is still listed
+/// from its last use costs no write.
 #[inline]
 pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
     if let Some(listing) = &file.listing
@@ -28,15 +31,16 @@ pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> 
     write_registration(files, Some(Key::of(name)))
 }
 
-/// Adds the name of a locked file to this daemon's list in memory. Other daemons see it only after
-/// the next write.
+/// Adds the name of a locked file to this daemon's list of names in use, in memory. Other daemons
+/// read that list if this one dies, but see the name only after the next write.
 pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName, file: &mut OpenFile) {
     let roster = &files.roster;
     let mut own = locked(&roster.own);
     let position = own.names.add(Key::of(name));
     file.listing = Some(Listing::new(position, &roster.sweeper));
 
-    // The roster's thread notes the first grant in the keeper file, and starts the heartbeat.
+    // The background thread has work to do: it saves on the disk that this daemon has granted
+    // something, and starts the counter by which others see that this host reaches the server.
     let is_first_grant = !roster.has_granted.swap(true, Ordering::SeqCst);
     let lacks_heartbeat = own.record.is_remote && own.record.heartbeat == 0;
     if is_first_grant || lacks_heartbeat {
@@ -44,16 +48,19 @@ pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName,
     }
 }
 
-/// Records that a holder may work on for the duration `delay_ms` after this daemon's death. The
-/// delay never falls, and the roster has it before the next grant.
-pub(crate) fn raise_delay(files: &Files, delay_ms: u64) {
-    let previous_ms = files.roster.delay_ms.fetch_max(delay_ms, Ordering::SeqCst);
-    if delay_ms > previous_ms {
+/// Records that a holder may keep working for `delay` after this daemon's death, so that other
+/// daemons wait that long before they grant its names. That time never falls, and is written into
+/// the shared table before the next grant.
+pub(crate) fn raise_delay(files: &Files, delay: Millis) {
+    let previous = Millis(files.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
+    if delay > previous {
         files.roster.sweeper.wake();
     }
 }
 
-/// Writes the delay that this daemon's holders need, if it has risen since the last write.
+/// Writes into the roster, the shared table of daemons, how long this daemon's clients may keep
+/// working after its death, if that has risen since the last write. Call it before a grant: other
+/// daemons wait only as long as the table says.
 #[inline]
 pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
     let roster = &files.roster;
@@ -64,23 +71,23 @@ pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes other daemons wait until the moment `until_ms` if this one dies. Call it before a holder
+/// Makes other daemons wait until `until` if this one dies. Call it before a holder
 /// is told that it keeps its locks until then, and keep the result for as long as that applies.
 ///
 /// Returns `None` if the roster is not used, or other daemons would wait that long anyway.
-pub(crate) fn promise_until(files: &Files, until_ms: u64) -> Option<Promise> {
+pub(crate) fn promise_until(files: &Files, until: Moment) -> Option<Promise> {
     let roster = &files.roster;
     // The duration for which others would wait if this daemon died now.
-    let mut covered_ms = roster.written_delay_ms.load(Ordering::SeqCst);
+    let mut covered = Millis(roster.written_delay_ms.load(Ordering::SeqCst));
     if let Some(timing) = files.network().and_then(Network::timing) {
         // After the death of a host, others wait only for a lease from its last heartbeat.
-        covered_ms = covered_ms.min(millis(timing.lease) / 2);
+        covered = covered.min(Millis(millis(timing.lease) / 2));
     }
-    if !roster.is_used() || until_ms <= now_ms() + covered_ms {
+    if !roster.is_used() || until <= clock::now() + covered {
         return None;
     }
 
-    let promise = roster.promises.add(until_ms);
+    let promise = roster.promises.add(until);
     // This makes the next grant write the delay, and also a process that takes sessions over.
     roster.written_delay_ms.store(0, Ordering::SeqCst);
     // A session must not wait for a file server. There, the roster's thread writes the delay.
@@ -92,17 +99,19 @@ pub(crate) fn promise_until(files: &Files, until_ms: u64) -> Option<Promise> {
     Some(promise)
 }
 
-/// Writes what has changed in this daemon's list of names and in its record, and sets the bit of a
-/// name that has just been listed (`new_key`). It clears no bit: the roster's thread does that.
+/// Writes what has changed in this daemon's part of the roster, from which other daemons learn
+/// after its death which names to hold back and for how long. That is its list of names and its
+/// record in the shared table. `new_key` is the hash of a name that has just been listed, whose bit
+/// in the table gets set. No bit is cleared here: the background thread does that.
 ///
-/// Locks are granted even on a full disk. So this fails only if the table is lost, where joining
-/// again can help; any other failure is reported as a [`fault`].
+/// Locks are granted even on a full disk. So this fails only if the file server has dropped the
+/// table, where joining again can help; any other failure is reported as a [`fault`].
 pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Result<()> {
     let roster = &files.roster;
     with_table(files, |open| {
         let mut own = locked(&roster.own);
-        let usual_ms = roster.delay_ms.load(Ordering::SeqCst);
-        own.set_delay(usual_ms, roster.promises.left_ms());
+        let usual = Millis(roster.delay_ms.load(Ordering::SeqCst));
+        own.set_delay(usual, roster.promises.time_left());
         let mut buckets = own.written_buckets();
         if let Some(key) = new_key {
             let bucket = key.bucket();
@@ -115,12 +124,16 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
             // The roster's thread repeats the write at each of its checks.
             roster.report(&Err(error));
         }
-        roster.written_delay_ms.store(usual_ms, Ordering::SeqCst);
+        // This is stored even after a failure, so that not every grant repeats a write that fails.
+        // Grants would go ahead either way. The fault is reported, and the background thread keeps
+        // writing what the table lacks.
+        roster.written_delay_ms.store(usual.0, Ordering::SeqCst);
         Ok(())
     })
 }
 
-/// Why other daemons might not wait for this one's holders, if there is a reason.
+/// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
+/// Other daemons might then not wait for its clients if it is killed.
 #[must_use]
 pub(crate) fn fault(files: &Files) -> Option<String> {
     files.roster.current_fault()
