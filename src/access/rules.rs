@@ -3,6 +3,9 @@
 //!
 //! A question costs the same with ten rules and with thousands: the rules of an identity are
 //! [picked](Rules::picked) once, and those of a name are found by the name.
+//!
+//! The rules treat a pool as the mode `slots`, and `slots_max` limits how much of it a request may
+//! take.
 
 use std::borrow::Cow;
 use std::collections::HashMap;

@@ -1,4 +1,8 @@
 //! Whether a host is on a list of hosts. `--only-on` and the `hosts` of a lock both ask here.
+//!
+//! A host's domain comes from its own name or its `/etc/hosts`, never from DNS. If a list has
+//! `db1.example.org` and `db1` does not know its domain, `--only-on` exits with status 64, while
+//! `--hosts` admits the host and the daemon logs a warning.
 
 use std::fmt;
 

@@ -1,5 +1,8 @@
 //! What the daemon and the command agree on about members that move between pools (decision 52):
 //! when a name means one device, and the pause that keeps a moved member from a second job.
+//!
+//! Each host may have its own device with a number such as `0`, `gpu1` or `/dev/nvidia0`. Such a
+//! member counts as moved only if both pools list a common host.
 
 use distrilock_protocol::v1::Pause;
 

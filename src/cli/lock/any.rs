@@ -1,4 +1,6 @@
 //! `--any`: the first of several names that is free, or else the one that comes first.
+//!
+//! A run whose names are all for other hosts exits with status 1.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -4,7 +4,12 @@
 //!
 //! A guard hands the variables out over a socket that is named after its process, since the inner
 //! run may belong to a user who cannot read its /proc/PID/environ. `run -F` has no guard, and only
-//! that file.
+//! that file. Only root and the same user can read it, and it is empty if CMD itself is `env -i`.
+//!
+//! `run`, `elect` and `lock` look for the outer run, but only with `--reenter` or if their wait has
+//! no limit. A wait with a limit ends as a stranger's would. The libraries do not look, and
+//! `verify` needs the variables. An inner run still waits forever if the outer one is of release
+//! 0.5 or earlier, or if /proc hides it (`hidepid`).
 
 use std::env;
 use std::ffi::OsString;

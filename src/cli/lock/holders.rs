@@ -1,5 +1,10 @@
 //! Who holds a lock. A lock may have two names (see `names`), and other daemons show what they hold
 //! only after a moment.
+//!
+//! Daemons show each other locks that are held for more than a second, so the name of a holder at
+//! another daemon may take three seconds to appear. `who` waits for it. With `--verbose`, so do
+//! `run`, `lock` and `try`, to report who holds a lock that they do not get. If no name comes, the
+//! lock is held by another program that locks the file directly, or by a daemon with `--no-board`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

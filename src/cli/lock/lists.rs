@@ -1,4 +1,12 @@
 //! Lists of which a part may be missing. What is known is shown, and never as if it were all.
+//!
+//! A part may be missing if the lock directory fails or hangs, or if another daemon has more than
+//! about 4,000 locks to show; `ls --here` at that daemon lists them all. `ls` then says why on
+//! stderr, and exits with status 71. `ls --watch`, `watch`, `peek`, `who`, `kick` and `status` say
+//! so too, and keep their exit status. Beside such a large daemon, `ls NAME` succeeds if the lock
+//! is free or its exclusive holder is shown; waiters at that daemon may be missing.
+//!
+//! A list of more than 64 MiB fails with status 76.
 
 use std::cmp::Reverse;
 

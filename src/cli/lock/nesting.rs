@@ -6,6 +6,22 @@
 //! environment is inherited by processes that the outer run does not wait for, and the same name
 //! may be another lock at another daemon. So what counts is what the daemon says: that the lock is
 //! held by that session, of a process that is an ancestor of this one.
+//!
+//! The refusal comes at once, or within a few seconds if the outer run has `-o` or `-F`, or uses
+//! another daemon. With `-n`, or a `-w` of half a second or less, the lock merely counts as busy.
+//! `--reenter` needs the outer run to hold NAME in a sufficient mode.
+//!
+//! - An inner run that can share NAME with the outer one, or wants other slots of it, goes ahead of
+//!   the queue, whatever the priorities: those waiters may be waiting for the outer run. At the
+//!   same daemon, it can share the lock even while that is paused.
+//! - Parallel inner runs, as under `make -j`, take turns like any others.
+//! - If two jobs wait for each other, such as `run a -- run b` and `run b -- run a`, one request is
+//!   refused (status 65), and the message shows the cycle. Across daemons that takes 5 to 20 s, and
+//!   needs their boards. Nobody is refused if the cycle may end by itself: if a wait in it has a
+//!   limit (`-w`, or that of `--once-per`), or an outer run in it has `-o` or `-F`.
+//! - A process that the outer run does not wait for is not part of its job: a service that systemd
+//!   starts, or, with `-o`, a command that was started with `setsid`. With `-o`, `&` has the same
+//!   effect unless the outer run itself ignores SIGINT, as it does after `&` in a script.
 
 use nix::unistd::Pid;
 use tokio::task::spawn_blocking;

@@ -1,4 +1,20 @@
 //! [`LockPlan`]: how a verb acquires its locks, derived from the flags.
+//!
+//! # Replacing and sequence numbers
+//!
+//! `--replace` is for `run` and `lock`. It takes about a second across daemons, and an older run
+//! whose daemon stalls does not start after the newer one. A run that is refused at once replaces
+//! nobody. A replaced run exits with status 79, even with `--retry` or `--run-anyway`.
+//!
+//! | `--sequence` with | effect |
+//! |---|---|
+//! | no `--replace` | runs keep their order of arrival; lower numbers stop waiting only once a higher one has the lock |
+//! | `--replace` | the higher number replaces the lower one, whichever came first; of equal numbers, the later one remains. A run with a number and one without do not replace each other |
+//! | several NAMEs | each has its own record, and the number must not be below any of them |
+//! | `--lease` | the resource has no record |
+//! | `--shared`, `--slots` | a lower number cannot join after a higher one, but keeps a lock that it already holds |
+//! | `--once-per` | the number is recorded if the run gets the lock, even if CMD is not due |
+//! | `--run-anyway` | CMD also runs if the number could not be checked |
 
 use std::time::Duration;
 

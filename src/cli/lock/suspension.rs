@@ -5,6 +5,15 @@
 //! back a lock that comes meanwhile ([`Suspension`]). With `--sequence` it leaves the queue, since
 //! a grant would record the number. `lock` and `run -F` are a single process, which leaves the
 //! queue before it stops ([`StopSignals`]); `stop_monitor` does that for it after SIGSTOP.
+//!
+//! | suspended | what happens |
+//! |---|---|
+//! | `run`, by Ctrl-Z or SIGSTOP | It keeps its place. If its turn comes, it hands the lock on and later queues again, and its `-w` starts over. |
+//! | `run --sequence`, alone or with `--replace=waiting` | It leaves the queue, and later queues again as the latest run of that number. It takes a fifth of a second to notice SIGSTOP. |
+//! | any other `run --replace` | If its turn comes, it keeps the lock until somebody waits for it, and then ends with status 79, so that it cannot follow a newer run. Its `--sequence` is recorded. |
+//! | `lock`, `run -F`, by Ctrl-Z | It leaves the queue, and later queues again. |
+//! | `lock`, `run -F` or `hold`, by SIGSTOP | After 50 ms of waiting it has a child process, which takes it out of the queue, at the latest when its turn comes. It later queues again. Its `--sequence` may be recorded. |
+//! | `lock` or `run -F` with `--replace`, unless it is `waiting` with `--sequence`; `lock-guard`, by SIGSTOP | It keeps a lock that it is granted, like a frozen holder. |
 
 use std::cell::Cell;
 use std::io;

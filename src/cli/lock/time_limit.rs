@@ -1,5 +1,7 @@
 //! How long getting a lock may take in all, as `-n` and `-w` say: connecting, the wait, and a
 //! daemon that does not answer. A cron job that hangs instead piles up with the next ones.
+//!
+//! When `-w` expires, the command exits within another second.
 
 use std::time::Duration;
 

@@ -3,8 +3,13 @@
 //! job, whose reader may take silence for a hang, it is a line now and then. Elsewhere it is
 //! nothing, since cron(8) mails whatever a job prints.
 //!
-//! A question makes the daemon read the boards of all others. So the longer a wait lasts, the less
-//! often it asks, and all waits of a host ask at the same ticks of its clock: they share a reading.
+//! The status line appears after a second, and is hidden while the job is in the background. A log
+//! gets its first line once the holder is known, after 1 to 4 s, and then one every minute.
+//!
+//! A question makes the daemon read the boards of all others. So a wait asks every 5 s, after a
+//! minute every 15 s, and after ten minutes once a minute. The line shows the age of an old answer,
+//! as in `(checked 40 s ago)`. All waits of a host ask at the same ticks of its clock, so they
+//! share a reading.
 
 use std::convert::Infallible;
 use std::env;

@@ -1,5 +1,7 @@
 //! Lists of hosts, as people write them (`--only-on`). Whoever is left out by a mistake does
 //! nothing, without a word, so that a list that cannot be understood is refused.
+//!
+//! Commas, spaces and semicolons separate the hosts. An empty list is refused too (status 64).
 
 use std::str::FromStr;
 

@@ -5,6 +5,9 @@
 //! written. So a path with a link in it has two names, a present one and a *former* one. Whoever
 //! acquires it takes both, and everything else looks at both, so that commands of all releases
 //! exclude each other. People see one lock, by its present name.
+//!
+//! Both names count against limits. The journal and `watch --json` have both, the second one with
+//! `alias_of`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

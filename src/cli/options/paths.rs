@@ -1,5 +1,8 @@
 //! Paths that users name: one file must be one name, whichever way leads to it. flock(1) has that
 //! from the inode; here it comes from following the links, so that the path that is left has none.
+//!
+//! A path whose directory does not exist is refused (status 64), since a link that appears later
+//! would change its name.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;

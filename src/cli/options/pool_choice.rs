@@ -1,5 +1,8 @@
 //! Each `--pool`, with the options that follow it. If `--pool` comes first, the pool is the NAME of
 //! the run; after a NAME, it is a resource of that job, like a `--lease`.
+//!
+//! `lock`, `try` and `hold` have no CMD, so their NAME may follow `--pool`. A NAME stays reserved
+//! while its run waits for a paused member.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! A lock delay, in words.
+//!
+//! After a broken connection, `who` and `peek` name the proxy, if any, and say how to end the
+//! delay.
 
 use super::output;
 use crate::account::LockView;

@@ -2,6 +2,21 @@
 //!
 //! A *mistake* is always reported. A *doubt* concerns a line that may well be right, and is
 //! reported only where somebody reads along: cron would mail it every time.
+//!
+//! A doubt is thus printed at a terminal, in a CI job (`CI_VARIABLES`) and with `--verbose`, and
+//! never with `-q`. The doubts are:
+//!
+//! - a name that ends in `-` or `.`, as from `deploy-$EMPTY`;
+//! - a relative path as a name, unless it begins with `./` or `../`, ends in `.lock`, `.lck` or
+//!   `.pid`, or exists;
+//! - an empty `$DISTRILOCK_SERVER`;
+//! - a period without a unit, as in `--once-per 24`;
+//! - a `-c` string that uses `$DISTRILOCK_FENCE` or `$DISTRILOCK_SLOT` without the option that sets
+//!   it.
+//!
+//! Other modules warn of what the command line does not show: a wait that moves to a server with
+//! another lock directory, a pool or a member that is locked by name without `-x`, and labels whose
+//! variables are ambiguous because of commas or similar keys.
 
 use std::env;
 use std::ffi::OsString;

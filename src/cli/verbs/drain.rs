@@ -1,5 +1,8 @@
 //! `distrilock drain`: a daemon grants nothing new, so that it can be stopped without harm once
 //! nothing is held any more.
+//!
+//! It affects the first server that answers, and exits with status 1 if granting resumes while it
+//! waits.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //! higher number counts. A new number overwrites the lower line and is forced to the disk, so that
 //! a crash in between spoils only the line that did not count. Every reader and writer locks the
 //! record with flock(2).
+//!
+//! The record lies beside the file to which FILE resolves, so each hard link has its own. Deleting
+//! it discards what was seen.
 
 use std::ffi::OsString;
 use std::fs::File;

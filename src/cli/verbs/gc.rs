@@ -1,4 +1,8 @@
 //! `distrilock gc`: deletes the unused lock files in a directory.
+//!
+//! It first waits for the holders of a daemon that was killed with its keeper. It leaves records of
+//! runs and sequence numbers alone, and refuses (status 65) a directory that has files but no
+//! `.distrilock`.
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::GcOptions;

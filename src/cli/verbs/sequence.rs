@@ -1,5 +1,8 @@
 //! `distrilock sequence`: the highest `--sequence` with which a lock has been granted, and a way to
 //! forget it.
+//!
+//! `--reset` works while the lock is held. A run with `--replace` and a higher number that still
+//! holds or waits goes on replacing lower ones.
 
 use crate::cli::error::CommandError;
 use crate::cli::options::SequenceOptions;

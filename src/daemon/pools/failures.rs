@@ -1,5 +1,7 @@
 //! Counts the jobs that fail in a row on each member of a pool, and pauses the member at the pool's
 //! `pause_after`. The counts are in the settings, so that all daemons share them.
+//!
+//! Jobs on a reserved member do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,13 @@
 //! Places in the whole queue of a lock: that of all daemons of the directory, in the order of
 //! [`rank`]. Where the boards do not say who of two waiters is first, a place is a range.
+//!
+//! A new waiter at another daemon may take three seconds to count, and those of a daemon with
+//! `--no-board` never do.
+//!
+//! | a waiter has | when |
+//! |---|---|
+//! | a range, as in `place 3 to 5 of 7` | sessions came to different daemons within 50 ms; or another daemon has more waiters than the 64 that it shows (8 if its board is full) |
+//! | no place, or only that at its own daemon | with `--here`; behind the 64th waiter of its daemon; the lock directory does not answer; or another daemon has more locks than it shows |
 
 use crate::account::LockView;
 use crate::limits::PLACE_DOUBT_MS;

@@ -1,5 +1,8 @@
 //! `distrilock doctor`: examines a lock directory and its daemon, or a service that is bound to a
 //! lock.
+//!
+//! It never creates a directory. With DIR, it reports the problems of a daemon only through a Unix
+//! socket. Under systemd, asking starts the daemon.
 
 mod unit;
 

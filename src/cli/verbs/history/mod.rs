@@ -3,6 +3,9 @@
 //! It has two sources, which `merge` joins. A daemon reads what all hosts have recorded in the lock
 //! `directory`. This host's journal reaches further back, and may have short holds: journalctl(1)
 //! reads it, `event` understands its JSON, and `rows` makes a hold of a grant and its end.
+//!
+//! A grant whose end is in neither source has `no end recorded`. If only the journal is read, the
+//! status is 69 without journalctl, and 71 if that fails. `--summary` fails without a daemon.
 
 mod changes;
 mod directory;

@@ -1,5 +1,11 @@
 //! The signals that end a hold of `distrilock lock`. A signal for a whole job must not release the
 //! lock while the job cleans up, but `kill PID` must.
+//!
+//! With `--until-closed`, or `--pid` of a process in the same process group, `lock` leaves the
+//! script's process group and session when it gets the lock. It then ignores INT, TERM and HUP from
+//! the terminal, from an enclosing `run`, from outside its container, and from an ancestor in
+//! another session, such as a service manager. `kill PID` from anywhere else releases the lock.
+//! With `--until-signal`, every signal counts.
 
 use std::io;
 

@@ -1,8 +1,11 @@
 //! The process that keeps a lock for the rest of a script's clean-up, when `lock` has to end since
-//! the script waits for it (`stuck_wait`).
+//! the script waits for it (`stuck_wait`). `lock` then exits with status 0, and this process,
+//! called `lock-holder`, stays until the script has ended.
 //!
 //! It has a copy of the connection, but cannot continue the session's TLS or WebSocket. So it sends
-//! no heartbeats, and takes anything that arrives for a loss: no request is under way.
+//! no heartbeats, and takes anything that arrives for a loss: no request is under way. It notices a
+//! loss only if the daemon reports one or closes the connection. Over TLS or WebSocket through a
+//! proxy, a lock delay follows its end.
 
 use std::ffi::OsString;
 use std::io;

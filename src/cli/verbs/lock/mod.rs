@@ -5,6 +5,10 @@
 //! - `until_exit` is the form that returns, and leaves the lock to the script that has run it.
 //! - `stuck_wait` notices a script that waits for our end while we wait for its end. An `heir` then
 //!   keeps the lock.
+//!
+//! If its deadline has passed, or the daemon has stopped or died, `lock` keeps the connection open
+//! while the work may be stopping: 10 s at most, and less if its input or the process of `--pid`
+//! ends. After a kick, it keeps the lock until its input ends or its time is over.
 
 mod end_signals;
 mod heir;

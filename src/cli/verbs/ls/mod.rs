@@ -1,6 +1,10 @@
 //! `distrilock ls`: the locks of all daemons of a directory, with their holders and waiters. `list`
 //! chooses them, and `rows` makes a table of them; `watch` shows it as it changes, on a `screen` of
 //! its own.
+//!
+//! The list includes what was last known of daemons that were killed in the last day. `--here` and
+//! `--watch` leave out the rows of idle jobs. The list is the same for everybody, like the page: it
+//! also counts a pause that allows the caller.
 
 mod idle;
 mod list;

@@ -1,6 +1,10 @@
 //! Checks of the members, labels and hosts that a change adds. Each pool hands out its members by
 //! itself, so a device that two pools list can have two jobs at once. The daemon makes a move safe
 //! (decision 52); these checks say early what it will do, and what a daemon up to 0.5 does not.
+//!
+//! Pools with different hosts may repeat the names of members without a warning. So may any pools
+//! for device numbers such as `0`, `gpu1` or `/dev/nvidia0`. Moving one of those while it is in use
+//! gets only a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 

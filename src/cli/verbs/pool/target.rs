@@ -1,4 +1,8 @@
 //! [`Target`]: what `pause` and `resume` act on.
+//!
+//! `pause rig2` pauses the lock rig2, and also the member rig2 if exactly one pool has it.
+//! `resume rig2` ends the pauses that this has made, and leaves alone one that the member got
+//! separately. If the lock is not paused, it resumes the member. `name:rig2` is only the lock.
 
 use std::fmt;
 use std::path::Path;

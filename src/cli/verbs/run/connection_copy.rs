@@ -2,6 +2,10 @@
 //! one until it has ended CMD's processes. These inherit another, so that they keep the lock as
 //! under flock(1) if the launcher is killed as well. Whoever ends the session shuts the connection
 //! down, which holds for all copies (shutdown(2)).
+//!
+//! CMD's copy is usually descriptor 100. Any process that has it can release the lock or record a
+//! run under it, but has none of the user's other rights. sudo(8) closes it. There is no such copy
+//! with `-o`, or if the daemon has no lock delay.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

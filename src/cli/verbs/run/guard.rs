@@ -1,5 +1,12 @@
 //! The guard: acquires the lock, has CMD supervised, and reports to the launcher. It is in its own
 //! process group and a subreaper, so that no descendant of CMD can leave it.
+//!
+//! Its process is called `lock-guard`. If it stays for processes in the background, it gives up its
+//! caller's descriptors, working directory, terminal and session. So an outer `flock 9` ends when
+//! the processes that use descriptor 9 do, a pipe or a terminal can be read to its end, and a file
+//! system can be unmounted. It then has no standard streams, so it ends processes silently; the
+//! daemon logs the loss. It stays in its caller's cgroup, so a service manager or a container that
+//! ends all processes of a job ends it, too.
 
 use std::cell::Cell;
 use std::ffi::OsString;

@@ -1,6 +1,11 @@
 //! The launcher: the process that the user started. It starts the guard, passes on the signals that
 //! it gets, stops and continues when CMD does, and ends as CMD ended. Whatever ends it, the guard
 //! notices.
+//!
+//! If the guard is killed, the launcher kills the job, and exits when all of it has ended, even
+//! another user's processes. If both are killed, CMD dies with them (see `connection_copy`).
+//!
+//! SIGSTOP for the launcher itself does not stop CMD. As process 1, the launcher reaps orphans.
 
 use std::ffi::OsString;
 use std::fs::File;

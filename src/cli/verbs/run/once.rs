@@ -4,6 +4,13 @@
 //! A job is skipped only if it has run or is running. A busy lock says neither, so the run waits
 //! for it, and meanwhile looks at the record. That CMD is due is decided only under the lock, so
 //! that of all hosts only one runs it.
+//!
+//! A run counts from the start of `distrilock run`, before `--jitter`. Its job is running for as
+//! long as its background processes keep the lock. With `-n`, a run that is due waits 2 s, or
+//! `--connect-timeout`. With `--join`, a success counts even if it took longer than the period.
+//!
+//! A run is recorded under each NAME, and not under its resources. `db-shop,tape`, `db-crm,tape`
+//! and `tape` are three jobs, and none is skipped because of another.
 
 use std::cell::Cell;
 use std::future::pending;

@@ -1,6 +1,10 @@
 //! Signals for the descendants of this process. A process can leave its process group (setpgid(2),
 //! setsid(2)), but not the descendants of a subreaper (PR_SET_CHILD_SUBREAPER of prctl(2)): a
 //! process that loses its parent becomes the subreaper's child.
+//!
+//! The descendants are found in /proc. That works with the /proc of an enclosing PID namespace, and
+//! with one that hides processes (`hidepid`): `children` finds the hidden ones. If /proc does not
+//! show distrilock itself, `run` ends with status 71 before it does anything. `-F` needs no /proc.
 
 use std::time::Duration;
 

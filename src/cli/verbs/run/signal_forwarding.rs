@@ -5,7 +5,23 @@
 //!
 //! The two differ in what the guard gets: in the second case it gets the signal twice, from the
 //! launcher and directly. So a signal waits a moment for its echo, for as long as its sender may
-//! take to get from one process to the next.
+//! take to get from one process to the next. That applies to INT, TERM, HUP, QUIT, USR1 and USR2:
+//!
+//! - after a key at the terminal, it does not wait;
+//! - after kill(1) or pkill(1), it waits 20 ms;
+//! - if the sender is an ancestor, such as a service manager or the shell that started the run, it
+//!   waits 100 ms.
+//!
+//! On a host so busy that a process stalls for longer than that, CMD can get such a signal twice.
+//!
+//! CMD counts as *stopping* once it has received one of these, from us or from the first Ctrl-C:
+//!
+//! - `--term-signal` (TERM by default), however long ago;
+//! - another INT or TERM, within the last `--kill-after`. A shell or an editor that survived an
+//!   earlier Ctrl-C gets `--term-signal` as usual.
+//!
+//! The signal of `--on-lost signal:SIG` is always sent. `--signal-once` cannot hold back keys at
+//! the terminal, or signals that are sent to CMD directly.
 
 use std::time::Duration;
 

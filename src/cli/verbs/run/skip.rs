@@ -4,6 +4,10 @@
 //! cycle. If a resource comes before a NAME, the run must therefore wait without that NAME. It
 //! takes a *marker* first instead: a lock that later runs try, and that nobody waits for
 //! (docs/internals/decisions/0036).
+//!
+//! The marker is `NAME.skip-if-busy`. If the access rules do not allow that name, the status is 77.
+//! A run without `--skip-if-busy` does not try the marker, so it can still take NAME meanwhile, and
+//! this run then waits for it.
 
 use std::time::Duration;
 

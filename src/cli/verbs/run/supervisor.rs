@@ -1,5 +1,18 @@
 //! The supervisor: one loop that turns signals, losses and deadlines into events for [`Phase`], and
 //! performs the actions that it returns.
+//!
+//! The connection stays open until no process of the job is left, in any process group or session.
+//! A killed process that the kernel has not ended yet, for example because it waits for a file
+//! server, keeps the lock, and is reported after ten seconds. A process of another user, which we
+//! may not kill, keeps it too: the launcher exits, and the guard stays. A replaced run asks the
+//! daemon for more time meanwhile; a daemon of release 0.5 or earlier gives it none.
+//!
+//! | situation | what the run does |
+//! |---|---|
+//! | CMD is already stopping (`signal_forwarding`) | sends only SIGKILL, after `--kill-after` |
+//! | the daemon stops | first waits half a second for the SIGTERM that every process gets at a shutdown |
+//! | the run was frozen (`docker pause`, a suspended host) | counts the stop time from the start of the pause, or from its deadline; if that time has passed, it kills CMD at once |
+//! | CMD ends with status 0 | asks the daemon whether the lock was held until then, and exits with 74 unless the daemon confirms it before the deadline. After two seconds, Ctrl-C ends that wait |
 
 use std::fs::File;
 use std::future::pending;

@@ -3,7 +3,9 @@
 //!
 //! - While CMD has the terminal, a witness in its process group shows Ctrl-C, which goes to that
 //!   group alone.
-//! - Under `--ci`, a witness in a group of its own shows a [`Sweep`].
+//! - Under `--ci`, a witness in a group of its own shows a [`Sweep`]. It is called `ci-witness`. If
+//!   it gets TERM, the sender is signalling every process, however slowly, and CMD gets neither
+//!   TERM nor `--term-signal` from us.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;

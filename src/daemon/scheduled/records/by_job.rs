@@ -2,6 +2,9 @@
 //! have a name in common (docs/internals/decisions/0036). The stamp records only the last run of
 //! any of them. It cannot be extended, because earlier releases accept only the text that they
 //! know.
+//!
+//! The end file has room for only about six jobs. Beyond that, a job is skipped if all its names
+//! have a recent run, whichever job made it.
 
 use std::collections::BTreeSet;
 

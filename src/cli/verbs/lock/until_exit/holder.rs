@@ -2,6 +2,14 @@
 //! that the script waits for, which ends with the status that it reads there.
 //!
 //! No signal but SIGKILL ends it: whatever signals a whole job, the job's traps run under the lock.
+//!
+//! Its process is called `lock-holder`. Once it has the lock, it leaves the script's session. It
+//! keeps none of the script's descriptors but stderr, and that only while the script runs. `who`
+//! and `ls` show the process ID of the script.
+//!
+//! The lock is free some milliseconds after the script's end. The same line with `-n` waits for
+//! that on the same host; `run -n` does not. A lost lock ends an interactive shell too, if the line
+//! was typed there.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

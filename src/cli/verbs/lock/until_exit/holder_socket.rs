@@ -1,6 +1,7 @@
 //! The socket over which later commands reach the holder of a script's lock. It is named after the
-//! lock and the shell, since a command cannot leave a variable in its shell. A question is one
-//! byte, and the answer is JSON.
+//! shell, the names and the server, since a command cannot leave a variable in its shell. So
+//! `--unlock` and a repeated line find the holder only if all three are the same. A repeated line
+//! with another mode is refused (status 65). A question is one byte, and the answer is JSON.
 
 use std::env;
 use std::io::{self, Read, Write};

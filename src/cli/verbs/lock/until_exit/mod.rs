@@ -1,5 +1,4 @@
-//! `lock --until-exit`: the line that replaces `flock 9`. It returns when the script has the lock
-//! (docs/internals/command.md, "A script's lock").
+//! `lock --until-exit`: the line that replaces `flock 9`. It returns when the script has the lock.
 //!
 //! ```text
 //!  the script's shell

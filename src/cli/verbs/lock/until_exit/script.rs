@@ -1,10 +1,18 @@
 //! Which shell a lock is for. `$$` would not do, since a subshell has its parent's. It is the
 //! parent of the command, unless that is about to end and only stands between the two:
 //!
-//! - a wrapper, as in `timeout 10 distrilock lock ...`;
+//! - a wrapper that has the command in its arguments, as in `timeout 10 distrilock lock ...` or
+//!   behind sudo(8);
 //! - the subshell of a command substitution, as in `error=$(distrilock lock ... 2>&1)`.
 //!
 //! A lock for such a process would be free again while the script takes it for held.
+//!
+//! The line is refused (status 64) if the parent is in another session or is `lock-guard`. No
+//! script follows then, as in `ssh HOST distrilock lock --until-exit NAME`.
+//!
+//! Two shells differ. ksh93 runs `( ... )` without a process of its own, so a lock in there lasts
+//! until the script ends, or until `--unlock`. yash makes a subshell of a redirected command in a
+//! pipeline, and the lock ends with that unless the line has `--pid $$`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

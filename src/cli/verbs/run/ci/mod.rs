@@ -11,6 +11,16 @@
 //!
 //! `step_link` joins the launcher to the step, and `runner` knows the runners. A `stream` is output
 //! that the relay copies; `terminal_use` decides whether that includes a terminal's.
+//!
+//! A job counts as cancelled when the step ends by any signal, even SIGKILL, or when the job's
+//! shell ends (`runner::cancel`). `--kill-after` does not apply to a cancel, but still to a loss
+//! and to `--max-hold`. The delay before CMD starts counts for neither `--max-hold` nor
+//! `--min-hold`.
+//!
+//! CMD keeps the standard streams, but has no controlling terminal and no ignored signals.
+//!
+//! Inside `run -F`, a `run --ci` does not count as nested: if it asks for the outer lock, it waits
+//! instead of being refused.
 
 pub(super) mod relay;
 pub(super) mod step;

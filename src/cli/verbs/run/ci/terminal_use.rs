@@ -1,6 +1,7 @@
 //! Decides whether CMD may write to the step's terminal directly. A runner closes its terminal when
 //! the step has ended, and every write then fails with EIO. A person's terminal stays open, and
-//! pagers and editors read keys from the terminal that they write to.
+//! pagers and editors read keys from the terminal that they write to. So a line that a person types
+//! at a shell's prompt keeps the terminal itself.
 
 use nix::unistd::getpgrp;
 

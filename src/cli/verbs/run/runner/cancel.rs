@@ -1,5 +1,9 @@
 //! How the step of `run --ci` learns of a cancel that sends it no signal. Every runner ends the
 //! job's shell, so the step finds that shell and watches it.
+//!
+//! Under a runner that we recognise, the end of that shell ends the step at once with status 143,
+//! even if the shell ended before the run began. Except under GitLab and GitHub, that does not
+//! apply to a run that was started with `&` or `setsid`.
 
 use std::time::Duration;
 

@@ -1,4 +1,14 @@
 //! The default note of `run --ci`: the address of the build.
+//!
+//! It is the first of these that is set and valid, and has at most 256 bytes:
+//!
+//! - `$CI_JOB_URL`;
+//! - `$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/actions/runs/$GITHUB_RUN_ID`, or
+//!   `act: $GITHUB_WORKFLOW/$GITHUB_JOB` in place of the address that act makes up;
+//! - `$BUILD_URL`, then `$BUILD_TAG`;
+//! - `$BUILDKITE_BUILD_URL#$BUILDKITE_JOB_ID`;
+//! - `$SYSTEM_COLLECTIONURI$SYSTEM_TEAMPROJECTID/_build/results?buildId=$BUILD_BUILDID`;
+//! - `$CI_PIPELINE_URL`.
 
 use super::environment::{ACT_MARK, BUILDKITE_MARK, variable};
 use distrilock_protocol::limits::HELLO_NOTE_BYTES_MAX;
