@@ -1,5 +1,8 @@
 //! Errors that say nothing about what was asked for, but that the system has no resources for it
 //! just now.
+//!
+//! These are EMFILE, ENFILE, ENOMEM, ENOBUFS, EAGAIN and EINTR. The daemon never mistakes one for a
+//! fact about a file system or a peer: it continues, and tries again.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

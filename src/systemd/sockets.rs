@@ -4,6 +4,9 @@
 //! `LISTEN_FDNAMES` say what they are for. [`take`] collects the names and the kinds of the
 //! descriptors, and `plan`, which is pure, decides. A descriptor that does not fit stops the daemon
 //! at start, where an operator sees it.
+//!
+//! A name (`FileDescriptorName=`) is `tcp`, `ws`, `tls` or `wss` for any number of stream sockets,
+//! or `wake` for one UDP socket in place of `--wake-ups`. A single socket without a name is TCP.
 
 use std::fmt;
 use std::io;

@@ -1,11 +1,5 @@
 //! How long it takes to end the work once the lock is lost: `--kill-after`, and a margin. The
 //! client gives the lock up by so much earlier than others can get it.
-//!
-//! After a broken connection, `run`, `elect`, `hold` and `lock --until-exit` end the lock delay
-//! themselves once nothing of their work is left. They try for up to 2 s to reach the same daemon
-//! again. The delay stays if that fails, if the daemon has restarted since they connected, or if
-//! `--min-hold` is not over. Other forms of `lock` cannot tell when their script has stopped, so
-//! they never end a delay.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

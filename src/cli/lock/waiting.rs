@@ -6,10 +6,10 @@
 //! The status line appears after a second, and is hidden while the job is in the background. A log
 //! gets its first line once the holder is known, after 1 to 4 s, and then one every minute.
 //!
-//! A question makes the daemon read the boards of all others. So a wait asks every 5 s, after a
-//! minute every 15 s, and after ten minutes once a minute. The line shows the age of an old answer,
-//! as in `(checked 40 s ago)`. All waits of a host ask at the same ticks of its clock, so they
-//! share a reading.
+//! A question makes the daemon read the boards of all others. So a wait asks every second at first,
+//! after 5 s every 5 s, after a minute every 15 s, and after ten minutes once a minute. The line
+//! shows the age of an old answer, as in `(checked 40 s ago)`. All waits of a host ask at the same
+//! ticks of its clock, so they share a reading.
 
 use std::convert::Infallible;
 use std::env;

@@ -1,5 +1,8 @@
 //! [`DaemonList`]: the other daemons of the directory, for people. Their boards show their state,
 //! and `membership` adds those that have no board.
+//!
+//! A daemon is `silent` if it has locks or waiters and is a minute late in renewing its board. One
+//! with `--no-board` never shows as `silent` or `draining`.
 
 use std::io;
 

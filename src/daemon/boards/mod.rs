@@ -26,6 +26,11 @@
 //! A second thread shows all locks to watchers (docs/internals/decisions/0026). It makes no file
 //! calls, so when a file server hangs, they still see which locks are lost. `scheduled::runs` reads
 //! how jobs last ran.
+//!
+//! A board lists the locks that have been held for more than a second, with their holders and
+//! waiters. Other daemons show them, and search them for deadlocks. A daemon creates its board when
+//! it has locks to show or is drained. If nothing changes, it rewrites it at intervals that grow
+//! from 10 s to 10 minutes.
 
 pub(crate) mod board_file;
 mod content;

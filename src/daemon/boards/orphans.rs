@@ -1,5 +1,11 @@
 //! Holds that ended with their daemon. A daemon that is killed logs nothing, but its board stays:
 //! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0042).
+//!
+//! A board has the holds of at least a second, and a daemon with `--no-board` has none. The next
+//! daemon logs them when it starts. On a local file system, one that already runs does so as soon
+//! as somebody looks at the locks. If the keeper was killed too, the time of the death is not
+//! known: the hold then ends when the board was last written, and `ENDED=` adds
+//! `at this time or later`.
 
 use super::Boards;
 use super::board_file::{OrphanedBoard, claim_orphaned_boards};

@@ -27,7 +27,25 @@
 //! `recorder` stands below `locks`, and must use neither that nor `storage`.
 //!
 //! Neither a session nor the main thread makes a file call for the history. The reader's thread,
-//! and the memory of what it has read, exist only while somebody asks.
+//! and the memory of what it has read, exist only while somebody asks, and for 20 s after the last
+//! question.
+//!
+//! # What is recorded, and when
+//!
+//! - A daemon writes once a second at most, and not at all while nothing begins or ends. An event
+//!   is known at its own daemon at once, and at the others within about two seconds.
+//! - Failed jobs and replaced waiters are recorded even below a second, up to 120 a minute for each
+//!   daemon. Short successes are not, so they are missing from the number of runs.
+//! - The daemon that makes a pause or a change records it. Every daemon records the ends of pauses
+//!   that it notices, up to 256 at once.
+//! - A restart ends no hold and no wait. If a daemon dies, it loses its last second, and its holds
+//!   end with `its daemon died`. If its keeper died too, they end at the last sign of life,
+//!   `at this time or later`.
+//! - A daemon records up to 4,096 ends a second, and 4,096 holds and waits that go on; each of the
+//!   two within 1/32 of `--history-bytes`.
+//! - On a small file system, the history stops growing when it has as much as is still free.
+//! - With `--history-bytes 0`, a daemon writes only its host's name, so that the others can say
+//!   what is missing.
 
 mod appender;
 mod changes;

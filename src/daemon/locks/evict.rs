@@ -1,5 +1,9 @@
 //! Evicts released files, which linger in case their names are wanted again, when descriptors,
 //! space or a file server's locks run out.
+//!
+//! Space includes inodes and quota. One request evicts up to 16 files. Lingering files may take a
+//! quarter of the descriptors, and 4,096 at most. Beyond that, a released file is deleted at once;
+//! on a network file system it takes the place of the oldest.
 
 use std::io;
 use std::sync::Arc;

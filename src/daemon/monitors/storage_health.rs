@@ -1,6 +1,9 @@
 //! `HealthCheck`: whether the storage answers just now. Somebody who asks waits for a thread that
 //! tries it out, with patience for a few seconds. If the storage hangs, so does that thread, and
 //! only one: the next one who asks is told for how long it has.
+//!
+//! The thread checks at most once a second. If it hangs, `/metrics`, `/readyz` and `/api/v1/node`
+//! answer after 2 s and say so.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};

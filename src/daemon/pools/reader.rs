@@ -1,4 +1,11 @@
 //! [`Reader`]: keeps this daemon's settings those of the lock directory.
+//!
+//! If both copies are damaged, any lock may be paused, so all are refused until somebody applies a
+//! file or deletes both. Deleting both removes the pools and hosts, and is logged. With either
+//! remedy, running daemons keep the pauses that they know.
+//!
+//! A daemon that finds the settings gone at its start logs that. If another one runs that has read
+//! them, the new one refuses all locks until that one has noticed the loss.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,7 @@
 //! Binds one address, for TCP or as a Unix socket, and removes the daemon's Unix sockets again.
+//!
+//! `:PORT` is `[::]:PORT`, or IPv4 alone on a host without IPv6. A link-local address has its
+//! interface, as in `[fe80::1%eth0]:40800`.
 
 use std::fs::File;
 use std::io::{self, Write};

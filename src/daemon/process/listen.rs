@@ -1,4 +1,11 @@
 //! The listeners: those that systemd passes, and those that the command line asks for.
+//!
+//! Without any of them, the daemon listens on the default ports and on its user's Unix socket,
+//! `$XDG_RUNTIME_DIR/distrilock/distrilock-NETWORK.sock`. The socket is in `/tmp/distrilock-UID/`
+//! if that variable is not set or names another user's directory. Clients of the same user find it
+//! there. NETWORK is the number of the network namespace, so that clients in a container that
+//! shares the directory do not find the host's daemon. If other users have access to the directory,
+//! the daemon logs that and runs without the socket.
 
 use std::fs::Permissions;
 use std::io;

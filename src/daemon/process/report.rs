@@ -1,5 +1,10 @@
 //! What systemd learns of a daemon that serves: that it lives, how many sessions and locks it has,
 //! and its problems.
+//!
+//! The daemon pings the watchdog at half of `WatchdogSec=`. A ping proves that every thread and
+//! every shard of the engine runs. Besides `READY=1` and `STOPPING=1`, the daemon sends `STATUS=`.
+//! That also has the number of waiters, and the `longest turn`: the longest time for which one
+//! session has kept its thread busy, if that was 1 ms or more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,21 @@
 //! The resource limits of the process (setrlimit(2)): open descriptors and file sizes.
+//!
+//! The daemon divides its limit of descriptors into three shares, so that idle connections cannot
+//! starve active sessions:
+//!
+//! | share | for |
+//! |---|---|
+//! | an eighth | lock files and the daemon itself: once only these are left, new connections wait, and are served when others end. Up to eight more are kept for health checks, which are answered then as well |
+//! | a quarter, at most 4,096 | the files of released locks (`--linger`; see `locks::evict`) |
+//! | the rest | sessions and everything else, whichever comes first |
+//!
+//! The files and sockets with which the daemon reports to systemd, watches the mounts and hands
+//! over its sessions are open from the start. A daemon that cannot open 22 descriptors at start, or
+//! cannot start its threads, refuses to start. It does so before it takes over the sessions of the
+//! previous process, so that the next attempt still finds them.
+//!
+//! A limit on file size (`LimitFSIZE=`, `ulimit -f`) makes a fence fail as `storage`, with "file
+//! too large". It does not end the daemon.
 
 use std::io;
 

@@ -24,6 +24,20 @@
 //! **What it may touch.** It writes its own files and sockets, and submits only advisory inputs to
 //! the engine (`ADVISORY_INPUTS` in tests/tidy/direction.rs). If it fails or hangs, waiters compete
 //! for the lock on the file, which alone decides who holds a name.
+//!
+//! # Times
+//!
+//! Arrivals are compared in whole milliseconds. On NFS that is by the file server's clock, with an
+//! error of a few round trips; on CephFS by each host's own clock; and in a local directory by the
+//! host's boot clock, even in a time namespace. A daemon that hung keeps the places of its waiters.
+//!
+//! On NFS and CephFS, a grant waits up to 0.5 s for a fresh reading of the queue, or 2 s if it is
+//! the daemon's first after a quiet time. If the file server takes longer, the daemon's own waiters
+//! may overtake. The daemon that is next polls the file server every 32 ms, and every 200 ms once
+//! it has been next for 5 s. Daemons further back poll at intervals of up to 5 s while the queue is
+//! not moving.
+//!
+//! docs/internals/mechanisms.md, "The order of the queue", has the bounds that follow.
 
 mod backoff;
 mod exchange;

@@ -1,5 +1,8 @@
 //! Decides whether a session may have more locks, waits or unanswered requests, and keeps its part
 //! of the daemon's budgets up to date.
+//!
+//! A lock or a wait takes up to 1 KiB of memory, if its name and its request's id are as long as
+//! possible.
 
 use super::Session;
 use super::acquire::machine::Waiting;

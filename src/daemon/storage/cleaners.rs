@@ -1,5 +1,4 @@
-//! Keeps systemd-tmpfiles(8) from deleting old files that are in use
-//! (docs/internals/lock-directory.md, "Cleaners").
+//! Keeps systemd-tmpfiles(8) from deleting old files that are in use. It ignores fcntl locks.
 //!
 //! It skips a file with the sticky bit, and a directory on which somebody has a BSD lock, unless
 //! its rule names that very directory (`dir_cleanup` in tmpfiles.c of systemd 252 and 257).
@@ -12,7 +11,12 @@
 //!
 //! A local lock directory gets no BSD lock: daemons lock the directory of a Unix socket
 //! exclusively, and so may scripts, with flock(1). Files on a server get no sticky bit, since
-//! servers differ in whether they allow it.
+//! servers differ in whether they allow it. A daemon also gives the sticky bit to an existing local
+//! file, if it owns it.
+//!
+//! The BSD locks (flock(2)) are shared ones. The keeper keeps them, and so does the store during a
+//! hand-over. Linux does not send a lock on a directory to an NFS server, so it touches neither
+//! leases nor delegations. The kernel's CephFS would send it, and lose it with the host's session.
 
 use std::fs::File;
 use std::io;

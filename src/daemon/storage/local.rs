@@ -1,5 +1,9 @@
 //! Carries out file operations on a local file system: makes the system calls for which the steps
 //! in [`distrilock_engine::steps::local`] ask.
+//!
+//! A lock file that was deleted while it was held is noticed at the latest when the lock is
+//! released or passed on. A release checks only after a hold of a second or more, or if the file is
+//! to be deleted at once.
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;

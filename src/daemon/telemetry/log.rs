@@ -1,6 +1,12 @@
 //! [`ThrottledLog`]: messages that clients, other daemons or whoever writes into the lock directory
 //! can cause as often as they like. Each cause has a budget of lines a minute; the others are
 //! counted, and a later line has their number. One cause never uses up the budget of another.
+//!
+//! | lines a minute | for |
+//! |--:|---|
+//! | 100 | lost locks; files that were deleted while they were held |
+//! | 10 | each way of breaking the protocol; not reading; hosts that clash; failed TLS connections; sessions that could not be handed over |
+//! | 1 | each cause of a storage error; connections that wait or are turned away; a listening socket that fails; long turns; an unknown mount |
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -7,6 +7,22 @@
 //!
 //! The store says which step was reached, so that one process after the other can go on: systemd
 //! starts a service that fails again and again, and passes it the store each time.
+//!
+//! A process that starts but cannot continue the sessions takes both steps, and serves when their
+//! holders have had their time to stop. It may have found another lock directory or an unknown
+//! version, or have too few descriptors.
+//!
+//! A process that fails to start takes only the step that is due, and exits, since the next one may
+//! succeed. Each marks the store's memory file first, so one that hangs or crashes counts as failed
+//! when the next one begins. That file's modification time stands in if the state has no deadlines.
+//!
+//! | holders | their sessions end after | their locks are free |
+//! |---|---|---|
+//! | the command and the libraries | their own deadline | their stop time later |
+//! | other clients, which have no deadline | `--dead-after` | `--stop-time` (10 s) later |
+//!
+//! The slowest holder sets both times for all, and `--lock-delay` limits the wait for holders to
+//! stop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,6 +8,18 @@
 //! cannot use what was left, `give_up` ends the sessions and frees their locks by the `deadlines`.
 //! `state` and `handed_lock` are the format, and `downgrade` recognizes a next program that cannot
 //! read it.
+//!
+//! # When it fails
+//!
+//! - The daemon does not hand over while a file server is silent, because sessions may have to be
+//!   told in time that their locks are lost. It stops instead.
+//! - If the process cannot hand the sessions over, or a holder's thread is held up for five
+//!   seconds, the keeper keeps the locks, as after a crash.
+//! - A single session whose connection cannot continue ends, and keeps its locks for its lock
+//!   delay. That happens if the kernel has no TLS, or if the next process cannot watch the socket.
+//! - If a call on a lock's file hangs for five seconds, that lock is not handed over. Its holder's
+//!   session ends, and the lock is free when the old process has gone, without a time to stop. The
+//!   next process keeps the session's other locks for its stop time.
 
 mod deadlines;
 mod downgrade;

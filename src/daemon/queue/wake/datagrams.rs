@@ -1,6 +1,7 @@
 //! Wake-ups between hosts, by UDP. A datagram has the nonce of the daemon that it is for, which
-//! only those know who can read the lock directory or the traffic, and may have the key of a name
-//! that was released. It is never answered.
+//! only those know who can read the lock directory or the traffic, and may have the key (a hash) of
+//! a name that was released. The receiver has published that nonce, with its address, in the lock
+//! directory. A datagram only makes it try the lock, and is never answered.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

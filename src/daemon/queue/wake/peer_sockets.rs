@@ -1,6 +1,7 @@
 //! [`PeerSockets`]: how the daemons of a local lock directory find each other. Each has a Unix
 //! stream socket in `.distrilock/`. This is for local file systems only: a socket works on its own
-//! host only, and another host's socket would look like one that a dead daemon left.
+//! host only, and another host's socket would look like one that a dead daemon left. Without the
+//! sockets, waiters get their locks later, by polling.
 
 use std::fs::{self, File};
 use std::io;

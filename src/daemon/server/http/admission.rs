@@ -3,6 +3,9 @@
 //! A page of another site must not reach locks through a visitor's browser (RFC 6455, section
 //! 10.2). It comes with its own Origin; or, after DNS rebinding, with the name of its site in both
 //! Origin and Host. So the Host must be a name of this daemon, and the Origin the Host's.
+//!
+//! The host's own names are its hostname and those beside it in `/etc/hosts`. On the HTTPS port,
+//! the Origin must begin with `https://`.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

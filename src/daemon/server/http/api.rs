@@ -1,4 +1,10 @@
 //! What programs ask for in JSON (docs/reference/http.md): locks, sessions, and this daemon.
+//!
+//! - `/api/v1/locks` reads other daemons' locks on demand, which can delay the first answer by a
+//!   second.
+//! - `/api/v1/jobs` reads the records at most every 10 s. If that is slow, the previous reading
+//!   serves for up to a minute.
+//! - `/api/v1/daemons` lists only this daemon if the directory does not answer within 3 s.
 
 use std::sync::Arc;
 

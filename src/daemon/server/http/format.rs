@@ -1,4 +1,7 @@
 //! In which text format a reader of `/metrics` wants them.
+//!
+//! The bound of a histogram is `le="60"` for Prometheus, and `le="60.0"` in OpenMetrics. A reader
+//! that names neither format gets both.
 
 use hyper::header::{ACCEPT, HeaderMap};
 use prometheus_client::encoding::prometheus_text;

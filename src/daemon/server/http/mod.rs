@@ -9,6 +9,16 @@
 //! may have it, and one in `Site::answer`. Pages are for GET and HEAD, and `response` adds the
 //! headers that all of them have. They are made on the session threads: what takes long is done in
 //! pieces (`write_batch::breathe`), and what may wait for the storage is left to other threads.
+//!
+//! # Limits
+//!
+//! - The head of a request has at most 8 KiB, and must arrive within 10 s. The response must be
+//!   read within 20 s.
+//! - A connection takes some 10 KiB. An address has at most 4,096: a new one evicts the oldest,
+//!   starting with those that have sent no request.
+//! - When descriptors are short, four connections at each address can ask at a time, and one once
+//!   locks have taken the last descriptor. WebSocket then gets 503, and `distrilock status` has to
+//!   wait.
 
 mod admission;
 mod api;

@@ -6,13 +6,21 @@
 //! The file has two copies of the mark. The higher one counts, and a write replaces the lower one,
 //! so a torn write spoils only a copy that did not count.
 //!
-//! A mark that vanished, or is lower than it was, must not make fences start over. So fences are
-//! refused (docs/internals/mechanisms.md, docs/internals/decisions/0038) when
+//! A mark that vanished, or is lower than it was, must not make fences start over (decision 38). So
+//! fences are refused as `storage`, with the remedy:
 //!
-//! - the file is missing or empty, although there is evidence that it had a number: a note in
-//!   `.distrilock/`, or a lock file that has a fence;
-//! - it is another file than the one this process has used, or has a lower number;
-//! - a lock file has a higher number.
+//! | what happens to the files | what the daemon does |
+//! |---|---|
+//! | the mark is deleted or emptied while the daemon runs | refuses at the next raise |
+//! | the mark is replaced by another file, or set below what the daemon knows, while it runs | refuses at the next raise |
+//! | the mark is missing or empty when the daemon starts | refuses if `.distrilock/fence-note` or a lock file with a fence is there |
+//! | a lock file has a fence above the mark, or a forged one | refuses for that name |
+//! | the mark, or a lock file, has one of the highest numbers | refuses |
+//! | the mark has foreign content | refuses |
+//!
+//! Locks without a fence are still granted. So are fences whose numbers an earlier raise has
+//! secured, such as the rest of a reserved block. docs/internals/mechanisms.md, "Fences", lists
+//! what the daemon cannot notice.
 //!
 //! The threads of a process that need a higher mark at the same time share one write, a *raise*:
 //!

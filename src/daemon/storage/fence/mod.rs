@@ -8,6 +8,10 @@
 //!
 //! On a local file system, a daemon that takes many fences of a name in a row reserves a [`Block`]
 //! of them: it writes the highest into the file, and counts up to it in memory (decision 38).
+//!
+//! While another daemon is paused in the middle of taking a fence, a request that may wait keeps
+//! its place. One that may not is refused as `storage`, and so is a holder that asks for a fence
+//! afterwards.
 
 pub(super) mod mark;
 pub(super) mod text;

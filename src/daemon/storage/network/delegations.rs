@@ -4,6 +4,10 @@
 //! Daemons open their files so that they get none. But when the server has restarted, hosts get
 //! them for files that were open, and then take locks that others hold ([`Restarts`]). On NFS 4.0
 //! a host cannot decline them at all: OPEN has no flag for that before RFC 8881, section 18.16.
+//!
+//! A daemon checks at its start. If it finds delegations, it does not check again; if it finds
+//! none, it checks after each restart of the server. If it cannot find out, as on a full disk, it
+//! warns, assumes that there are some, and tries again after each lease time.
 
 use std::fs::{self, File};
 use std::io;

@@ -12,6 +12,19 @@
 //! dying process's descriptors (`filp_close` in fs/open.c), and the OFD locks of lock files only
 //! afterwards (`__fput` in fs/file_table.c). Closing any descriptor of the file drops them too, so
 //! a process must never open it twice.
+//!
+//! # Where that order can fail
+//!
+//! On NFS, Linux sends the unlocks in that order. But some versions, such as 6.12, do not let a
+//! dying process await each reply (`nfs4_proc_unlck` in fs/nfs/nfs4proc.c, `rpc_wait_bit_killable`
+//! in net/sunrpc/sched.c), so the server can handle them in another order. An overlap needs another
+//! host to lock the file and to test the liveness lock, two round trips, before the first unlock is
+//! handled. The scenario `crash` of the NFS lab tries to provoke that, and has not succeeded.
+//! Closing the gap would take a second test after a pause, in each grant that follows another
+//! daemon's.
+//!
+//! ceph-fuse could free a lock before the daemon looks dead when its threads overtake each other,
+//! or beyond 16,000 open files.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -22,7 +22,7 @@
 //! a process that deletes the file locks it exclusively. The gate also keeps two hosts from
 //! deleting files of one name at once: the slower one would delete the file that was created
 //! meanwhile. So a deletion continues only if the gate has certainly been locked all along
-//! ([`Call::Gated`]).
+//! ([`Call::Gated`]). The gate does not stop other programs from opening the file.
 //!
 //! Why no file stays that nobody uses: as long as a daemon has the file open, it is going to delete
 //! it. When it closes the file without that, the duty remains ([`Steps::leaves_file`]), and the

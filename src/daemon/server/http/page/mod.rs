@@ -1,10 +1,21 @@
 //! The page at `/`, on which people see the locks (docs/reference/http.md). It is one answer: its
-//! style and its script are in it, and the browser runs and loads nothing else, whatever names and
-//! notes contain.
+//! style and its script are in it, and the browser runs and loads nothing else (Content Security
+//! Policy). Names and notes are never interpreted as markup, and no other site can show the page in
+//! a frame.
 //!
 //! The script asks the daemon to be shown its locks (the op `watch`, docs/reference/protocol.md),
 //! and never for a lock. Its buttons send `configure` and `kick` in the same session, so HTTP
 //! itself changes nothing. It is one block from the files in `script`, which share their names.
+//!
+//! - While somebody looks at the page, it also reads `/api/v1/node` every 2 s. It reads the jobs
+//!   every 10 s while they are shown, and every minute otherwise.
+//! - Only 64 sessions may watch, so a page that has been hidden for 5 minutes disconnects until it
+//!   is visible again.
+//! - A daemon lists at most 64 holders of a pool and about 1,000 members in use. Beyond that, a
+//!   member is `in use` without a holder, or `not known`.
+//! - A timeline with more than 64 lanes shows the amount in use instead. If the lock directory has
+//!   no history, the timeline comes from the daemon's memory.
+//! - If a holder is succeeded by another while the dialog of Kick is open, the page kicks nobody.
 
 use std::sync::LazyLock;
 
