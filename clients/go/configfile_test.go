@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// vector is a case of docs/internals/client-formats.md, "Test vectors".
+// vector is a case of clients/conformance/README.md, "Vectors for client.toml".
 type vector struct {
 	Name     string
 	Files    map[string]json.RawMessage

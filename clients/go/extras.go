@@ -1,5 +1,18 @@
 package distrilock
 
+// This file has a client's further connections. It opens one for a name that is in use, and for
+// Replace, NoWait and Watch. Up to 16 stay idle, or two with a limit on sessions. Queued calls
+// continue if the first connection ends.
+//
+// Goroutines that wait for one name take one connection for the first, and one for each later call
+// that has a higher priority than all before it. While the client holds other locks, they take up
+// to three more, so that the daemon sees their cycles. The same holds for calls of LockAll whose
+// names agree in byte order up to the first exclusive one; other such calls take up to one each.
+//
+// Each holder of slots, or of a shared lock with a fence or with other names, has its own
+// connection. So have about ten holders of a plain shared lock. Further ones join a connection,
+// which Peek shows as one holder.
+
 import (
 	"context"
 	"errors"

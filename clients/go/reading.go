@@ -3,6 +3,8 @@ package distrilock
 // This file decides which goroutine reads a connection. Waking another one for each reply takes as
 // long as the daemon's answer. So the connection's own reader lends the socket out for a moment
 // when all requests are answered, and a caller that comes meanwhile reads its reply itself.
+// That does not apply to TLS. On Linux, the caller first waits for up to 0.3 ms in the kernel,
+// which keeps its thread busy for that long.
 
 import (
 	"errors"

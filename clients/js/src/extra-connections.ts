@@ -1,5 +1,7 @@
 // A client's further connections to its daemon. They end when the program closes the client, but
 // not with the client's own connection, which a proxy may end for being idle.
+//
+// A client opens one for a watch, and for `replace` beside other locks.
 
 import { open } from "./connect.js";
 import type { Connection } from "./connection.js";

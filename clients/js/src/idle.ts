@@ -1,4 +1,5 @@
 // Connections that hold nothing, kept for the next call of the package's `lock` or `run`.
+// Up to 64 stay idle.
 
 import { after } from "./clock.js";
 import type { Opened } from "./route.js";

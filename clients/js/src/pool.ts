@@ -1,6 +1,6 @@
 // The connections of one queue. A connection serves one call after another, so that the end of a
 // session, as by a kick, concerns one call. Shared holders share a connection only if there are
-// many of them.
+// more than eight of them, and only without `fence` or `replace`.
 
 import type { Call } from "./call.js";
 import { monotonic } from "./clock.js";

@@ -7,6 +7,8 @@
 //      │    <──granted before a call ahead of it──      ^
 //      └──its time is over──> expired ──one last try────┘
 //                                └──a call ahead of it is in the way──> refused
+//
+// Unless `connectTimeoutMs` is set, a wait has `waitMs` and 1,800 ms more to connect.
 
 import { obtainDedicated } from "./acquire.js";
 import { Call, nextEvent } from "./call.js";

@@ -1,5 +1,7 @@
 // Signals that catch up whenever they are read. After a blocking call, the event loop has not yet
 // delivered what a link knows.
+//
+// A signal from `AbortSignal.any` does not catch up: it learns of a loss only when the loop runs.
 
 const HOOK = Symbol("catch up");
 

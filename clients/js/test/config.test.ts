@@ -9,7 +9,7 @@ import { ConnectError } from "../dist/node/index.js";
 import { settingsOf } from "../dist/node/route.js";
 import { daemon, PACKAGE, scratch, start } from "./support.js";
 
-/** See docs/internals/client-formats.md. */
+/** See clients/conformance/README.md. */
 interface Vector {
   name: string;
   files?: Record<string, string | { hex?: string; text?: string; pad_to?: number; directory?: boolean }>;

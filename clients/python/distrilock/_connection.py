@@ -7,7 +7,10 @@ thread, can release a lock. While the session is idle, they may borrow the socke
 
 When Python ends, it stops that thread wherever it is, and then runs destructors and the ends of
 `with` blocks in generators. From then on, a caller that waits for a reply drives the connection
-itself."""
+itself.
+
+A lock that is acquired then lasts for `silence_max`, or longer with `check()`, and an unanswered
+release fails after 5 s."""
 
 from __future__ import annotations
 

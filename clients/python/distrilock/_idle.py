@@ -1,7 +1,9 @@
 """Connections that hold nothing, kept for the next call of `distrilock.lock` and its like.
 
 A connection serves one call at a time: whoever pops it from the dictionary owns it. That needs no
-mutex, so signal handlers and the connections' threads can do it too."""
+mutex, so signal handlers and the connections' threads can do it too.
+
+Each has its own thread, and up to 32 stay idle."""
 
 from __future__ import annotations
 

@@ -12,7 +12,15 @@ interpreter lock makes atomic, and either the caller or the thread wins it:
 
 - `dict.setdefault` decides who handles a reply, and whether another request follows.
 - `results.extend(map(call, permit))` takes a one-time permit, makes the system call, and records
-  its result. The thread takes the permits that are left."""
+  its result. The thread takes the permits that are left.
+
+Requests pass through the connection's thread instead if:
+
+- the `Client` holds or waits for another lock;
+- the connection uses TLS, or the lock directory is on NFS or CephFS;
+- the program uses gevent or a Python without the global interpreter lock, or does not run on
+  Linux;
+- 16 other connections of the process are on the fast path."""
 
 from __future__ import annotations
 

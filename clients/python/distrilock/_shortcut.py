@@ -13,7 +13,10 @@ for at the daemon:
   the daemon does the replacing.
 
 Only the daemon knows whether a sequence number is outdated, so such a call is never refused here.
-Nor does it give a grant back, since the grant has recorded its number."""
+Nor does it give a grant back, since the grant has recorded its number.
+
+Threads have one queue, and each event loop another. Calls share it if their connection arguments
+agree, apart from `note`. A wait's limit includes connecting, but not the lookup of a host name."""
 
 from __future__ import annotations
 

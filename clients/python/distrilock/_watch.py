@@ -1,4 +1,6 @@
-"""Watching: all locks of a daemon, and from then on what changes."""
+"""Watching: all locks of a daemon, and from then on what changes.
+
+A watch buffers up to 64 MiB of changes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 // Reads client.toml, as docs/reference/client-toml.md specifies it. A mistake is an error: without
 // the file, the program might ask another daemon, whose locks mean nothing to the others.
+//
+// A bundled copy of smol-toml (BSD-3-Clause) parses the file.
 
 import { statSync } from "node:fs";
 import { userInfo } from "node:os";

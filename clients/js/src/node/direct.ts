@@ -5,6 +5,9 @@
 // Both threads use the descriptor, under a mutex, so the event loop must only say that there is
 // something to read. It does that for an empty buffer (UV_ENOBUFS). The descriptor and the callback
 // are internals of Node, so this link is used only where it is tested.
+//
+// That is Node 20.16 to 26 on Linux. Elsewhere, with TLS, and if a mock or a tracer has replaced
+// `net.connect` or a socket's `connect`, every request passes through the worker thread.
 
 import type { Socket } from "node:net";
 import { performance } from "node:perf_hooks";

@@ -1,5 +1,5 @@
-//! The vectors that bind every reader of `client.toml` (docs/internals/client-formats.md, "Test
-//! vectors").
+//! The vectors that bind every reader of `client.toml` (clients/conformance/README.md, "Vectors for
+//! client.toml").
 
 use std::os::unix::ffi::OsStringExt;
 
