@@ -3,7 +3,7 @@
 A connection serves one call at a time: whoever pops it from the dictionary owns it. That needs no
 mutex, so signal handlers and the connections' threads can do it too.
 
-Each has its own thread, and up to 32 stay idle."""
+Each connection has its own thread, and up to 32 stay idle."""
 
 from __future__ import annotations
 

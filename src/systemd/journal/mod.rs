@@ -5,6 +5,10 @@
 //! own, so that only this thread waits for a journald that does not read (decision 18). journald's
 //! protocol gives each value a length, so a value may hold anything; `stderr` escapes what is not
 //! printable.
+//!
+//! At the start, `JOURNAL_STREAM` says whether stderr is connected to journald at all. An empty
+//! datagram from a non-blocking socket then shows whether journald is there and has room. If not,
+//! the log goes to stderr.
 
 mod queue;
 mod stderr;

@@ -5,10 +5,13 @@
 //! any thread -- push --> [ event, 3 dropped, event ] -- next --> thread "journal" --> journald
 //! ```
 //!
-//! Order is kept. The queue is bounded by bytes; when it is full, new events are dropped, and their
-//! number is logged in their place. At the end of the process [`Flush`] waits a moment until the
-//! queue is empty: that takes microseconds, and a journald that does not read must not delay a
-//! restart.
+//! Order is kept. The queue has 1 MiB, some thousands of events; when it is full, new events are
+//! dropped, and their number is logged in their place. At the end of the process [`Flush`] waits up
+//! to 250 ms until the queue is empty: that takes microseconds, and a journald that does not read
+//! must not delay a restart.
+//!
+//! `_SOURCE_REALTIME_TIMESTAMP` is the time of sending. It differs from the time of the event only
+//! while journald does not read.
 
 use std::collections::VecDeque;
 use std::fmt;

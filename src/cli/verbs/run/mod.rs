@@ -36,8 +36,7 @@
 //! - `ci` is `--ci`: two more processes above the launcher, with `runner` and `step_link`.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
 //!
-//! docs/internals/decisions/0015 has the reasons. It calls the launcher the front, and the exec
-//! shim the start.
+//! docs/internals/decisions/0015 has the reasons.
 
 mod blocked;
 mod children;

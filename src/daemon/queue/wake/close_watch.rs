@@ -1,6 +1,11 @@
 //! Sessions may wait for programs that are not daemons. These send no messages, but they close lock
 //! files, or the kernel does when they end. inotify(7) reports that, and the daemon then tries the
 //! lock. A release without a close is found by polling.
+//!
+//! The kernel reports a close before it drops the lock of an open file description (`__fput`), and
+//! after it has dropped a process's lock. The try therefore comes 1 ms later. Closes are accepted
+//! at the same rate as messages from other daemons, about 10,000 a second, so that a program that
+//! keeps opening and closing files does not cause a busy loop.
 
 use std::io;
 use std::mem::MaybeUninit;

@@ -2,6 +2,11 @@
 //! stream socket in `.distrilock/`. This is for local file systems only: a socket works on its own
 //! host only, and another host's socket would look like one that a dead daemon left. Without the
 //! sockets, waiters get their locks later, by polling.
+//!
+//! A socket is bound under a temporary name, and renamed once it listens. A socket that refuses
+//! connections has therefore certainly lost its daemon, and any daemon that finds one removes it.
+//! Sockets are reached through `/proc/self/fd/N`, because a socket address has room for only 108
+//! bytes.
 
 use std::fs::{self, File};
 use std::io;

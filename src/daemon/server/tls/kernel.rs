@@ -2,7 +2,8 @@
 //! handshake it gets the keys, and the socket is then read and written like any other. A socket
 //! that is handed to the next process of the daemon takes its keys along.
 //!
-//! Records that are no data are left to us: read(2) fails with EIO where one is next.
+//! Records that are no data, such as `close_notify`, are left to us: read(2) fails with EIO where
+//! one is next, and we then read it with its type.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd};
