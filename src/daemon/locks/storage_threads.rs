@@ -4,10 +4,10 @@
 //! is under way (I4), and a bounded number in all, so a hung server or disk stalls only what
 //! touches it.
 //!
-//! A thread is started when a task finds none that is free, up to 32. When all are busy, tasks
-//! queue, and requests that need no such call continue. A daemon on a local file system thus has
-//! none until it needs such a call. The queue is bounded: it has at most one task for each name,
-//! and a session can hold or ask for only a limited number of names.
+//! A thread is started when a task finds none that is free, up to 32. A daemon on a local file
+//! system thus has none until it needs such a call. When all are busy, tasks queue, and other
+//! requests continue. The queue is bounded: it has at most one task for each name, and a session
+//! can hold or ask for only a limited number of names.
 //!
 //! On a local file system, the thread that serves a session makes all other file calls itself: they
 //! take microseconds. That includes an exclusive grant with a fence from a reserved block, which

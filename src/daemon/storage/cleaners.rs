@@ -1,4 +1,5 @@
-//! Keeps systemd-tmpfiles(8) from deleting old files that are in use. It ignores fcntl locks.
+//! Keeps systemd-tmpfiles(8) from deleting old files that are in use. That program ignores fcntl
+//! locks.
 //!
 //! It skips a file with the sticky bit, and a directory on which somebody has a BSD lock, unless
 //! its rule names that very directory (`dir_cleanup` in tmpfiles.c of systemd 252 and 257).

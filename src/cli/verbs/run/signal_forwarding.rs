@@ -12,7 +12,8 @@
 //! - if the sender is an ancestor, such as a service manager or the shell that started the run, it
 //!   waits 100 ms.
 //!
-//! On a host so busy that a process stalls for longer than that, CMD can get such a signal twice.
+//! On a host so busy that a process stalls for longer than that, CMD can get such a signal more
+//! than once.
 //!
 //! CMD counts as *stopping* once it has received one of these, from us or from the first Ctrl-C:
 //!

@@ -2,10 +2,10 @@
 //! and refuses a request of each such cycle (docs/internals/decisions/0020).
 //!
 //! No request waits for it. A session that may have closed a cycle only says so
-//! ([`Deadlocks::look`]). The detector then lets others join in, reads all queues, each shard in
-//! pieces, and runs the search of [`distrilock_engine::deadlock`]. A deadlock does not change: what
-//! looks like one is read a second time, and a session that has changed meanwhile is not stuck.
-//! Afterwards the detector rests for a multiple of the time that it took.
+//! ([`Deadlocks::look`]). The detector then lets others join in, reads all queues, a few hundred
+//! entries at a time, and runs the search of [`distrilock_engine::deadlock`]. A deadlock does not
+//! change: what looks like one is read a second time, and a session that has changed meanwhile is
+//! not stuck. Afterwards the detector rests for a multiple of the time that it took.
 //!
 //! While a session may be part of a cycle, the detector repeats the search, looks at what other
 //! daemons show, and decides what has lasted (`lasting`; docs/internals/decisions/0035).

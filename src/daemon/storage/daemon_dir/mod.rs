@@ -10,7 +10,7 @@
 //! - [`GATE`]: has a byte for each name, which keeps the name's file closed while it is deleted
 //!   (`unlink_guard`). On a network file system the first daemon that opens a lock file creates it.
 //! - [`PRESENCE_PREFIX`]`UUID`: who a daemon is, locked while the daemon runs (`presence`). Each
-//!   daemon on NFSv4 has one.
+//!   daemon on NFSv4 or CephFS has one.
 //! - [`BOARD_PREFIX`]`UUID`: what a daemon shows the others of its locks, locked while the daemon
 //!   runs (`board_file`). A daemon creates it when a lock has been held for a while.
 //! - [`KEEPER_PREFIX`]`UUID`: how long a daemon's holders may work on if it dies, locked while the
