@@ -10,8 +10,8 @@ use super::shards::{Shard, ShardIndex};
 use super::storage_threads::Task;
 use super::{Locks, Source};
 use crate::base::clock;
-use crate::daemon::storage::{DeletionCheck, OpenFile};
 use crate::daemon::storage::roster;
+use crate::daemon::storage::{DeletionCheck, OpenFile};
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Admission, BegunRelease, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
 use distrilock_protocol::name::LockName;
@@ -116,12 +116,7 @@ impl Locks {
 
     /// Releases a name that a session holds exclusively, if nobody waits for it. Returns false if
     /// nothing was released: the caller then has to take the slow path.
-    pub(crate) fn release_at_once(
-        self: &Arc<Self>,
-        name: &LockName,
-        session: SessionId,
-        check: DeletionCheck,
-    ) -> bool {
+    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, check: DeletionCheck) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now| {
             let unlock = |file: &mut OpenFile| file.unlock_at_once(now, check);
@@ -133,7 +128,7 @@ impl Locks {
             return true;
         }
         // Only the slow path can tell the client that the file was deleted.
-        if checks_file {
+        if check == DeletionCheck::Always {
             return false;
         }
         self.release_new(shard, name, session)
@@ -233,7 +228,10 @@ mod tests {
                 |locks: &Arc<Locks>| locks.grant_at_once(&name, Fencing::Unfenced, session, &mailbox).is_some();
             assert!(grants(&one) && !grants(&one) && !grants(&other));
             runtime.block_on(other.effects_done());
-            assert!(!other.shards.is_in_flight(&name) && !other.release_at_once(&name, session, DeletionCheck::AfterLongHold));
+            assert!(
+                !other.shards.is_in_flight(&name)
+                    && !other.release_at_once(&name, session, DeletionCheck::AfterLongHold)
+            );
             assert!(
                 !one.release_at_once(&name, SessionId(2), DeletionCheck::AfterLongHold)
                     && one.release_at_once(&name, session, DeletionCheck::AfterLongHold)

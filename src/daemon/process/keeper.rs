@@ -32,7 +32,6 @@ use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};
 use crate::settings::Settings;
 use crate::systemd::ids;
-use distrilock_engine::time::{Millis, Moment};
 use distrilock_keeper::Inherited;
 
 /// The keeper's name in the process table. It is not the daemon's, so that killall(1), pkill(1) and
