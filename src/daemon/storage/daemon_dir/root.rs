@@ -113,12 +113,13 @@ impl DaemonDir {
     }
 
     /// Lists the names in `.distrilock/` that begin with one of `prefixes`. It fails if the
-    /// directory cannot be opened; an error while reading the entries is not reported.
+    /// directory cannot be opened or read: a partial listing could hide a daemon that has crashed.
     pub(crate) fn names(&self, prefixes: &[&str]) -> io::Result<Vec<String>> {
         self.refresh_listing(CWD, &self.path)?;
         let has_prefix = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
         let names = names_in(&self.path, has_prefix)?;
-        Ok(names.flatten().collect())
+        // The errno is hidden, since callers take some errnos to mean that there is no directory.
+        names.collect::<io::Result<_>>().map_err(io::Error::other)
     }
 
     /// Returns the mode for a new file, which follows from the current mode of the lock directory.
@@ -228,7 +229,11 @@ pub(crate) fn file_mode(directory_mode: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+    use nix::unistd::Pid;
+
     use super::*;
+    use crate::daemon::storage::daemon_dir::is_no_file;
 
     fn local(directory: &tempfile::TempDir) -> DaemonDir {
         DaemonDir::new(directory.path(), &Mount::Local)
@@ -301,6 +306,19 @@ mod tests {
         let elsewhere = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(folder, local(&elsewhere).path).unwrap();
         local(&elsewhere).open("new").expect_err("the folder is a link");
+    }
+
+    /// A directory can be opened, but not read. That is an error, and not an empty directory.
+    #[test]
+    fn a_listing_that_fails_is_not_empty() {
+        // Linux opens /proc/PID/net of a zombie, and answers getdents(2) on it with EINVAL.
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let pid = Pid::from_raw(child.id().cast_signed());
+        waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
+        let dir = DaemonDir { path: format!("/proc/{pid}/net").into(), ..DaemonDir::new("/", &Mount::Local) };
+        let listed = dir.names(&[""]);
+        child.wait().unwrap();
+        assert!(!is_no_file(&listed.unwrap_err()));
     }
 
     /// Files that daemons share are for the same users as the directory, and never executable.
