@@ -112,7 +112,7 @@ impl Network {
     /// a shared file that keeps a lock file from being opened while it is deleted: a process locks
     /// the byte shared to open the file, and exclusively to delete it.
     ///
-    /// Returns `No` if another process, or another name of this one, is using the byte. If the
+    /// Returns `No` if another process, or another thread of this one, is using the byte. If the
     /// server has forgotten the open gate, this reopens it and tries once more.
     pub(super) fn set_gate(&self, dir: &DaemonDir, name: &LockName, mode: Option<Mode>) -> CallResult {
         let mut has_reopened = false;
@@ -125,15 +125,20 @@ impl Network {
             };
             // The mutex is not held here: the call blocks while the server does not answer.
             let result = ofd_lock::set(&byte.file.0, mode, ByteRange::byte(byte.offset));
+            let is_unlock = mode.is_none();
             if result == Ok(true) {
+                if is_unlock {
+                    locked(&self.gate).forget(byte.offset);
+                }
                 return CallResult::Yes;
             }
 
             let is_forgotten = matches!(result, Err(Errno::EIO | Errno::EBADF | Errno::ESTALE));
             let should_reopen = is_forgotten && !has_reopened;
             let mut gate = locked(&self.gate);
-            gate.cancel(byte.offset);
-            if should_reopen {
+            gate.forget(byte.offset);
+            // After a failed unlock, closing the file is the other way to drop the lock.
+            if should_reopen || is_unlock {
                 gate.close();
             }
             drop(gate);

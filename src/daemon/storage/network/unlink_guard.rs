@@ -76,9 +76,9 @@ impl UnlinkGuard {
     /// Does the bookkeeping for locking a name's byte of the gate, or for unlocking it if `mode` is
     /// `None`, and returns the byte. Its lock keeps the name's file from being opened while it is
     /// deleted. The caller makes the call itself, outside the mutex around this guard, since it can
-    /// block, and reports a failure with [`Self::cancel`].
+    /// block. After an unlock, or a lock that was not granted, it calls [`Self::forget`].
     ///
-    /// Returns `None` if there is no call to make: another name of this process has the byte that
+    /// Returns `None` if there is no call to make: another thread of this process has the byte that
     /// is to be locked, or the byte that is to be unlocked is not locked.
     ///
     /// # Errors
@@ -92,7 +92,9 @@ impl UnlinkGuard {
     ) -> io::Result<Option<GateByte>> {
         let offset = offset_of(self.backend, name);
         if mode.is_none() {
-            let file = self.locked.remove(&offset);
+            // The byte stays reserved until the call is over. All threads lock through one open
+            // file, so this unlock would also remove a lock that another thread took meanwhile.
+            let file = self.locked.get(&offset).cloned();
             return Ok(file.map(|file| GateByte { file, offset }));
         }
         if self.locked.contains_key(&offset) {
@@ -131,8 +133,9 @@ impl UnlinkGuard {
         self.locked.get(&offset_of(self.backend, name)).cloned()
     }
 
-    /// Records that the byte at `offset` is not locked after all, because the call did not succeed.
-    pub(super) fn cancel(&mut self, offset: i64) {
+    /// Lets other threads of this process use the gate's byte at `offset` again, once the call that
+    /// unlocks it is over, or the call that was to lock it has not succeeded.
+    pub(super) fn forget(&mut self, offset: i64) {
         self.locked.remove(&offset);
     }
 }
@@ -185,4 +188,28 @@ fn offset_of(backend: Backend, name: &LockName) -> i64 {
 pub(super) fn gate_failed(dir: &DaemonDir, errno: Errno) -> CallResult {
     let path = dir.path.join(GATE);
     CallResult::Failed(Fault::system(Operation::Lock, path.to_string_lossy(), errno as i32))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::storage::mount::Mount;
+    use crate::daemon::storage::network::Network;
+
+    /// One thread is about to unlock a byte. No other may lock it until that call is over.
+    #[test]
+    fn a_byte_stays_reserved_while_it_is_unlocked() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = DaemonDir::new(directory.path(), &Mount::Local);
+        let name = LockName::parse(b"n").unwrap();
+        let mut guard = UnlinkGuard::new(Backend::Nfs4(2), 0o600);
+        assert!(guard.prepare_call(&dir, 0, &name, Some(Mode::Shared)).unwrap().is_some());
+        assert!(guard.prepare_call(&dir, 0, &name, None).unwrap().is_some());
+        assert!(guard.prepare_call(&dir, 0, &name, Some(Mode::Exclusive)).unwrap().is_none());
+
+        let network = Network::new(&Mount::Local, 0o700, None, None);
+        for mode in [Some(Mode::Shared), None, Some(Mode::Exclusive), None] {
+            assert_eq!(network.set_gate(&dir, &name, mode), CallResult::Yes, "{mode:?}");
+        }
+    }
 }
