@@ -4,6 +4,8 @@
 //! holders must agree on the number of slots. Only the process that has locked the *turn* byte may
 //! take slots, so other processes can only give slots back while it searches for free ones.
 
+use std::ops::Range;
+
 use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, flock};
 
@@ -210,24 +212,32 @@ impl OpenFile {
             return Ok(());
         };
 
-        // A length of 0 means that the lock has no end.
-        let found_end = if found.l_len == 0 { i64::MAX } else { found.l_start + found.l_len };
-        let held_from = slot_at(found.l_start, from, to);
-        let held_to = slot_at(found_end, from, to);
-        // A conflicting lock that seems to lie before the range was reported wrongly. We cannot
-        // tell which slots it covers, so none of them counts as free.
-        if held_from == from && held_to == from {
-            return Ok(());
-        }
-        self.find_slots_not_held_elsewhere(from, held_from, free)?;
-        self.find_slots_not_held_elsewhere(held_to, to, free)
+        let held = slots_covered(&found, from, to);
+        assert!(!held.is_empty(), "each query leaves fewer slots to search");
+        self.find_slots_not_held_elsewhere(from, held.start, free)?;
+        self.find_slots_not_held_elsewhere(held.end, to, free)
     }
+}
+
+/// Returns which of the slots in `from..to`, one byte each, a lock covers that the kernel has
+/// reported as conflicting with them. There must be at least one slot, and the result is never
+/// empty.
+fn slots_covered(found: &flock, from: u16, to: u16) -> Range<u16> {
+    // A length of 0 means that the lock has no end.
+    let found_end = if found.l_len == 0 { i64::MAX } else { found.l_start.saturating_add(found.l_len) };
+    let covered = slot_at(found.l_start, from, to)..slot_at(found_end, from, to);
+    if covered.is_empty() {
+        // A conflicting lock that seems to lie outside the range was reported wrongly. We cannot
+        // tell which slots it covers, so none of them counts as free.
+        return from..to;
+    }
+    covered
 }
 
 /// Converts an offset in the lock file to a slot number, clamped to `from..=to`.
 fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
     let range = slots(from, to - from);
-    let distance = (offset - range.start).clamp(0, range.length);
+    let distance = offset.saturating_sub(range.start).clamp(0, range.length);
     from + u16::try_from(distance).expect("there are few slots")
 }
 
@@ -247,9 +257,24 @@ fn mode_of(found: &flock) -> Mode {
 
 #[cfg(test)]
 mod tests {
+    use super::{flock, slots_covered};
+    use crate::daemon::storage::ranges::SLOTS;
     use crate::daemon::storage::{Files, OpenFile};
     use distrilock_engine::{FileOp, Mode, Outcome};
     use distrilock_protocol::name::LockName;
+
+    /// A file system reports a conflict that lies outside the slots that were asked for, or ends
+    /// before it starts. All of them count as held, so the search ends.
+    #[test]
+    fn a_lock_reported_outside_the_range_covers_all_of_it() {
+        let covered = |first: i64, l_len| {
+            slots_covered(&flock { l_type: 0, l_whence: 0, l_start: SLOTS + first, l_len, l_pid: 0 }, 2, 6)
+        };
+        assert_eq!([covered(3, 2), covered(0, 3), covered(5, 0)], [3..5, 2..3, 5..6]);
+        for (first, length) in [(0, 2), (6, 1), (9, 0), (4, -3)] {
+            assert_eq!(covered(first, length), 2..6, "{first} {length}");
+        }
+    }
 
     /// Processes take slots between and behind those of others, never one that is taken, and either
     /// all that they asked for or none. Slots that a process gives back, or loses by closing the
