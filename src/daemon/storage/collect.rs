@@ -13,10 +13,11 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
 use super::daemon_dir::{SharedFile, safe_options, timestamp_ms, unix_time};
-use super::fence::text::{Content, content_of};
+use super::fence::text::{Content, TEXT_BYTES, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
+use super::network::executor::DEAD_BYTES;
 use super::ranges::ALL;
 use crate::base::wall_clock;
 use distrilock_engine::FileOp;
@@ -124,8 +125,8 @@ impl Files {
         Ok(User::Nobody)
     }
 
-    /// Returns true if a sweep may try to delete a lock file: it has not changed for `idle` and, on
-    /// a local file system, contains nothing worth keeping. Ages count in whole seconds.
+    /// Returns true if `distrilock gc` may try to delete a lock file: it has not changed for
+    /// `idle`, counted in whole seconds, and seems to contain nothing worth keeping.
     fn may_be_swept(&self, name: &LockName, metadata: &fs::Metadata, now: UnixTime, idle: Duration) -> bool {
         let changed_at = unix_time(timestamp_ms(metadata.mtime().max(metadata.ctime()), 0));
         let idle_from_second = (changed_at.0 / 1000).saturating_add(idle.as_secs());
@@ -135,9 +136,23 @@ impl Files {
         // On a network file system only the engine's steps may open a lock file (`unlink_guard`),
         // so we do not read its content.
         if self.network().is_some() {
-            return true;
+            return self.has_disposable_size(metadata);
         }
         self.has_disposable_content(name, metadata)
+    }
+
+    /// Returns false if a lock file's size alone shows that it has to stay: it has another
+    /// program's content, or may have a fence (fencing token) that is still needed. Content that is
+    /// no longer than a fence cannot be told from one.
+    fn has_disposable_size(&self, metadata: &fs::Metadata) -> bool {
+        // A process gives a file this size just before it deletes it.
+        let is_marked_dead = metadata.len() == DEAD_BYTES.cast_unsigned();
+        if metadata.len() == 0 || is_marked_dead {
+            return true;
+        }
+        // If the directory's upper bound of fences is missing, a fence is the evidence that there
+        // was one, and keeps fences from starting over.
+        metadata.len() <= TEXT_BYTES as u64 && self.mark.exists()
     }
 
     /// Returns true if any process has locked any part of a name's lock file, or if the file cannot
@@ -198,5 +213,42 @@ impl Files {
     /// Describes a failed call on the lock directory itself.
     fn directory_fault(&self, operation: Operation, error: &io::Error) -> Fault {
         Fault::io(operation, self.directory().to_string_lossy(), error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::storage::daemon_dir::{DaemonDir, FENCE_MARK};
+    use crate::daemon::storage::fence::text::text;
+    use crate::daemon::storage::mount::Mount;
+    use crate::daemon::storage::network::Network;
+
+    /// On a network file system, another program's file stays, and so does a fence while it is the
+    /// only evidence of a lost mark.
+    #[test]
+    fn content_worth_keeping_stays_on_a_network() {
+        let directory = tempfile::tempdir().unwrap();
+        let network = Network::new(&Mount::Local, 0o700, None, None);
+        let files = Files::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
+        fs::write(files.path("empty"), "").unwrap();
+        fs::write(files.path("fence"), text(7)).unwrap();
+        fs::write(files.path("foreign"), "my notes ".repeat(20)).unwrap();
+        fs::File::create(files.path("dead")).unwrap().set_len(57_005).unwrap();
+        let idle_names = || {
+            let mut names = Vec::new();
+            let report = |name: &LockName, collected| {
+                if collected == Collected::Idle {
+                    names.push(name.to_string());
+                }
+            };
+            files.survey(Duration::ZERO, report).unwrap();
+            names.sort();
+            names
+        };
+        assert_eq!(idle_names(), ["dead", "empty"]);
+        files.dir.create().unwrap();
+        fs::write(files.dir.path.join(FENCE_MARK), text(7)).unwrap();
+        assert_eq!(idle_names(), ["dead", "empty", "fence"]);
     }
 }

@@ -47,7 +47,7 @@ const BEYOND_ANCHOR: ByteRange = ByteRange::all_from(ANCHOR_OFFSET + 1);
 
 /// The size of a file that is marked dead. No daemon writes that much into a lock file, and another
 /// program is unlikely to write exactly this much.
-const DEAD_BYTES: i64 = 57_005;
+pub(in crate::daemon::storage) const DEAD_BYTES: i64 = 57_005;
 
 /// The pause before a peek that has met a deletion is repeated.
 const PEEK_RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
