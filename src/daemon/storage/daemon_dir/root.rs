@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 use rustix::fs::{CWD, OFlags};
 
-use super::errors::if_exists;
+use super::errors::{if_exists, is_no_file};
 use super::folder::{Folder, names_in, open_at, refresh, remove, unique_name};
 use super::shared_file::{SharedFile, modified_ms, unix_time};
 use super::{CLOCK_PREFIX, NAME};
@@ -115,11 +115,24 @@ impl DaemonDir {
     /// Lists the names in `.distrilock/` that begin with one of `prefixes`. It fails if the
     /// directory cannot be opened or read: a partial listing could hide a daemon that has crashed.
     pub(crate) fn names(&self, prefixes: &[&str]) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.collect_names(prefixes, &mut names)?;
+        Ok(names)
+    }
+
+    /// Like [`Self::names`], but `names` keeps what was read before an error.
+    pub(crate) fn collect_names(&self, prefixes: &[&str], names: &mut Vec<String>) -> io::Result<()> {
         self.refresh_listing(CWD, &self.path)?;
         let has_prefix = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
-        let names = names_in(&self.path, has_prefix)?;
-        // The errno is hidden, since callers take some errnos to mean that there is no directory.
-        names.collect::<io::Result<_>>().map_err(io::Error::other)
+        for name in names_in(&self.path, has_prefix)? {
+            match name {
+                Ok(name) => names.push(name),
+                // Callers would take this errno to mean that there is no directory.
+                Err(error) if is_no_file(&error) => return Err(io::Error::other(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Returns the mode for a new file, which follows from the current mode of the lock directory.
@@ -233,7 +246,6 @@ mod tests {
     use nix::unistd::Pid;
 
     use super::*;
-    use crate::daemon::storage::daemon_dir::is_no_file;
 
     fn local(directory: &tempfile::TempDir) -> DaemonDir {
         DaemonDir::new(directory.path(), &Mount::Local)

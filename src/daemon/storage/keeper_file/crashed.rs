@@ -70,13 +70,12 @@ impl Crashed {
 
         let mut crashed =
             Self { paths: Vec::new(), delay: Millis::ZERO, unlisted_delay: Millis::ZERO, is_of_this_host: false };
-        let names = match files.dir.names(&[KEEPER_PREFIX, KEPT_PREFIX]) {
-            Ok(names) => names,
-            Err(error) => {
-                crashed.add_unreadable(&error);
-                Vec::new()
-            }
-        };
+        // A file that was listed before an error still counts: it may ask for a longer wait than
+        // the one that we assume for the error.
+        let mut names = Vec::new();
+        if let Err(error) = files.dir.collect_names(&[KEEPER_PREFIX, KEPT_PREFIX], &mut names) {
+            crashed.add_unreadable(&error);
+        }
         for name in names {
             match OtherKeeperFile::read(&files.dir, &name) {
                 // Its daemon or keeper lives, or it is being created or removed.
