@@ -11,7 +11,7 @@ use super::Boards;
 use super::board_file::{OrphanedBoard, claim_orphaned_boards};
 use super::content::Board;
 use crate::account::{Claimant, LockView, PoolShare};
-use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
+use crate::daemon::history::recorder::recorded_event::{Orphan, RecordedEvent};
 use crate::daemon::telemetry::description::Description;
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Claim, Extent, Mode, Taken};
@@ -32,7 +32,7 @@ pub(super) fn report(boards: &Boards) {
     }
 }
 
-fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<HistoryEvent> {
+fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<RecordedEvent> {
     let (ago_ms, ended) = match orphaned.died_ago_ms {
         Some(ago_ms) => (ago_ms, "its daemon died"),
         None => (orphaned.age_ms, "its daemon died, at this time or later"),
@@ -45,7 +45,7 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
         share.members = members.iter().map(|name| Member::new(name.clone(), Labels::new())).collect();
         (claim.extent, claim.slots) = (Extent::new(Mode::POOL, *take), Taken::Pool(share.into()));
     }
-    Some(HistoryEvent {
+    Some(RecordedEvent {
         is_alias: lock.alias_of.is_some(),
         orphan: Some(Orphan { node: Some(orphaned.board.node.clone()), ago_ms }),
         introduction: Some(holder.introduction.clone().into()),
@@ -53,6 +53,6 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
         held_ms: Some(holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms))),
         waited_ms: None,
         ended: Some(ended.to_owned()),
-        ..HistoryEvent::ongoing(LockName::parse(lock.lock.as_bytes()).ok()?, claim, true, Description::default())
+        ..RecordedEvent::ongoing(LockName::parse(lock.lock.as_bytes()).ok()?, claim, true, Description::default())
     })
 }

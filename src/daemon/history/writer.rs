@@ -14,7 +14,7 @@ use super::prune::Bound;
 use super::record::{Closing, Gap, GapCause, Record};
 use super::recorder::History;
 use super::recorder::backlog::{Ending, Endings};
-use super::recorder::history_event::HistoryEvent;
+use super::recorder::recorded_event::RecordedEvent;
 use super::recorder::settings_event::{SettingsEvent, ended_pauses};
 use crate::base::clock::now_ms;
 use crate::base::wall_clock::unix_ms;
@@ -44,7 +44,7 @@ pub(super) struct Sources<'a> {
 
 /// A hold or a wait that has not ended.
 struct Open {
-    event: HistoryEvent,
+    event: RecordedEvent,
     /// The length of its line.
     bytes: u32,
     /// Whether the current segment has it.
@@ -213,7 +213,7 @@ impl<'a> Writer<'a> {
                     continue;
                 }
                 let who = self.sources.locks.mailboxes.description(claim.session);
-                let event = HistoryEvent::ongoing(name, claim, is_held, who);
+                let event = RecordedEvent::ongoing(name, claim, is_held, who);
                 if !event.is_alias {
                     let open = Open { event, bytes: 0, is_written: false, is_gone: false };
                     lasting.insert(id, Some(open.into()));
@@ -237,7 +237,7 @@ impl<'a> Writer<'a> {
                 // A path through a link is held under two names, and counts under one.
                 Ending::Event(event) if event.is_alias => {}
                 Ending::Event(event) => {
-                    let HistoryEvent { name, claim, held_ms, .. } = &*event;
+                    let RecordedEvent { name, claim, held_ms, .. } = &*event;
                     let mut stored = encoder.encode(&event);
                     let id = id_of(&stored.node, name, claim, held_ms.is_some());
                     if event.orphan.is_some() {

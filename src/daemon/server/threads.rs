@@ -237,7 +237,7 @@ impl SessionThread {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::history::recorder::history_event::HistoryEvent;
+    use crate::daemon::history::recorder::recorded_event::RecordedEvent;
     use crate::daemon::locks::mailbox::Mailbox;
     use crate::daemon::storage::OpenFile;
 
@@ -250,7 +250,7 @@ mod tests {
         assert!(size <= 536, "the task has grown to {size} bytes");
         let sizes = [size_of::<Mailbox>(), size_of::<OpenFile>()];
         assert!(sizes.iter().sum::<usize>() <= 256, "mailbox and file have grown to {sizes:?} bytes");
-        let size = size_of::<HistoryEvent>();
+        let size = size_of::<RecordedEvent>();
         assert!(size <= 232, "the event of a hold has grown to {size} bytes");
     }
 }

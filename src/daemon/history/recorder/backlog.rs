@@ -4,7 +4,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use super::history_event::HistoryEvent;
+use super::recorded_event::RecordedEvent;
 use super::settings_event::{SettingsEvent, of_edit};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
@@ -20,7 +20,7 @@ use distrilock_protocol::v1::{self, NameSettings};
 #[derive(Debug)]
 pub(crate) enum Ending {
     /// A hold, or a wait without a grant.
-    Event(Arc<HistoryEvent>),
+    Event(Arc<RecordedEvent>),
     /// The job of a holder, with this exit status.
     Job { name: LockName, session: SessionId, status: u8, at_ms: u64 },
 }
@@ -44,7 +44,7 @@ pub(crate) struct Endings {
 
 impl Backlog {
     /// Adds an event that has ended. Calls `event` only if there is room.
-    pub(super) fn add(&self, event: impl FnOnce() -> Arc<HistoryEvent>) {
+    pub(super) fn add(&self, event: impl FnOnce() -> Arc<RecordedEvent>) {
         let mut endings = locked(&self.endings);
         if endings.list.len() < HISTORY_BACKLOG_MAX {
             endings.list.push(Ending::Event(event()));
@@ -75,9 +75,9 @@ impl Backlog {
         if skips.len() < HISTORY_SKIPS_MAX {
             skips.insert(key, now_ms);
             let event =
-                HistoryEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, Moment(now_ms)), false, who);
-            let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
-            self.add(|| Arc::new(HistoryEvent { ended, is_alias: false, ..event }));
+                RecordedEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, Moment(now_ms)), false, who);
+            let ended = Some(v1::RecordedEvent::SKIPPED.to_owned());
+            self.add(|| Arc::new(RecordedEvent { ended, is_alias: false, ..event }));
         }
     }
 

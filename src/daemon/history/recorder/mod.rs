@@ -1,16 +1,16 @@
 //! [`History`]: who held which lock, from when to when (decision 42). The engine reports
-//! every grant and end. One that took long enough becomes a [`HistoryEvent`], for three sinks:
+//! every grant and end. One that took long enough becomes a [`RecordedEvent`], for three sinks:
 //!
 //! ```text
-//! HistoryEvent -+- --audit, rate limit -+-> the journal
+//! RecordedEvent -+- --audit, rate limit -+-> the journal
 //!               |                       '-> Recent: memory, for HTTP
 //!               '-> Backlog -> the writer -> the lock directory
 //! ```
 
 pub(crate) mod backlog;
-pub(crate) mod history_event;
 mod marks;
 mod recent;
+pub(crate) mod recorded_event;
 pub(crate) mod settings_event;
 
 use std::cell::LazyCell;
@@ -31,9 +31,9 @@ use backlog::Backlog;
 use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, HoldEnd, Past, SessionId};
 use distrilock_protocol::name::LockName;
-use history_event::HistoryEvent;
 use marks::{Mark, Marks};
 use recent::Recent;
+use recorded_event::RecordedEvent;
 
 /// Passes events to the sinks. Each kind has its own rate limit, so that none hides another.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ struct Deferred {
 }
 
 /// An event that has passed the rate limit, and how many before it have not.
-pub(crate) type Admitted = (Arc<HistoryEvent>, u64);
+pub(crate) type Admitted = (Arc<RecordedEvent>, u64);
 
 /// How many events are logged without yielding.
 const AT_ONCE: usize = 16;
@@ -141,7 +141,7 @@ impl History {
         let event = LazyCell::new(|| {
             let claim = claim();
             let who = describe(claim.session);
-            Arc::new(HistoryEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
+            Arc::new(RecordedEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
         });
         let (throttle, is_end) = match past {
             Past::Granted { .. } => (&self.granted, false),
@@ -164,7 +164,7 @@ impl History {
     }
 
     /// Records and logs a hold of another process. Like a loss, it counts however short it was.
-    pub(crate) fn record_orphan(&self, event: HistoryEvent) {
+    pub(crate) fn record_orphan(&self, event: RecordedEvent) {
         let event = Arc::new(event);
         self.backlog.add(|| Arc::clone(&event));
         if self.from_ms != u64::MAX {
@@ -266,8 +266,8 @@ fn reaches(past: &Past, from_ms: u64) -> bool {
 }
 
 /// Writes an event to the journal, without the fields that are `None`.
-fn log_event(event: &HistoryEvent) {
-    let HistoryEvent { name, introduction, held_ms, waited_ms, ended, orphan, .. } = event;
+fn log_event(event: &RecordedEvent) {
+    let RecordedEvent { name, introduction, held_ms, waited_ms, ended, orphan, .. } = event;
     let (session, peer, identity) = (event.claim.session.to_string(), event.peer.as_deref(), event.identity.as_deref());
     let (fallback, peer, identity) = match orphan {
         Some(_) => (session.as_str(), None, identity),

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::history_event::HistoryEvent;
+use super::recorded_event::RecordedEvent;
 use crate::base::sync::locked;
 use crate::limits::{RECENT_ENDS_MAX, RECENT_ENDS_PER_LOCK_MAX};
 use distrilock_engine::Taken;
@@ -24,7 +24,7 @@ pub(crate) struct Recent {
 /// The ends, numbered as they came.
 #[derive(Debug, Default)]
 struct Ends {
-    by_lock: BTreeMap<(LockName, u64), HistoryEvent>,
+    by_lock: BTreeMap<(LockName, u64), RecordedEvent>,
     locks: BTreeMap<u64, LockName>,
 }
 
@@ -36,7 +36,7 @@ fn of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
 impl Recent {
     /// Adds an end. The oldest one goes: of this lock if it has many, so that a busy lock does not
     /// take the place of all others, or of all locks.
-    pub(super) fn add(&self, mut end: HistoryEvent) {
+    pub(super) fn add(&self, mut end: RecordedEvent) {
         // A share of a pool can be large, and is not shown.
         end.claim.slots = Taken::default();
         let lock = &end.name.clone();
@@ -66,7 +66,7 @@ impl Recent {
     }
 
     /// What is known of a lock, the latest first.
-    pub(crate) fn ends(&self, lock: &LockName) -> Vec<HistoryEvent> {
+    pub(crate) fn ends(&self, lock: &LockName) -> Vec<RecordedEvent> {
         locked(&self.ends).by_lock.range(of(lock)).rev().map(|(_, end)| end.clone()).collect()
     }
 }
@@ -78,9 +78,9 @@ mod tests {
     use distrilock_engine::time::Moment;
     use distrilock_engine::{Claim, SessionId, Want};
 
-    fn end(name: LockName, at_ms: u64) -> HistoryEvent {
+    fn end(name: LockName, at_ms: u64) -> RecordedEvent {
         let claim = Claim::new(SessionId(1), Want::PLAIN, Moment::BOOT);
-        HistoryEvent { at_ms, ..HistoryEvent::ongoing(name, claim, true, Description::default()) }
+        RecordedEvent { at_ms, ..RecordedEvent::ongoing(name, claim, true, Description::default()) }
     }
 
     /// A busy lock forgets only its own past; beyond the limit of all locks, the oldest end goes.

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use super::deadlines::{Deadlines, Holder};
 use super::state::State;
 use crate::base::clock;
-use crate::daemon::history::recorder::history_event::{HistoryEvent, Orphan};
+use crate::daemon::history::recorder::recorded_event::{Orphan, RecordedEvent};
 use crate::daemon::server::HandedClient;
 use crate::daemon::telemetry::Telemetry;
 use crate::daemon::telemetry::description::Description;
@@ -189,13 +189,13 @@ pub(super) fn record_ended_holds(telemetry: &Telemetry, state: State) {
         for holder in holders {
             // A holder that was left behind has no connection in the state.
             let HandedClient { introduction, identity } = clients.get(&holder.session).cloned().unwrap_or_default();
-            telemetry.history.record_orphan(HistoryEvent {
+            telemetry.history.record_orphan(RecordedEvent {
                 introduction: Some(introduction.into()),
                 identity,
                 held_ms: Some(clock::now().since(holder.since).0),
                 ended: Some("the restart of its daemon failed".to_owned()),
                 orphan: Some(Orphan { node: None, ago_ms: 0 }),
-                ..HistoryEvent::ongoing(name.clone(), holder, true, Description::default())
+                ..RecordedEvent::ongoing(name.clone(), holder, true, Description::default())
             });
         }
     }

@@ -1,4 +1,4 @@
-//! [`HistoryEvent`]: a hold or a wait, as every sink of the history receives it.
+//! [`RecordedEvent`]: a hold or a wait, as every sink of the history receives it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use distrilock_protocol::v1::Introduction;
 /// A hold with the wait before it, or a wait without a grant. The protocol's type of this name is
 /// its form on disk and on the wire, with times on the lock directory's clock.
 #[derive(Clone, Debug)]
-pub(crate) struct HistoryEvent {
+pub(crate) struct RecordedEvent {
     pub(crate) name: LockName,
     /// Whether `name` is the second name of a path through a link, which is held under both.
     pub(crate) is_alias: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Orphan {
     pub(crate) ago_ms: u64,
 }
 
-impl HistoryEvent {
+impl RecordedEvent {
     /// Creates the event of a hold or a wait that has not ended.
     pub(crate) fn ongoing(name: LockName, claim: Claim, is_held: bool, who: Description) -> Self {
         Self {
