@@ -46,14 +46,14 @@ impl Encoder<'_> {
         self.at(now_ms()).wrapping_sub(unix_ms()).cast_signed()
     }
 
-    pub(super) fn encode(&self, event: &RecordedEvent) -> v1::RecordedEvent {
+    pub(super) fn encode(&self, event: &RecordedEvent) -> v1::HistoryEvent {
         let RecordedEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
         let since_ms = match orphan {
             Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
             None => self.at(claim.since.0),
         };
-        let mut stored = v1::RecordedEvent::default();
+        let mut stored = v1::HistoryEvent::default();
         (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
         stored.node = orphan.as_ref().and_then(|orphan| orphan.node.as_deref()).unwrap_or(self.node).to_owned();
         stored.introduction = event.introduction.as_deref().cloned().unwrap_or_default();
@@ -99,7 +99,7 @@ pub(super) fn encode_settings(event: SettingsEvent, ahead_ms: i64) -> Vec<Extens
 }
 
 /// Adds how much of the lock a claim has or wants.
-fn extent_of(claim: &Claim, event: &mut v1::RecordedEvent) {
+fn extent_of(claim: &Claim, event: &mut v1::HistoryEvent) {
     event.mode = claim.mode().into();
     match claim.extent {
         Extent::Exclusive | Extent::Shared => {}

@@ -76,7 +76,7 @@ impl Backlog {
             skips.insert(key, now_ms);
             let event =
                 RecordedEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, Moment(now_ms)), false, who);
-            let ended = Some(v1::RecordedEvent::SKIPPED.to_owned());
+            let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
             self.add(|| Arc::new(RecordedEvent { ended, is_alias: false, ..event }));
         }
     }

@@ -10,7 +10,7 @@ use distrilock_engine::{Claim, HoldEnd, Mode, Past, WaitEnd};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Introduction;
 
-/// A hold with the wait before it, or a wait without a grant. The protocol's type of this name is
+/// A hold with the wait before it, or a wait without a grant. The protocol's `HistoryEvent` is
 /// its form on disk and on the wire, with times on the lock directory's clock.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedEvent {
