@@ -49,7 +49,8 @@ pub(super) fn set_waiting(file: impl AsFd, mode: Mode, range: ByteRange) -> Resu
 }
 
 /// Returns one lock of another open file that would keep `range` from being locked in `mode`, if
-/// there is any. It locks nothing.
+/// there is any. It locks nothing. This is how a daemon sees what other processes hold without
+/// getting in their way.
 ///
 /// # Errors
 /// Any errno of fcntl(2).

@@ -100,8 +100,10 @@ impl Files {
         performed
     }
 
-    /// Makes the system calls of an operation, in the way that this kind of file system needs. It
-    /// does not check whether clients of a dead daemon may still work under the name.
+    /// Makes the system calls of an operation on a name's lock file, in the way that this kind of
+    /// file system needs. A lock that it takes must not be granted yet: the caller still has to
+    /// check whether clients of a dead daemon may work under the name. `search` chooses the members
+    /// or slots if the name is a pool.
     fn execute(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, search: Option<&Search<'_>>) -> Performed {
         let performed = match self.network() {
             Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, search),
@@ -154,8 +156,9 @@ impl Files {
         None
     }
 
-    /// Gives back what a successful try has locked, because it must not be granted. The caller
-    /// replaces the outcome in the result.
+    /// Unlocks what the operation `tried` has just locked, because it must not be granted: a dead
+    /// daemon's client may still work, or the checks after the lock have failed. Nobody would
+    /// release those locks otherwise. The caller replaces the outcome in the result.
     ///
     /// A take *joins* if sessions of this daemon hold other slots through the same file.
     fn undo_try(&self, name: &LockName, op: FileOp, mut tried: Performed) -> Performed {

@@ -67,8 +67,9 @@ impl<'a> Search<'a> {
         self.busy.borrow().set.contains(&place)
     }
 
-    /// Records that another process has locked the slot or member at `place`, unless that is known
-    /// already.
+    /// Records that another process has locked the pool's slot or member with the number `place`,
+    /// unless that is known already. This search then does not test it again, and the engine lets
+    /// later searches skip such a member, which saves a system call each time.
     fn record_busy(&self, place: u32) {
         let mut busy = self.busy.borrow_mut();
         let is_new = busy.set.insert(place);
@@ -244,10 +245,10 @@ impl OpenFile {
         }
     }
 
-    /// Returns the places in `within` that are locked through other open files. A place is the
-    /// number of a pool's slot or member, and has one byte of the lock file. The kernel reports
-    /// only one conflicting lock for each query, so the places on both sides of that lock are
-    /// queried in turn.
+    /// Returns the places in `within` that are locked through other open files, so that the caller
+    /// can choose among the rest, or report which are in use. A place is the number of a pool's
+    /// slot or member, and has one byte of the lock file. The kernel reports only one conflicting
+    /// lock for each query, so the places on both sides of that lock are queried in turn.
     pub(super) fn held_elsewhere(&self, within: Range<u32>) -> Result<Spans, CallResult> {
         let mut held = Vec::new();
         let mut to_query = vec![within];
@@ -268,8 +269,9 @@ impl OpenFile {
     }
 }
 
-/// Returns which of the slots or members in `span`, one byte each, a lock covers that the kernel
-/// has reported as conflicting with them. The result is never empty.
+/// Returns which of a pool's slots or members in `span`, one byte each, are covered by `found`, a
+/// lock that the kernel has reported as conflicting with them. The caller counts those as held and
+/// queries the rest. The result is never empty, so that search always ends.
 fn places_covered(found: &flock, span: &Range<u32>) -> Range<u32> {
     // A lock without a positive length has no end.
     let found_end = if found.l_len > 0 { found.l_start.saturating_add(found.l_len) } else { i64::MAX };

@@ -17,8 +17,9 @@ impl Files {
         Ok(())
     }
 
-    /// Returns true if the file system reports that it has no free block left. Empty files can
-    /// usually still be created then. This may wait for a file server.
+    /// Returns true if the file system reports that it has no free block left, for a warning of the
+    /// health check. Empty files can usually still be created then. If the query fails, nothing is
+    /// reported. This may wait for a file server.
     pub(crate) fn is_full(&self) -> bool {
         let Ok(usage) = statvfs(self.directory()) else { return false };
         let reports_its_size = usage.f_blocks > 0;
@@ -27,6 +28,7 @@ impl Files {
 
     /// Returns for how much longer this daemon grants no name at all, because clients of a crashed
     /// daemon may still work under any. Returns `None` if it holds back only some names or none.
+    /// The health check reports this as a reason why nothing is granted.
     pub(crate) fn all_withheld_for(&self) -> Option<Millis> {
         let delay = self.withheld.current()?;
         if !delay.names.all {

@@ -92,14 +92,17 @@ pub(super) const fn number(total: u16) -> ByteRange {
     ByteRange::byte(NUMBERS.start + total as i64)
 }
 
-/// Returns the bytes of `count` consecutive slots, starting with slot `first`.
+/// Returns the bytes of the lock file that stand for `count` consecutive slots of a counting
+/// semaphore, starting with slot `first`. A daemon holds a slot by write-locking its byte, so the
+/// kernel gives each slot to only one daemon.
 pub(super) const fn slots(first: u16, count: u16) -> ByteRange {
     debug_assert!(count > 0, "a length of 0 would cover all later slots too");
     ByteRange { start: SLOTS + first as i64, length: count as i64 }
 }
 
 /// Returns the bytes of a span of places. A *place* is the engine's number for anything that has a
-/// byte of its own: a slot of a name, or a slot or member of a pool.
+/// byte of its own: a slot of a name, or a slot or member of a pool. A daemon write-locks these
+/// bytes to hold them, which keeps other daemons from granting the same ones.
 pub(super) const fn places(span: &std::ops::Range<u32>) -> ByteRange {
     let start = SLOTS + span.start as i64;
     let length = (span.end - span.start) as i64;
@@ -132,8 +135,9 @@ pub(super) fn lowered(range: ByteRange) -> ByteRange {
     ByteRange { start: ceph_start, length: ceph_end - ceph_start }
 }
 
-/// Translates a lock that the kernel has reported on CephFS back to the usual offsets. This is the
-/// inverse of [`lowered`].
+/// Translates a lock that the kernel has reported on CephFS back to the usual offsets, from which
+/// callers tell its holder's mode or slots. This is the inverse of [`lowered`], which moves ranges
+/// below 2^31 because CephFS mishandles locks beyond that.
 pub(super) fn raised(found: flock) -> flock {
     // On CephFS, the kernel reports a lock without an end as one that ends before it starts.
     let length = found.l_len.max(0);
@@ -146,7 +150,9 @@ pub(super) fn raised(found: flock) -> flock {
     flock { l_start, l_len: end - l_start, ..found }
 }
 
-/// Translates a usual offset to the one on CephFS. An offset below all moved regions stays.
+/// Translates an offset in a lock file to the one that is locked on CephFS, which mishandles locks
+/// beyond 2^31. The bytes for slots and fences usually lie far beyond that, so their regions are
+/// moved down. An offset below all moved regions stays.
 fn ceph_offset(offset: i64) -> i64 {
     for region in &MOVED_REGIONS {
         if offset >= region.usual_start {
@@ -156,7 +162,9 @@ fn ceph_offset(offset: i64) -> i64 {
     offset
 }
 
-/// Translates an offset on CephFS to the usual one. An offset below all moved regions stays.
+/// Translates an offset that CephFS has reported to the usual one, by which the daemon knows what
+/// the byte stands for. On CephFS, the high regions of a lock file are moved down, because it
+/// mishandles locks beyond 2^31. An offset below all moved regions stays.
 fn usual_offset(offset: i64) -> i64 {
     for region in &MOVED_REGIONS {
         if offset >= region.ceph_start {

@@ -19,7 +19,9 @@ use distrilock_protocol::name::LockName;
 
 impl Files {
     /// Returns the mode in which a name is held, as far as its lock file shows that without being
-    /// locked. Returns `None` if nobody holds the name, or if that cannot be found out.
+    /// locked. Returns `None` if nobody holds the name, or if that cannot be found out. The caller
+    /// uses this to refuse a request early whose mode disagrees with the holders', such as one with
+    /// another number of slots.
     pub(crate) fn mode_in_use(&self, name: &LockName) -> Option<Mode> {
         // On a network file system, a lock file must not be open while it is deleted. Only the
         // engine's steps see to that (`unlink_guard`), so only they may open one.
@@ -117,9 +119,10 @@ impl OpenFile {
         CallResult::Yes
     }
 
-    /// Finds out how other processes hold the name. Returns `Uses` with their mode, or `No` if none
-    /// does. A single query of [`NUMBERS`] tells, because the kinds of holders lock these bytes in
-    /// different ways.
+    /// Finds out how other processes hold the name, so that a request which disagrees with them, as
+    /// on the number of slots, is refused instead of waiting. Returns `Uses` with their mode, or
+    /// `No` if none does. A single query tells, because the kinds of holders lock [`NUMBERS`], the
+    /// bytes that declare a number of slots, in different ways.
     pub(super) fn mode_held_elsewhere(&self) -> CallResult {
         let found = match self.conflicting_lock(Mode::Exclusive, NUMBERS) {
             Ok(Some(found)) => found,
@@ -189,7 +192,8 @@ impl OpenFile {
         answer
     }
 
-    /// Returns the slots below `total` that no process has locked, in ascending order.
+    /// Returns the slots that a request could get, in ascending order: those of a counting
+    /// semaphore with `total` slots whose bytes no process has locked. It locks nothing.
     fn free_slots(&self, total: u16) -> Result<Vec<u16>, CallResult> {
         let mut free = Vec::new();
         self.find_slots_not_held_elsewhere(0, total, &mut free)?;
@@ -199,9 +203,10 @@ impl OpenFile {
         Ok(free)
     }
 
-    /// Appends to `free`, in ascending order, the slots in `from..to` that no other process has
-    /// locked. The kernel reports only one conflicting lock for each query, so this recurses into
-    /// the slots on both sides of that lock.
+    /// Appends to `free`, in ascending order, the slots of a counting semaphore in `from..to` whose
+    /// bytes no other process has locked. These are the candidates for a grant. Querying whole
+    /// ranges saves a call for each slot. The kernel reports only one conflicting lock for each
+    /// query, so this recurses into the slots on both sides of that lock.
     fn find_slots_not_held_elsewhere(&self, from: u16, to: u16, free: &mut Vec<u16>) -> Result<(), CallResult> {
         debug_assert!(from <= to, "the bounds of a search lie within those of its caller");
         if from == to {
@@ -219,9 +224,10 @@ impl OpenFile {
     }
 }
 
-/// Returns which of the slots in `from..to`, one byte each, a lock covers that the kernel has
-/// reported as conflicting with them. There must be at least one slot, and the result is never
-/// empty.
+/// Returns which of the slots in `from..to`, one byte each, are covered by `found`, a lock that the
+/// kernel has reported as conflicting with them. The search for free slots leaves those out, and
+/// goes on with the rest. There must be at least one slot. The result is never empty, so that
+/// search always ends.
 fn slots_covered(found: &flock, from: u16, to: u16) -> Range<u16> {
     // A length of 0 means that the lock has no end.
     let found_end = if found.l_len == 0 { i64::MAX } else { found.l_start.saturating_add(found.l_len) };
@@ -234,7 +240,9 @@ fn slots_covered(found: &flock, from: u16, to: u16) -> Range<u16> {
     covered
 }
 
-/// Converts an offset in the lock file to a slot number, clamped to `from..=to`.
+/// Converts the start or end of another process's lock to a slot number; each slot is one byte of
+/// the lock file. The result is clamped to `from..=to`, the slots being searched, because the lock
+/// may reach beyond them or cover the whole file.
 fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
     let range = slots(from, to - from);
     let distance = offset.saturating_sub(range.start).clamp(0, range.length);
@@ -242,7 +250,8 @@ fn slot_at(offset: i64, from: u16, to: u16) -> u16 {
 }
 
 /// Returns the mode in which a process holds the name, given a lock of that process that overlaps
-/// [`NUMBERS`], the bytes by which holders declare how many slots the name has.
+/// [`NUMBERS`], the bytes by which holders declare how many slots the name has. The caller compares
+/// that mode with a request's, since all holders must agree on the number.
 fn mode_of(found: &flock) -> Mode {
     if i32::from(found.l_type) != F_RDLCK {
         return Mode::Exclusive;

@@ -8,8 +8,9 @@ use super::ofd_lock;
 use super::ranges::ALL;
 use distrilock_engine::Mode;
 
-/// Returns the name of a required system call that this kernel or sandbox lacks, if there is one.
-/// The test calls go to /proc, so that no file server can delay them.
+/// Returns the name of a required system call that this kernel or sandbox lacks, if there is one,
+/// so that the daemon refuses to start instead of failing requests later. The test calls go to
+/// /proc, so that no file server can delay them.
 pub(super) fn missing() -> Option<&'static str> {
     // fcntl(2) answers a command that it does not know with EINVAL. If /proc cannot be opened, this
     // test shows nothing, and is skipped.

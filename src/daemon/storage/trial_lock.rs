@@ -14,7 +14,8 @@ use super::ranges::ALL;
 use crate::base::shortage::is_shortage;
 use distrilock_engine::Mode;
 
-/// Locks a whole file exclusively, and creates it if it is missing. Dropping the returned file
+/// Locks a whole file exclusively, and creates it if it is missing. `distrilock doctor` tests with
+/// this whether two processes exclude each other on a file system. Dropping the returned file
 /// unlocks it. Returns `None` if another process has locked it.
 ///
 /// # Errors
@@ -29,6 +30,7 @@ pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
 }
 
 /// Locks a whole file like [`try_lock`], but blocks while another process has locked it.
+/// `distrilock doctor` measures with this how soon the file system wakes a waiter.
 ///
 /// # Errors
 /// If the file cannot be opened or locked.
@@ -59,7 +61,8 @@ fn open_flags_for(path: &Path) -> io::Result<OFlag> {
     }
 }
 
-/// Tests whether a daemon could open an existing lock file: opens it as daemons do, and closes it.
+/// Tests for `distrilock doctor` whether a daemon could open an existing lock file: opens it as
+/// daemons do, and closes it.
 ///
 /// # Errors
 /// If it cannot be opened to read and write.

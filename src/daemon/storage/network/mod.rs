@@ -76,8 +76,11 @@ enum Proof {
 }
 
 impl Network {
-    /// Describes the file system `mount`. `directory_mode` is the lock directory's mode. `timing`
-    /// is given for a server that grants leases, whose silence counts from this call.
+    /// Decides, from the kind of `mount`, whether this host can watch its lease (the time for which
+    /// the server keeps a silent host's locks) and may delete lock files. `directory_mode` is the
+    /// lock directory's mode, from which new files get theirs. `timing` is given for a server that
+    /// grants leases, whose silence counts from this call. `restarts` is given on NFSv4, where a
+    /// restart of the server can grant a lock twice.
     #[must_use]
     pub(crate) fn new(
         mount: &Mount,
@@ -178,17 +181,20 @@ impl Network {
         self.lease_time.as_ref().map(LeaseTime::timing)
     }
 
-    /// Follows what may change when an NFS server restarts: its lease time, and whether it grants
-    /// delegations. This does not wait for the server, and does nothing on other file systems.
+    /// Picks up what may change when an NFS server restarts: its lease time, and whether it grants
+    /// delegations, under which a host locks files without asking it. Both decide when our locks
+    /// must count as lost, so the watch of the server's silence calls this periodically. This does
+    /// not wait for the server, and does nothing on other file systems.
     pub(crate) fn follow_nfs_server(&self) {
         let Some(restarts) = &self.restarts else { return };
         self.record_lease_time(restarts.read_lease());
         delegations::recheck_after_restart(restarts);
     }
 
-    /// Shortens the lease time if the kernel shows a shorter timeout of a CephFS. It never grows,
-    /// because a longer timeout may belong to another cluster. This may wait for the kernel's
-    /// client, and does nothing on other file systems.
+    /// Shortens the lease time if the kernel shows a shorter timeout of a CephFS, so that holders
+    /// still stop before the cluster gives a silent host's locks away. It never grows, because a
+    /// longer timeout may belong to another cluster. This may wait for the kernel's client, and
+    /// does nothing on other file systems.
     pub(crate) fn follow_ceph_cluster(&self) {
         let Some(timing) = self.timing() else { return };
         if self.backend == Backend::Ceph
@@ -198,7 +204,9 @@ impl Network {
         }
     }
 
-    /// Adapts the timing to the lease time that the kernel shows; `None` if it shows none.
+    /// Adapts the tolerated silence of the server to the lease time that the kernel shows, so that
+    /// holders still stop before the server can give their locks away. `shown` is `None` if the
+    /// kernel shows none.
     fn record_lease_time(&self, shown: Option<Duration>) {
         if let Some(lease_time) = &self.lease_time
             && let Some(lease) = &self.lease
@@ -207,8 +215,10 @@ impl Network {
         }
     }
 
-    /// Honours the stop time that the previous process has promised to the sessions it handed over.
-    /// If that is longer than ours, less silence may be tolerated.
+    /// Takes over the time that the previous process, before a restart, told its clients they may
+    /// take to stop after losing a lock. If that is longer than ours, the daemon may have to give
+    /// up on a silent server sooner, so that they still stop before the server gives their locks
+    /// away.
     pub(crate) fn promise_stop_time(&self, stop: Duration) {
         if let Some(lease_time) = &self.lease_time
             && let Some(lease) = &self.lease
@@ -217,7 +227,8 @@ impl Network {
         }
     }
 
-    /// Returns the minor version of NFSv4, or `None` on another file system.
+    /// Returns the minor version of NFSv4 for the daemon's description of its storage, or `None` on
+    /// another file system.
     #[must_use]
     pub(crate) fn minor(&self) -> Option<u8> {
         match self.backend {
@@ -243,8 +254,9 @@ impl Network {
         self.deletes
     }
 
-    /// Returns how long a deletion may last, counted from the last proof that the
-    /// server knows the lock under which it deletes. After that, the deleting process is killed.
+    /// Returns how long the deletion of a lock file may last, counted from the last proof that the
+    /// server knows the lock under which it deletes. After that, the deleting process is killed: a
+    /// deletion that outlasted the lease could remove a file that another host has locked since.
     pub(super) fn unlink_time_max(&self) -> Millis {
         match &self.lease {
             Some(lease) => timing::unlink_time_max(lease.tolerated_silence()),
@@ -302,7 +314,8 @@ impl Network {
     }
 
     /// Returns true if no lock is trusted at the moment, whatever the server answers: its lease
-    /// time is too short or unknown, or it has recently restarted and grants delegations.
+    /// time is too short or unknown, or it has recently restarted and grants delegations. Holders
+    /// are then told that their locks are lost, and no new lock is granted.
     #[must_use]
     pub(crate) fn is_in_doubt(&self) -> bool {
         let Some(lease) = &self.lease else { return false };
@@ -331,8 +344,10 @@ impl Network {
     }
 
     /// Asks the server whether it still knows the locks of an open file, which has locked `range`
-    /// in `mode`, and records the answer in the lease. This blocks while the server does not
-    /// answer.
+    /// in `mode`. Linux does not report a lock that the server has dropped, so the daemon has to
+    /// ask. The answer is recorded in the lease: a confirmation ends the server's silence, and a
+    /// loss starts a new epoch, in which earlier proofs do not count. This blocks while the server
+    /// does not answer.
     ///
     /// # Errors
     /// If the answer says nothing about the locks.
@@ -377,6 +392,7 @@ impl Network {
     }
 
     /// Returns whether an error means that the server has forgotten the file or this host's locks.
+    /// Callers then treat the file's locks as lost, instead of reporting a failed call.
     pub(super) fn means_lost(&self, errno: Errno) -> bool {
         // ceph-fuse returns ESHUTDOWN once its session was ended, and the kernel returns ENOTCONN
         // once ceph-fuse is gone.

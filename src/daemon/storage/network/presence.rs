@@ -106,6 +106,8 @@ impl From<StatedVersion> for String {
 
 impl DaemonInfo {
     /// Describes this process, whose lock directory is on the NFS server at the address `server`.
+    /// The description goes into the daemon's presence file, from which other daemons detect hosts
+    /// that share one NFS client name, and so wipe each other's locks.
     ///
     /// # Errors
     /// If the system is short of resources. A fact that cannot be read for another reason is left
@@ -146,6 +148,8 @@ impl DaemonInfo {
 
 /// Returns the identifier that the kernel adds to the host's name when it introduces itself to an
 /// NFSv4 server, if one is set. That of the network namespace goes before the module's parameter.
+/// The daemon needs the whole name to warn of two hosts that use the same one, and so wipe each
+/// other's locks.
 fn nfs_unique_id() -> io::Result<Option<String>> {
     let of_namespace = read_kernel_value("/sys/fs/nfs/net/nfs_client/identifier")?;
     let of_module = read_kernel_value("/sys/module/nfs/parameters/nfs4_unique_id")?;
@@ -233,7 +237,9 @@ impl Presence {
     }
 }
 
-/// Writes the content of a new presence file through to the server, and closes the file.
+/// Writes a daemon's description into its new presence file, and closes the file. The sync sends it
+/// to the server before the caller locks the file, because other hosts take a locked file without a
+/// description for no daemon's.
 fn write_and_close(file: SharedFile, text: &str) -> io::Result<()> {
     file.write_all_at(text.as_bytes(), 0)?;
     file.sync_all()?;
@@ -241,8 +247,9 @@ fn write_and_close(file: SharedFile, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether a file in `dir` still exists. The directory is refreshed first, because the
-/// kernel's cache may show a name that another host has removed.
+/// Returns whether this daemon's new presence file still exists: another daemon may have removed it
+/// as a dead daemon's before it was locked. The directory is refreshed first, because the kernel's
+/// cache may show a name that another host has removed.
 fn exists_on_server(dir: &DaemonDir, path: &Path) -> io::Result<bool> {
     refresh(CWD, &dir.path)?;
     Ok(if_exists(fs::symlink_metadata(path))?.is_some())
@@ -258,8 +265,10 @@ pub(crate) struct Others {
     pub is_complete: bool,
 }
 
-/// Returns the running daemons, except for the one whose file is `own`, and removes the files of
-/// daemons that have ended. It scans the directory repeatedly while some file cannot be judged.
+/// Returns the running daemons of a network lock directory, except for the one whose presence file
+/// is `own`, and removes the files of daemons that have ended. Callers list the daemons, or look
+/// for hosts that share an NFS client name and so wipe each other's locks. The scan is repeated
+/// while some file cannot be judged, since its daemon may be just writing or replacing it.
 ///
 /// # Errors
 /// If the system is short of resources.
@@ -285,7 +294,8 @@ pub(crate) fn others(dir: &DaemonDir, own: Option<&Path>) -> io::Result<Others> 
 
 /// Goes once through the presence files, in which daemons say who they are, except those whose
 /// names are in `judged`. It adds each daemon that runs to `running`, and each file whose daemon is
-/// known to run or to have ended to `judged`. Returns whether it could tell for all.
+/// known to run or to have ended to `judged`. Returns whether it could tell for all. If not, the
+/// caller scans again, and `judged` keeps it from listing a daemon twice.
 fn scan(dir: &DaemonDir, judged: &mut HashSet<String>, running: &mut Vec<DaemonInfo>) -> io::Result<bool> {
     let server_time = dir.time()?;
     let names = names_in(&dir.path, |name| name.starts_with(PRESENCE_PREFIX))?.take(PRESENCES_MAX);

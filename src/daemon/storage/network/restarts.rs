@@ -73,7 +73,9 @@ impl Restarts {
         Self::with_statistics(File::open(STATISTICS)?, directory, nfs, lease)
     }
 
-    /// Does the same as [`Self::of`], with the statistics in the file `stats`.
+    /// Starts to watch an NFS server for restarts, after which it could grant a lock twice. `stats`
+    /// is /proc/self/mountstats, or a test's substitute. It counts the *introductions* of this host
+    /// to a server that does not know it, so a later change of that count shows a restart.
     fn with_statistics(stats: File, directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
         let mut restarts = Self {
             stats: Mutex::new(stats),
@@ -123,8 +125,10 @@ impl Restarts {
         Duration::from_millis(self.longest_lease_ms.load(Ordering::SeqCst))
     }
 
-    /// Reads the lease time that the kernel shows, and remembers it if it is the longest so far.
-    /// Returns `None` if the statistics cannot be read or do not show it.
+    /// Reads the NFS server's lease time as the kernel shows it, since a restart may have changed
+    /// it. The longest one so far is remembered: other hosts may rely on it, so nothing is granted
+    /// for that long after a restart. Returns `None` if the statistics cannot be read or do not
+    /// show it.
     pub(super) fn read_lease(&self) -> Option<Duration> {
         let statistics = self.statistics().ok()?;
         let lease = Duration::from_secs(lease_seconds(&statistics, &self.nfs.mount_point)?);
@@ -161,8 +165,9 @@ impl Restarts {
         introductions != Some(handled)
     }
 
-    /// If a server that granted no delegations has restarted, marks that restart as handled and
-    /// returns true. Such a restart costs no lock, but the server may have changed its settings.
+    /// If a server that granted no delegations (which let a host lock files without asking it) has
+    /// restarted, marks that restart as handled and returns true. Such a restart costs no lock, but
+    /// the server may have changed its settings, so the caller checks for delegations again.
     pub(super) fn handle_harmless_restart(&self) -> bool {
         // The order matters: only the checking thread sets `may_delegate`, and it does so before it
         // clears `is_checking`.
@@ -186,13 +191,17 @@ impl Restarts {
     }
 
     /// Returns how often this host has introduced itself to a server that did not know it (RFC
-    /// 7530, section 16.33; RFC 8881, section 18.35), or `None` if the kernel does not show that.
+    /// 7530, section 16.33; RFC 8881, section 18.35), or `None` if the kernel does not show that. A
+    /// restarted server knows no host, so a change of this number is how the daemon detects a
+    /// restart.
     fn introductions(&self) -> io::Result<Option<u64>> {
         let call = if self.nfs.minor == 0 { "SETCLIENTID" } else { "EXCHANGE_ID" };
         Ok(calls(call, &self.statistics()?, &self.nfs.mount_point))
     }
 
-    /// Reads the current content of /proc/self/mountstats. The mutex protects the file's position.
+    /// Reads the current content of /proc/self/mountstats, which shows the NFS server's lease time
+    /// and its restarts. The file stays open, so that a shortage of descriptors is not mistaken for
+    /// a restart. The mutex protects the file's position.
     fn statistics(&self) -> io::Result<Vec<u8>> {
         let mut text = Vec::new();
         let mut stats = locked(&self.stats);

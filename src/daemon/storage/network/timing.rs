@@ -55,9 +55,11 @@ pub struct TimingError {
 }
 
 impl Timing {
-    /// Returns the timing for a lease. By default, the tolerated silence is two thirds of the
-    /// lease, and the stop time a sixth of it, but at most 10 s. Probes are a sixth of the silence
-    /// apart. Only [`Self::check`] says whether the result is safe.
+    /// Fills in the times that the options leave open, from the server's `lease`: the time after
+    /// which it may give a silent host's locks away. Within it, the daemon has to give up on the
+    /// server (`silence`, by default two thirds of the lease), and holders have to `stop` (a sixth,
+    /// but at most 10 s). Probes of the server are a sixth of the silence apart. Only
+    /// [`Self::check`] says whether the result is safe.
     #[must_use]
     pub fn of(lease: Duration, silence: Option<Duration>, stop: Option<Duration>, dead_after: Duration) -> Self {
         let silence = silence.unwrap_or(lease * 2 / 3);

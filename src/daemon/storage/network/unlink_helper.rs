@@ -110,8 +110,10 @@ fn run_helper(path: &CStr, deadline: Moment, gate: io::Result<File>) -> io::Resu
     wait_or_kill(helper, deadline)
 }
 
-/// Waits for the helper to end, and kills it at `deadline`. Returns its
-/// exit status, or `None` if a signal ended it.
+/// Waits for the process that deletes a lock file, and kills it at `deadline`. The kernel repeats a
+/// request to the file server for as long as its sender lives, and a late deletion could remove a
+/// file that another host has locked since. Returns the exit status, or `None` if a signal ended
+/// the process.
 fn wait_or_kill(mut helper: Child, deadline: Moment) -> io::Result<Option<i32>> {
     if let Some(output) = &helper.stdout {
         // The helper writes nothing, so the pipe becomes readable only when the helper ends.

@@ -92,8 +92,10 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     own.record.heartbeat = if needs_heartbeat { *counter } else { 0 };
 }
 
-/// Returns the time between two checks of the shared table for dead daemons. On a file server, it
-/// is a fraction of the lease.
+/// Returns the time between two periodic checks of the shared table of daemons. They find dead
+/// daemons, so that the wait for their clients starts before anybody asks for their names. On a
+/// file server, each check also advances the heartbeat, from which others measure this host's
+/// silence against the lease, so the interval is a fraction of the lease.
 fn check_interval(files: &Files) -> Millis {
     match files.network().and_then(Network::timing) {
         Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),

@@ -67,8 +67,10 @@ pub(super) struct NameList {
 }
 
 impl NameList {
-    /// Adds the hash of a name that is in use, in memory only, and returns its position in the
-    /// list.
+    /// Adds the hash of a name to the list from which other daemons learn, if this one dies, which
+    /// names to hold back while its clients still work. It changes only the memory, so the caller
+    /// has to write the list before the grant. Returns the position by which the name is removed
+    /// later.
     pub(super) fn add(&mut self, key: Key) -> usize {
         self.make_room();
         let position = self.gaps.pop().expect("room has been made");
@@ -79,7 +81,9 @@ impl NameList {
         position
     }
 
-    /// Removes the key at a position that [`add`](Self::add) has returned.
+    /// Removes a released name, at the position that [`add`](Self::add) has returned, so that other
+    /// daemons do not hold it back if this one dies. It leaves a gap for the next name, since the
+    /// other names are known by their positions.
     pub(super) fn remove(&mut self, position: usize) {
         debug_assert!(self.keys[position] != GAP, "a listing is removed only once");
         let key = Key(u64::from_le_bytes(self.keys[position]));
@@ -94,7 +98,8 @@ impl NameList {
     }
 
     /// Returns the summary of this list for the table that all daemons share: a bit for each class
-    /// of hashes, or bucket, of which the list has at least one.
+    /// of hashes, or bucket, of which the list has at least one. From these bits, another daemon
+    /// learns with one read whose death it has to rule out before it grants a name.
     pub(super) fn buckets(&self) -> Buckets {
         let mut buckets = [0; ROWS];
         for (row, counts) in self.counts.iter().enumerate() {
@@ -107,15 +112,19 @@ impl NameList {
         buckets
     }
 
-    /// Writes the positions that have changed. They count as written even if this fails, so the
-    /// file can then be repaired only by [`write_all`](Self::write_all).
+    /// Brings the file up to date from which other daemons learn, if this one dies, which names it
+    /// had in use. This precedes grants, so it writes only the range that has changed. That range
+    /// counts as written even if this fails, so the file can then be repaired only by
+    /// [`write_all`](Self::write_all).
     pub(super) fn write(&mut self, file: &File) -> io::Result<()> {
         let dirty = std::mem::take(&mut self.dirty);
         let offset = (dirty.start * KEY_BYTES) as u64;
         file.write_all_at(self.keys[dirty].as_flattened(), offset)
     }
 
-    /// Writes the whole list. That is at least a page, since an empty file counts as damaged.
+    /// Writes the whole list of names in use into a new file, or into one that a failed write has
+    /// left incomplete. That is at least a page, since other daemons take an empty file for a
+    /// damaged one.
     pub(super) fn write_all(&mut self, file: &File) -> io::Result<()> {
         self.make_room();
         self.dirty = 0..self.keys.len();
@@ -136,7 +145,9 @@ impl NameList {
         self.mark_dirty(page);
     }
 
-    /// Widens the range that the next write covers, so that it includes these positions.
+    /// Widens the range that the next write covers, so that it includes these positions of the list
+    /// of names. Keeping a single range lets one call bring the file up to date without rewriting
+    /// all of it.
     fn mark_dirty(&mut self, changed: Range<usize>) {
         if self.dirty.is_empty() {
             self.dirty = changed;

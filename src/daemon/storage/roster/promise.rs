@@ -56,7 +56,8 @@ impl Promises {
     }
 
     /// Returns the latest moment until which a holder has been told that it keeps its locks, if any
-    /// has been.
+    /// has been. Other daemons must not grant those locks earlier, even if this one dies, so the
+    /// moment is written into its files.
     pub(super) fn until(&self) -> Option<Moment> {
         match self.last_until_ms.load(Ordering::SeqCst) {
             0 => None,
@@ -64,8 +65,9 @@ impl Promises {
         }
     }
 
-    /// Returns for how much longer some holder has been told that it keeps its locks. If none has
-    /// been, this is zero, and reads no clock.
+    /// Returns for how much longer some holder has been told that it keeps its locks, as by
+    /// `kick --after`. The caller publishes this as the least time for which other daemons wait if
+    /// this one dies. If no holder has been told so, this is zero, and reads no clock.
     pub(super) fn time_left(&self) -> Millis {
         match self.until() {
             Some(until) => until.since(clock::now()),

@@ -109,8 +109,10 @@ impl NamesInUse {
         }
     }
 
-    /// Returns whether the dead daemon may have had the name with this hash in use. Without its
-    /// list, every name counts whose class has its bit set.
+    /// Returns whether the dead daemon may have had the name with this hash in use, so that the
+    /// name is not granted while its clients may still work. Without its exact list, every name
+    /// counts whose class of hashes has its bit set: that can delay too many names, but never too
+    /// few.
     fn contains(&self, key: Key) -> bool {
         match self {
             Self::Listed(keys) => keys.contains(&key),
@@ -233,7 +235,9 @@ impl Roster {
         ids
     }
 
-    /// Changes what is known of the dead daemon with this ID, unless it has been forgotten.
+    /// Changes what is known of the dead daemon with this ID, such as the names for which an
+    /// administrator has ended the wait for its clients. Callers learn that from file calls,
+    /// without the mutex, so the daemon may have been forgotten meanwhile. Nothing happens then.
     pub(super) fn update_dead(&self, id: u64, update: impl FnOnce(&mut DeadDaemon)) {
         let mut all_dead = locked(&self.dead);
         if let Some(dead) = all_dead.iter_mut().find(|dead| dead.id == id) {

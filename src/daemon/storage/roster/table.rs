@@ -157,7 +157,8 @@ pub(super) struct Entry {
 pub(super) struct Table(pub(super) SharedFile);
 
 impl Table {
-    /// Gives the file its size, and its blocks where possible: the disk may be full later.
+    /// Gives the shared table of daemons its full size when a daemon joins, and its blocks where
+    /// possible. Daemons can then still record their names in use if the disk fills up later.
     pub(super) fn allocate(&self) -> io::Result<()> {
         if self.0.metadata()?.len() >= BYTES {
             return Ok(());
@@ -171,7 +172,8 @@ impl Table {
     }
 
     /// Reads the records of all daemons in the table, in the order of their indexes. Records that
-    /// are all zeros belong to nobody, and are left out.
+    /// are all zeros belong to nobody, and are left out. The callers look among them for a free
+    /// index, for dead daemons, or for whether this daemon is alone.
     pub(super) fn entries(&self) -> io::Result<Vec<Entry>> {
         let mut records = [[0; RECORD_BYTES]; DAEMONS];
         self.0.fill(records.as_flattened_mut(), 0)?;
@@ -184,7 +186,9 @@ impl Table {
         Ok(entries)
     }
 
-    /// Reads the record at an index. That of a vacant index is the default.
+    /// Reads what the shared table says of the daemon at `index` now: its ID, and how long its
+    /// clients may work after its death. Callers check with this that the index has not changed
+    /// hands before they act on it. The record of a vacant index is the default.
     pub(super) fn record(&self, index: usize) -> io::Result<Record> {
         let mut bytes = [0; RECORD_BYTES];
         self.0.fill(&mut bytes, record_offset(index))?;
@@ -198,7 +202,8 @@ impl Table {
 
     /// Returns the indexes of the other daemons that may have the name with hash `key` in use. Each
     /// daemon has a bit for each class of hashes, and those of one class are in one row, so this
-    /// takes one read. Names share their bits, so it can return too many.
+    /// takes one read. Names share their bits, so it can return too many. Before that name is
+    /// granted, the caller checks that none of them has died with clients still working.
     pub(super) fn other_users(&self, key: Key, own_index: Option<usize>) -> io::Result<Vec<usize>> {
         let bucket = key.bucket();
         let mut row = [0; DAEMONS];
@@ -217,7 +222,9 @@ impl Table {
     }
 
     /// Reads the bits that show of which classes of names the daemon at `index` has any in use.
-    /// They are spread over the table, one byte in each row.
+    /// They are spread over the table, one byte in each row. After that daemon's death, they say
+    /// which names to hold back if its exact list is unreadable. Whoever frees or takes its index
+    /// reads them in order to clear them.
     pub(super) fn buckets(&self, index: usize) -> io::Result<Buckets> {
         let mut rows = vec![0; ROWS * DAEMONS];
         self.0.fill(&mut rows, row_offset(0, 0))?;
@@ -227,7 +234,8 @@ impl Table {
     /// Changes the bits that show which classes of names the daemon at `index` uses from `written`
     /// to `wanted`. The bytes between them belong to other daemons, so each byte that differs takes
     /// a write of its own. `written` follows each write, so it matches the file even after an
-    /// error.
+    /// error. Other daemons read these bits before a grant, to learn whose death they have to rule
+    /// out.
     pub(super) fn write_buckets(&self, index: usize, written: &mut Buckets, wanted: &Buckets) -> io::Result<()> {
         // Comparing the whole arrays first is the fast way to find that nothing is left.
         while written != wanted
@@ -269,7 +277,8 @@ impl Table {
 
     /// Returns whether the daemon at `index` still holds the lock on the second byte of its record,
     /// which the kernel drops with the process. After a crash, the keeper process holds it for as
-    /// long as it keeps the daemon's lock files locked.
+    /// long as it keeps the daemon's lock files locked. If it is gone, a free lock file does not
+    /// prove that the daemon's clients have stopped working.
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
         let liveness_byte = record_offset(index).cast_signed() + WRITE_LOCK_BYTES;
         let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, ByteRange::byte(liveness_byte))?;
