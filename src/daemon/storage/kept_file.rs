@@ -34,7 +34,9 @@ impl KeptLock {
     }
 }
 
-/// The name of the lock whose file is open at a descriptor, if /proc shows it.
+/// Returns the name of the lock whose file is open at a descriptor, if /proc shows it. The keeper
+/// process has only the descriptors of its dead daemon, and needs the names to show other daemons
+/// what it holds, and to release a lock that an administrator kicks.
 fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
     let path = path_of(file)?;
     Files::name_of(path.file_name()?.as_encoded_bytes())
@@ -145,8 +147,10 @@ impl KeptFile {
         }
     }
 
-    /// Calls a function with the file's directory and its current name. Returns `None` without
-    /// calling it if /proc does not show the file's path.
+    /// Calls a function with the directory and the current name of the dead daemon's file, after
+    /// which the marker files of kicks are named. The keeper process has only a descriptor, and
+    /// renames the file, so the path comes from /proc. Returns `None` without calling the function
+    /// if /proc does not show it.
     fn with_folder_and_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
         let path = path_of(&self.file)?;
         let folder = path.parent()?;

@@ -25,7 +25,8 @@ fn file_name_of_key(owner: &str, Key(key): Key) -> String {
 
 /// Returns the hashes of the locks for which an administrator has ended the wait for a dead
 /// daemon's clients. Each has a marker file in `folder`, which is `.distrilock/`, named after that
-/// daemon's file `owner`. Whatever cannot be listed is left out, which only prolongs a wait.
+/// daemon's file `owner`. Whatever cannot be listed is left out, which only prolongs a wait. The
+/// caller stops holding those locks back.
 pub(super) fn keys(folder: &Path, owner: &str) -> HashSet<Key> {
     let prefix = format!("{KICKED_PREFIX}{owner}-");
     // Another host may have just created a marker, which a cached listing would lack.

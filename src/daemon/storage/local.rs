@@ -44,7 +44,8 @@ impl<'a> LocalExecutor<'a> {
 
     /// Carries out `op`: makes each system call that the engine's [`Steps`] ask for and passes the
     /// result back, until they end with an outcome. The engine decides the order so that a model
-    /// checker can test it. If `op` takes members or slots of a pool, `search` chooses them.
+    /// checker can test it. If `op` takes parts of a pool (a name whose slots or named members go
+    /// to different holders), `search` chooses them.
     pub(super) fn perform(mut self, op: FileOp, search: Option<&Search<'_>>) -> Performed {
         // The steps of a plain unlock check nothing. After a long hold, we want to log it if the
         // file was deleted meanwhile; the result goes into `self.deletion_watch`.
@@ -73,8 +74,10 @@ impl<'a> LocalExecutor<'a> {
         self.file
     }
 
-    /// Makes one call that the steps have asked for, and returns its result. [`Call`] describes
-    /// each of them.
+    /// Makes one system call that the engine's state machine for this file operation has asked for.
+    /// The result goes back to that machine, which chooses the next call. It does no I/O itself, so
+    /// that a model checker can run it; this function is its link to the real kernel. [`Call`]
+    /// describes each call.
     fn make_call(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         match call {
             Call::Open => self.open(OFlag::O_RDWR | OFlag::O_CREAT),
@@ -116,8 +119,9 @@ impl<'a> LocalExecutor<'a> {
         self.file.as_mut().expect("the steps use a file only while it is open")
     }
 
-    /// Opens the name's lock file with `flags`, for the calls that follow. If that fails, a file
-    /// that was open before stays open.
+    /// Opens the name's lock file with `flags`, and keeps it for the calls of this operation that
+    /// lock or query it. A failure is returned for the engine to act on; a file that was open
+    /// before then stays open.
     pub(super) fn open(&mut self, flags: OFlag) -> CallResult {
         match OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS) {
             Ok(opened) => {
@@ -128,7 +132,9 @@ impl<'a> LocalExecutor<'a> {
         }
     }
 
-    /// Locks a range of the file in `mode`, or unlocks it if `mode` is `None`.
+    /// Locks a range of the file in `mode`, or unlocks it if `mode` is `None`. An unlock also ends
+    /// the watch for a deletion under our lock, so that another daemon's ordinary clean-up is not
+    /// logged as one.
     fn lock(&mut self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         let answer = self.file().lock(mode, range, clock::now());
         let has_unlocked = mode.is_none() && answer == CallResult::Yes;
@@ -152,16 +158,18 @@ impl<'a> LocalExecutor<'a> {
         answer
     }
 
-    /// Checks that the path still refers to the open file, and notes it if the file has vanished
-    /// under its lock.
+    /// Checks that the path still refers to the open file. A lock on a deleted or replaced file
+    /// excludes nobody, because other daemons lock the new one. If the file has vanished while we
+    /// had it locked, that is recorded for the log.
     fn check_path(&mut self) -> CallResult {
         let found = self.file().check_path();
         self.deletion_watch.record_check(&found);
         found
     }
 
-    /// Checks that the open file has not been deleted, and notes it if the file has vanished under
-    /// its lock.
+    /// Checks before a release that the open file has not been deleted. If it has, other daemons
+    /// could lock a new file while our holder worked, and that is recorded for the log. This is
+    /// cheaper than checking the path, but does not notice a rename.
     fn check_linked(&mut self) -> CallResult {
         let found = self.file().check_linked();
         self.deletion_watch.record_check(&found);
@@ -180,7 +188,9 @@ impl<'a> LocalExecutor<'a> {
     }
 
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. Only
-    /// byte 0 is tested: a process that is merely deleting the file locks all other bytes.
+    /// byte 0 is tested: a process that is merely deleting the file locks all other bytes. This
+    /// answers a peek, and tells the engine after a refused lock whether a holder is in the way, or
+    /// only a deletion after which it can try again.
     fn is_held_elsewhere(&mut self, mode: Mode) -> CallResult {
         match self.file().conflicting_lock(mode, HELD) {
             Ok(None) => CallResult::No,

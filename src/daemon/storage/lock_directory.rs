@@ -79,7 +79,9 @@ impl Files {
         fs::read_dir(self.directory())
     }
 
-    /// Lists the names that have lock files. Other entries are skipped, but errors are passed on.
+    /// Lists the names that have lock files, which are those that a crashed daemon may have held.
+    /// Other entries are skipped. Errors are passed on, so that a caller which holds these names
+    /// back can tell that the list is incomplete.
     pub(super) fn lock_names(&self) -> io::Result<impl Iterator<Item = io::Result<LockName>>> {
         let entries = self.list()?;
         Ok(entries.filter_map(|entry| match entry {
@@ -129,7 +131,9 @@ impl Files {
     }
 
     /// Returns an identifier of 16 hexadecimal digits that is the same for all daemons that use
-    /// this directory, on any host, and differs for other directories.
+    /// this directory, on any host, and differs for other directories. Clients get it in the reply
+    /// to hello, so that one which turns to another daemon can notice that its locks would not
+    /// exclude the same jobs.
     ///
     /// # Errors
     /// Those of stat(2), even if the directory merely does not exist yet.
@@ -150,7 +154,8 @@ impl Files {
         Ok(data_encoding::HEXLOWER.encode(&digest[..8]))
     }
 
-    /// Returns the path of a name's lock file: `DIRECTORY/NAME.lck`.
+    /// Returns the path of a name's lock file: `DIRECTORY/NAME.lck`. Daemons exclude each other
+    /// only because all of them derive the same file from a name.
     #[must_use]
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         // The two extra bytes are for the slash and for the NUL that `c_path` appends, so that the

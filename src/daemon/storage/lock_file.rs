@@ -78,7 +78,9 @@ pub(crate) struct OpenFile {
 pub(super) struct LockedSlots(Option<Box<Box<[u16]>>>);
 
 impl LockedSlots {
-    /// Sorts and stores the slot numbers. An empty list keeps no allocation.
+    /// Stores the numbers of the slots (places of a name that admits several holders) that are
+    /// locked through a file, in ascending order. An empty list keeps no allocation, since most
+    /// open files have no slots.
     pub(super) fn new(mut slots: Vec<u16>) -> Self {
         if slots.is_empty() {
             return Self(None);
@@ -150,7 +152,8 @@ impl DeletionWatch {
     }
 
     /// Records the result of a check whether the open file is still in the lock directory. `No` and
-    /// `Gone` mean that it was replaced or deleted.
+    /// `Gone` mean that it was replaced or deleted. If that happened while we had it locked, others
+    /// could lock a new file beside our holder, so it is remembered for the log.
     pub(super) fn record_check(&mut self, found: &CallResult) {
         let is_gone = matches!(found, CallResult::No | CallResult::Gone);
         if self.is_still_held && is_gone {
@@ -163,7 +166,8 @@ impl DeletionWatch {
         self.is_still_held = false;
     }
 
-    /// Builds the result of the operation, which says whether the file vanished under its lock.
+    /// Builds the result of the operation. It says whether the file was deleted or replaced while
+    /// we had it locked, which the daemon logs because such a lock has excluded nobody.
     pub(super) fn end(self, file: Option<OpenFile>, outcome: Outcome) -> Performed {
         // A lost lock is reported to its holders and logged anyway, so it needs no second report.
         let is_reported = matches!(outcome, Outcome::Lost(_));
@@ -238,7 +242,9 @@ impl OpenFile {
     }
 
     /// Makes the fcntl(2) call that locks a range in `mode`, or unlocks it if `mode` is `None`.
-    /// Returns `No` if another process has a conflicting lock.
+    /// Returns `No` if another process has a conflicting lock. It never waits: the engine decides
+    /// when to try again. Locks and unlocks both pass through here, so that both get the offsets
+    /// that CephFS needs.
     fn set_lock(&self, mode: Option<Mode>, range: ByteRange) -> CallResult {
         match ofd_lock::set(&self.descriptor, mode, self.range_for_kernel(range)) {
             Ok(true) => CallResult::Yes,
@@ -248,7 +254,8 @@ impl OpenFile {
     }
 
     /// Returns a lock that would keep this file from locking `range` in `mode`, if there is one.
-    /// Locks that were taken through this same open file are never reported.
+    /// Locks that were taken through this same open file are never reported. Callers use this to
+    /// learn what others hold without taking a lock themselves.
     pub(super) fn conflicting_lock(&self, mode: Mode, range: ByteRange) -> Result<Option<flock>, CallResult> {
         match ofd_lock::in_the_way(&self.descriptor, mode, self.range_for_kernel(range)) {
             // Callers work with the usual offsets, so those of CephFS are translated back.
@@ -345,7 +352,8 @@ impl OpenFile {
     }
 
     /// Checks that the open file has not been deleted, and returns `No` if it has. This is cheaper
-    /// than [`check_path`](Self::check_path), but does not notice a rename.
+    /// than [`check_path`](Self::check_path), but does not notice a rename. A release uses it to
+    /// learn that the lock may have excluded nobody, since other daemons could lock a new file.
     pub(super) fn check_linked(&self) -> CallResult {
         match fstat(&self.descriptor) {
             Ok(stat) if stat.st_nlink > 0 => CallResult::Yes,
@@ -394,7 +402,9 @@ impl OpenFile {
 }
 
 /// Opens a path, and returns the descriptor and the file's status. If the file gets the descriptor
-/// number that [`reserve_descriptor`] has reserved, this closes it again and fails with EMFILE.
+/// number that [`reserve_descriptor`] has reserved, this closes it again and fails with EMFILE. The
+/// server has freed that number in order to accept a connection while descriptors are short, so a
+/// lock file must not keep it.
 fn open_and_stat(path: &CStr, flags: OFlag, permissions: u32) -> Result<(OwnedFd, FileStat), Errno> {
     let descriptor = open(path, flags, Permissions::from_bits_truncate(permissions))?;
     if descriptor.as_raw_fd() == RESERVED_DESCRIPTOR.load(Ordering::SeqCst) {

@@ -30,6 +30,9 @@ impl Files {
     /// through any daemon, or through the keeper process that holds a dead daemon's locks. It errs
     /// towards "in use". This may wait for a file server.
     ///
+    /// A member that was removed from a pool stays on record in the pool's settings until this
+    /// finds it free, because a job may still be working on it.
+    ///
     /// # Errors
     /// If that cannot be found out at the moment.
     pub(crate) fn members_in_use(&self, pool: &LockName, members: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
@@ -85,7 +88,8 @@ impl Files {
 
 impl OpenFile {
     /// Returns those of `members` whose bytes in this pool's lock file are locked through other
-    /// open files.
+    /// open files. Each member, such as a named device, has one byte, so a lock there shows that a
+    /// job still uses it. The caller waits for removed members to become free.
     fn locked_members(&self, members: &BTreeSet<String>) -> Result<BTreeSet<String>, CallResult> {
         // A job that holds the whole name exclusively may work on any of its members.
         let is_held_exclusively = self.conflicting_lock(Mode::Shared, HELD)?.is_some();

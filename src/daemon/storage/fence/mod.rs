@@ -58,8 +58,9 @@ impl OpenFile {
         fence
     }
 
-    /// Tries once to lock the byte that lets one holder at a time take a fence. Returns false if
-    /// another process has it.
+    /// Tries once to lock the byte that keeps holders of a shared name from reading the same last
+    /// fence (fencing token) and granting the same next one. Returns false if another process has
+    /// it; the caller then pauses and tries again.
     fn try_lock_fence_byte(&self) -> Result<bool, CallResult> {
         match self.lock_range(Mode::Exclusive, FENCE) {
             CallResult::Yes => Ok(true),
@@ -177,9 +178,12 @@ impl OpenFile {
         fence
     }
 
-    /// Returns the fence in the lock file if it can be read without waiting for the disk. Returns
-    /// `None` if it cannot, if the read fails, or if the file has no fence. The full file operation
-    /// then reads the file again, and reports any error.
+    /// Returns the highest reserved fence (fencing token) from the lock file, which shows the fast
+    /// path whether another daemon has taken fences since our reservation. That path must not wait
+    /// for the disk, so this reads from the page cache.
+    ///
+    /// Returns `None` if the read would wait, if it fails, or if the file has no fence. The full
+    /// file operation then reads the file again, and reports any error.
     fn cached_fence(&self) -> Option<u64> {
         let mut bytes = [0; TEXT_BYTES + 1];
         let read = preadv2(self.descriptor(), &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT);

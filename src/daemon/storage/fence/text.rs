@@ -32,8 +32,10 @@ pub(in crate::daemon::storage) fn text(number: u64) -> String {
     MAGIC.to_owned() + &checked_line(number)
 }
 
-/// Classifies the bytes of a file. A write that a daemon did not complete counts as `Nothing`, and
-/// may be overwritten. Whatever no daemon can have written is `Foreign`.
+/// Classifies the bytes of a lock file, so that a daemon can continue from the last fence (fencing
+/// token) in it, and never overwrites another program's data. A write that a daemon did not
+/// complete counts as `Nothing`, and may be overwritten. Whatever no daemon can have written is
+/// `Foreign`.
 pub(in crate::daemon::storage) fn content(bytes: &[u8]) -> Content {
     if let Some(line) = bytes.strip_prefix(MAGIC.as_bytes())
         && let Some(number) = number_of(line)
@@ -49,9 +51,13 @@ pub(in crate::daemon::storage) fn content(bytes: &[u8]) -> Content {
     if is_torn || is_blank { Content::Nothing } else { Content::Foreign }
 }
 
-/// Returns what the lock file at `path` contains, given its size. The file is opened only if the
-/// size leaves that in question, and then with `flags` in addition to the usual ones: a symbolic
-/// link is not followed, and a FIFO is not waited for.
+/// Returns whether the lock file at `path` is blank, has a fence (fencing token), or has another
+/// program's data. Callers decide from it whether the file may be deleted, and whether fences were
+/// ever granted in the directory.
+///
+/// The file is opened only if its size, `file_bytes`, leaves that in question, and then with
+/// `flags` in addition to the usual ones: a symbolic link is not followed, and a FIFO is not waited
+/// for.
 ///
 /// # Errors
 /// If it cannot be read.

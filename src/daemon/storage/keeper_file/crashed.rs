@@ -100,8 +100,9 @@ impl Crashed {
         Some(crashed)
     }
 
-    /// Adds a dead daemon whose clients may still be working. The longest wait counts, up to a
-    /// limit: anyone who can write the directory can forge the file that states it.
+    /// Extends the time for which this daemon holds back names, so that it covers one more dead
+    /// daemon whose clients may still be working. The longest wait counts, up to a limit: anyone
+    /// who can write the directory can forge the file that states it.
     fn add(&mut self, crash: Crash) {
         self.delay = self.delay.max(crash.delay.min(Millis(CRASH_DELAY_MS_MAX)));
         self.unlisted_delay = self.unlisted_delay.max(crash.unlisted_delay.min(Millis(CRASH_DELAY_MS_MAX)));

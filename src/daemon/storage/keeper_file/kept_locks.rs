@@ -13,8 +13,12 @@ use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
 /// Returns for how much longer this daemon refuses a name because clients of a dead daemon may
-/// still work under it, if it does. This makes no file call, and so does not know of the locks that
-/// a dead daemon's keeper process still holds.
+/// still work under it, if it does. An administrator's `kick` asks this to learn whether there is a
+/// wait to end.
+///
+/// The name may be in the dead daemon's list of names (the roster), or be held back as a precaution
+/// since our start; the longer wait counts. This makes no file call, and so does not know of the
+/// locks that a dead daemon's keeper process still holds.
 #[must_use]
 pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
     let by_keeper_files = files.withheld.time_left(name);
@@ -26,6 +30,8 @@ pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
 /// Lists the locks that nobody gets for now because their daemon has died and its clients may still
 /// work. Those are the names that this daemon refuses, and those that keepers hold: a keeper is the
 /// process that keeps a dead daemon's files locked. This may wait for a file server.
+///
+/// Listings show these locks, and the clean-up of unused lock files waits for them to end.
 #[must_use]
 pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
     let mut all = files.roster.kept_locks();
@@ -42,7 +48,8 @@ pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
 
 /// Returns the names of the `kept-UUID` files that list this lock. Each is written by a keeper, a
 /// process that keeps a dead daemon's files locked until its clients have stopped. Each file is
-/// read when the iterator reaches it.
+/// read when the iterator reaches it. A kick leaves a marker for each of them, which makes that
+/// keeper release the lock early.
 pub(in crate::daemon::storage) fn keepers_of(dir: &DaemonDir, name: &LockName) -> impl Iterator<Item = String> {
     let keeps_name = |file_name: &String| read_kept_file(dir, file_name).is_some_and(|kept| kept.locks.contains(name));
     kept_file_names(dir).into_iter().filter(keeps_name)
@@ -55,8 +62,10 @@ fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
     dir.names(&[KEPT_PREFIX]).unwrap_or_default()
 }
 
-/// Reads which locks a dead daemon's keeper process still holds, and for how much longer, from the
-/// file that it has written. Returns `None` if the keeper has ended, or the file cannot be read.
+/// Reads which locks a keeper still holds, and for how much longer, so that listings can explain
+/// the wait and a kick can end it. A keeper is the process that keeps a dead daemon's files locked
+/// until its clients have stopped; it keeps this file locked too. Returns `None` if the keeper has
+/// ended, or the file cannot be read.
 fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
     let found = OtherKeeperFile::read(dir, file_name).ok()?;
     if !found.is_locked {

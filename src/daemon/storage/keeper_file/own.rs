@@ -123,8 +123,9 @@ impl KeeperFile {
         }
     }
 
-    /// Returns whether it is time to repeat a write that has failed. If so, it clears that retry,
-    /// so that only one caller gets it.
+    /// Returns whether it is time to repeat a failed write of the file that tells other daemons how
+    /// long to wait for our clients after a crash. If so, it clears that retry, so that of several
+    /// threads only one writes.
     fn take_due_retry(&self) -> bool {
         let clear_if_due = |retry_at_ms: u64| {
             let is_scheduled = retry_at_ms > 0;
@@ -162,23 +163,27 @@ impl KeeperFile {
         }
     }
 
-    /// Makes the new file survive a loss of power, which holders on other hosts outlive. A thread
-    /// of its own does that, so that a busy disk does not hold up sessions that are handed over.
+    /// Makes the file that tells other daemons to wait for our clients after a crash survive a loss
+    /// of power, which clients on other hosts outlive. A thread of its own does that, so that a
+    /// busy disk does not hold up sessions that are handed over. If none can be started, this one
+    /// does it.
     pub(crate) fn sync_soon(self: &Arc<Self>) {
         if self.spawn(Self::sync).is_err() {
             self.sync();
         }
     }
 
-    /// Runs `work` in a new thread, without waiting for it.
+    /// Runs a write or a sync of this daemon's file in a new thread, so that the caller does not
+    /// wait for the disk or a file server.
     fn spawn(self: &Arc<Self>, work: fn(&Self)) -> io::Result<()> {
         let file = Arc::clone(self);
         std::thread::Builder::new().name("keeper-file".into()).spawn(move || work(&file))?;
         Ok(())
     }
 
-    /// Saves the file to the disk, if it exists. On ext4, XFS and Btrfs, this also saves the name
-    /// of a new file. A failure is logged, and repeated later.
+    /// Syncs the file that tells other daemons how long this one's clients may work after its
+    /// death, if it exists: clients on other hosts outlive a loss of power here. On ext4, XFS and
+    /// Btrfs, this also saves the name of a new file. A failure is logged, and repeated later.
     fn sync(&self) {
         let guard = locked(&self.file);
         let Some(owned) = &*guard else {

@@ -74,7 +74,10 @@ impl From<BootMoment> for (String, u64) {
 }
 
 impl KeeperRecord {
-    /// The record of this process, whose holders may work on for `delay`.
+    /// Builds the record by which this process tells other daemons to wait for `delay` after its
+    /// death, because its holders may work on for that long. The host name and the boot ID let a
+    /// daemon that finds the record judge whether it replaces this one, and whether the power may
+    /// have failed since.
     pub(in crate::daemon::storage) fn of_this_process(delay: Millis) -> Self {
         let boot = match libsystemd::id128::get_boot() {
             Ok(id) => id.dashed_hex(),
@@ -90,7 +93,8 @@ impl KeeperRecord {
         Millis(self.delay_ms)
     }
 
-    /// The record as JSON, with a line feed.
+    /// Returns the record as one line of JSON. The line feed shows other daemons where it ends: the
+    /// file is overwritten in place, so older bytes or further lock names may follow.
     pub(in crate::daemon::storage) fn to_line(&self) -> io::Result<Vec<u8>> {
         let mut line = serde_json::to_vec(self)?;
         line.push(b'\n');

@@ -30,7 +30,8 @@ pub(crate) struct Ceph {
 
 impl Ceph {
     /// Returns whether locks on both mounts mean the same, so that going from one to the other is
-    /// no change.
+    /// no change. The daemon compares its mount at the start with the current one, and ends if they
+    /// differ, because its locks are then on the wrong file system.
     #[must_use]
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         if self.by_kernel != other.by_kernel || self.source != other.source {
@@ -43,7 +44,8 @@ impl Ceph {
 
     /// Returns for how long the cluster keeps the locks of a silent host, as far as the kernel
     /// shows it: the shortest timeout of all clusters of which it is a client. Returns `None` if
-    /// none can be read, as for any user but root.
+    /// none can be read, as for any user but root. The daemon derives its timing from it, so that
+    /// holders stop before another host can get their locks.
     #[must_use]
     pub(crate) fn lease() -> Option<Duration> {
         let clients = fs::read_dir(CLIENTS).ok()?.filter_map(Result::ok);

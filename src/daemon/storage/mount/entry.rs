@@ -14,7 +14,8 @@ pub(super) fn entries(table: &[u8]) -> Vec<MountEntry> {
     table.split(|byte| *byte == b'\n').filter_map(MountEntry::parse).collect()
 }
 
-/// Reads an open /proc/self/mountinfo from its beginning, and parses it.
+/// Reads an open /proc/self/mountinfo from its beginning, and parses it. The watch for remounts
+/// keeps the table open, so that a shortage of descriptors cannot hide a change.
 pub(super) fn reread_entries(table: &mut fs::File) -> io::Result<Vec<MountEntry>> {
     let mut bytes = Vec::new();
     table.rewind()?;
@@ -44,7 +45,8 @@ pub(super) struct MountEntry {
 }
 
 impl MountEntry {
-    /// Parses a line, or returns `None` if it does not have this form:
+    /// Parses a line of the mount table. The daemon decides from its type, source and options
+    /// whether locks on the mount can be trusted. Returns `None` if it does not have this form:
     ///
     /// ```text
     /// ID PARENT MAJOR:MINOR ROOT MOUNT_POINT MOUNT_OPTIONS [TAG...] - TYPE SOURCE OPTIONS
@@ -73,7 +75,8 @@ impl MountEntry {
 }
 
 /// Returns the mount that a directory is on, given the directory's `st_dev`. Of the mounts on the
-/// path to it, that is the deepest one with this device.
+/// path to it, that is the deepest one with this device. Its type and options decide whether locks
+/// in the directory can be trusted.
 pub(super) fn entry_of<'a>(directory: &Path, device: u64, entries: &'a [MountEntry]) -> Option<&'a MountEntry> {
     let device = Device { major: nix::sys::stat::major(device), minor: nix::sys::stat::minor(device) };
     let with_device = entries.iter().filter(|entry| entry.device == device);
@@ -86,6 +89,7 @@ pub(super) fn entry_of<'a>(directory: &Path, device: u64, entries: &'a [MountEnt
 
 /// Returns the mount that a path leads to, judging by the path alone: the one with the longest
 /// mount point on that path. Of several at the same place it is the last, which hides the others.
+/// This serves to find the file system on which a path's files would be locked.
 pub(super) fn deepest<'a>(path: &Path, entries: impl Iterator<Item = &'a MountEntry>) -> Option<&'a MountEntry> {
     let on_the_path = entries.filter(|entry| path.starts_with(&entry.mount_point));
     // `max_by_key` returns the last of equal elements.
@@ -93,6 +97,8 @@ pub(super) fn deepest<'a>(path: &Path, entries: impl Iterator<Item = &'a MountEn
 }
 
 /// Returns the lease time of an NFSv4 mount in seconds, from the content of /proc/self/mountstats.
+/// The server may give away the locks of a host that is silent for that long, so the daemon's
+/// timing has to fit within it.
 pub(crate) fn lease_seconds(stats: &[u8], mount_point: &Path) -> Option<u64> {
     let seconds = number_after("lease_time=", stats, mount_point)?;
     // The kernel shows 0 until it has asked the server.
@@ -108,6 +114,9 @@ pub(crate) fn calls(name: &str, stats: &[u8], mount_point: &Path) -> Option<u64>
 /// Returns the number that follows `label` in the statistics of the NFS mount at `mount_point`.
 /// `stats` is the content of /proc/self/mountstats, which has a paragraph for each mount that
 /// begins with "device".
+///
+/// The kernel shows the server's lease time there, and counts each kind of call, from which the
+/// daemon detects delegations and restarts of the server.
 fn number_after(label: &str, stats: &[u8], mount_point: &Path) -> Option<u64> {
     let stats = String::from_utf8_lossy(stats);
     let heading = format!(" mounted on {} with fstype nfs", mount_point.display());
@@ -136,7 +145,8 @@ fn field_as_path(field: &[u8]) -> PathBuf {
 }
 
 /// Decodes the octal escapes, such as `\040`, with which mountinfo, mountstats and fstab write
-/// spaces and some other characters.
+/// spaces and some other characters. Without that, a mount point with a space would never match the
+/// path of the lock directory.
 fn unescaped(field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -154,7 +164,8 @@ fn unescaped(field: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Parses the first three characters of `text` as a byte in octal.
+/// Parses the three octal digits that follow a backslash in a mount table, as in `\040` for a
+/// space. Returns `None` if there are none, so that the backslash is kept as it is.
 fn leading_octal_byte(text: &[u8]) -> Option<u8> {
     let digits = std::str::from_utf8(text.get(..3)?).ok()?;
     u8::from_str_radix(digits, 8).ok()

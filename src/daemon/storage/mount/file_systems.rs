@@ -362,7 +362,8 @@ pub(super) static UNCONFIRMED: FileSystem = FileSystem {
 
 impl FileSystem {
     /// Returns the first row of the table that applies to a mount with this type, source and
-    /// options, or [`UNTESTED`] if none does.
+    /// options, or [`UNTESTED`] if none does. The row says whether locks there exclude other hosts,
+    /// and so whether the daemon starts, warns or refuses.
     pub(super) fn of(kind: &str, source: &str, options: &[String]) -> &'static Self {
         let program = fuse_program(kind, source);
         for row in FILE_SYSTEMS {
@@ -398,7 +399,9 @@ impl FileSystem {
     }
 }
 
-/// Returns the program behind a FUSE mount, or `None` if the type and source name none.
+/// Returns the program behind a FUSE mount, or `None` if the type and source name none. Whether
+/// locks on FUSE reach other hosts depends on that program, so the table of file systems is
+/// searched by its name.
 ///
 /// The program is either part of the type, as in `fuse.sshfs`, or the type is `fuse` and the source
 /// begins with the program, as in `sshfs#host:/path` or `mountpoint-s3`.

@@ -87,14 +87,17 @@ pub(crate) struct Nfs4 {
 impl Nfs4 {
     /// Returns the network errors that make calls fail although the mount is hard, if there are
     /// any. From Linux 6.15 on, mounts that are made in a container's network have some by default
-    /// (nfs(5), `fatal_neterrors`).
+    /// (nfs(5), `fatal_neterrors`). Locks may then be lost while the network is down, so the daemon
+    /// and the doctor warn of it.
     #[must_use]
     pub(crate) fn fatal_errors(&self) -> Option<&str> {
         let errors = self.options.iter().find_map(|option| option.strip_prefix("fatal_neterrors="))?;
         if errors == "none" { None } else { Some(errors) }
     }
 
-    /// Returns whether the kernel silently takes lost locks again, so that a loss can go unnoticed.
+    /// Returns whether the kernel's NFS client silently takes lost locks again. Another host may
+    /// have held such a lock in between without the daemon noticing, so the daemon and the doctor
+    /// warn of that setting.
     #[must_use]
     pub(crate) fn lost_lock_recovery() -> LostLockRecovery {
         match fs::read_to_string("/sys/module/nfs/parameters/recover_lost_locks") {
@@ -125,7 +128,9 @@ impl Mount {
         nfs.options.iter().find_map(|option| option.strip_prefix("addr=")).unwrap_or_default()
     }
 
-    /// Returns the flag to add whenever a file on this mount is opened to read and write.
+    /// Returns the flag to add whenever a file on this mount is opened to read and write. On NFS it
+    /// declines delegations, under which locks would stay on this host; on CephFS it makes reads
+    /// bypass the caches.
     #[must_use]
     pub(crate) fn open_flags(&self) -> OFlag {
         match self {
@@ -151,7 +156,9 @@ impl Mount {
     }
 
     /// Recognises what is mounted under a directory, which is a path without symbolic links. If it
-    /// looks local, this also reports a reason why other hosts might share it all the same.
+    /// looks local, this also reports a reason why other hosts might share it all the same. The
+    /// daemon decides from the result whether it may serve the directory, and how it locks files
+    /// there.
     ///
     /// # Errors
     /// If locks there cannot be trusted, or a shared file system should be mounted and is not.
@@ -181,7 +188,8 @@ impl Mount {
 
     /// Checks whether this is still what is mounted under a directory. Returns `None` if it is, and
     /// otherwise a description of the change. `table` is the open /proc/self/mountinfo, so that
-    /// noticing a change needs no new descriptor.
+    /// noticing a change needs no new descriptor. After a change the daemon has to end, because its
+    /// locks are on the wrong file system.
     ///
     /// # Errors
     /// If that cannot be found out at the moment: the system is short of resources, or the
@@ -209,8 +217,9 @@ impl Mount {
         Ok(Some(change))
     }
 
-    /// Interprets a failure to recognise this mount again. Returns its text if it shows that the
-    /// mount has changed.
+    /// Decides whether a failure to recognise this mount again shows that it has changed, and
+    /// returns the error's text if so. A change ends the daemon, so a passing I/O error must not
+    /// count as one: the caller checks again after it.
     ///
     /// # Errors
     /// If it is an I/O error that says nothing about the mount.
@@ -227,7 +236,9 @@ impl Mount {
     }
 
     /// Returns whether locks on both mounts mean the same, so that going from one to the other is
-    /// no change. Mount options are ignored, and all local file systems are alike.
+    /// no change. Mount options are ignored, and all local file systems are alike. The daemon
+    /// compares its mount at the start with the current one, and ends if they differ, because its
+    /// locks are then on the wrong file system.
     #[must_use]
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
@@ -264,7 +275,9 @@ impl Mount {
 }
 
 /// Returns whether the path leads through a mount that no longer answers, that is, one whose mount
-/// point cannot be examined with stat(2). Returns false if the mount table cannot be read.
+/// point cannot be examined with stat(2). Returns false if the mount table cannot be read. This
+/// only chooses an error message: a dead mount has to be mounted again, whereas a missing directory
+/// has to be created.
 #[must_use]
 pub(crate) fn has_died(path: &Path) -> bool {
     let table = fs::read(MOUNT_TABLE).unwrap_or_default();
@@ -294,8 +307,9 @@ fn entry_under<'a>(directory: &Path, entries: &'a [MountEntry]) -> Result<&'a Mo
     entry_of(directory, device, entries).ok_or_else(|| MountError::Nowhere(directory.to_owned()))
 }
 
-/// Classifies a mount by the kernel's tables alone. `stats` is the content of
-/// /proc/self/mountstats.
+/// Classifies a mount by the kernel's tables alone, which decides whether the daemon may serve it
+/// and how it locks files there. `stats` is the content of /proc/self/mountstats, which has the
+/// lease time of NFS.
 ///
 /// # Errors
 /// If those tables show that locks on it cannot be trusted.
@@ -327,7 +341,8 @@ fn judge(entry: &MountEntry, stats: &[u8]) -> Result<Mount, MountError> {
 }
 
 /// Reads the version of an NFS mount from its options, and its lease time from `stats`, the content
-/// of /proc/self/mountstats.
+/// of /proc/self/mountstats. The daemon needs the lease time to stop holders before the server can
+/// give their locks away. It refuses older versions, whose locks outlive a dead host.
 ///
 /// # Errors
 /// If it is not version 4. A mount that shows no version counts as version 3.
@@ -344,8 +359,9 @@ fn parse_nfs4(entry: &MountEntry, stats: &[u8]) -> Result<Nfs4, MountError> {
     Ok(Nfs4 { minor, source, mount_point, options: entry.options.clone(), lease_seconds })
 }
 
-/// Builds the error that refuses a mount, with the reason and remedy from its row in the table of
-/// file systems.
+/// Builds the error that keeps the daemon from starting on a mount whose locks cannot be trusted.
+/// The reason and the remedy for the administrator come from the mount's row in the table of file
+/// systems.
 fn refusal(entry: &MountEntry, known: &FileSystem) -> MountError {
     MountError::Refused {
         source_: entry.source.clone(),

@@ -30,6 +30,10 @@ impl Setting {
     /// Returns whether the mount `entry` has this setting. A setting that cannot be seen at all
     /// counts as off.
     ///
+    /// Without it, two hosts can be granted the same lock: on GlusterFS when its servers restart,
+    /// and on BeeGFS at any time. So the daemon refuses to start after `No`, and warns after
+    /// `Perhaps` that the setting is unconfirmed.
+    ///
     /// # Errors
     /// If the system is short of resources.
     pub(super) fn is_set(self, entry: &MountEntry) -> io::Result<IsSet> {
@@ -48,8 +52,9 @@ impl Setting {
     }
 }
 
-/// Returns whether a BeeGFS that was mounted with `config_file` has global locks. `clients` is the
-/// directory in which the running clients show their settings.
+/// Returns whether a BeeGFS that was mounted with `config_file` has global locks. Without them,
+/// locks stay on each host and two hosts can get the same one, so the daemon does not start.
+/// `clients` is the directory in which the running clients show their settings.
 ///
 /// The running clients decide, since the file may have been edited after the mount. Only an ioctl
 /// says which client belongs to a mount, so we consider all that may have used the same file.
@@ -93,6 +98,9 @@ fn read_if_possible(path: &Path) -> io::Result<Option<String>> {
 
 /// Returns whether a GlusterFS client has strict locks with every one of its servers. `graph` is
 /// its volfile, which has a section for each server.
+///
+/// Without `strict-locks`, a lock that is still held can be granted to another host when the
+/// volume's servers restart. The daemon therefore refuses such a mount.
 fn has_strict_locks(graph: &str) -> bool {
     let count_lines = |wanted: &str| graph.lines().filter(|line| line.trim() == wanted).count();
     let servers = count_lines("type protocol/client");
@@ -105,7 +113,9 @@ fn has_global_locks(configuration: &str) -> bool {
     matches!(last_value(configuration, "tuneUseGlobalFileLocks"), Some("true" | "1" | "yes" | "on"))
 }
 
-/// Returns the value in the last line of `text` that has the form `name = value`.
+/// Returns the value in the last line of `text` that has the form `name = value`. This reads
+/// settings from BeeGFS's configuration and from systemd's mount units, where a later assignment
+/// overrides an earlier one.
 pub(super) fn last_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let mut assignments = text.lines().filter_map(|line| line.split_once('='));
     let (_, value) = assignments.rfind(|(key, _)| key.trim() == name)?;

@@ -119,6 +119,9 @@ impl Plans<'_> {
 
     /// Returns whether the mount unit in `file` would show files of this host alone or files that
     /// others share. If there is no such unit, nothing is missing, which counts as this host's own.
+    ///
+    /// The caller has found nothing mounted at the unit's mount point. If shared files belong
+    /// there, the daemon must not start: locks in the empty directory would exclude no other host.
     fn judge_unit(&self, file: &Path, binds_left: u8) -> io::Result<ShownFiles> {
         let text = match read_plan(file)? {
             PlanFile::Text(text) => text,
@@ -141,6 +144,9 @@ impl Plans<'_> {
     /// Returns whether the first line for `mount_point` in /etc/fstab (fstab(5)) would show files
     /// of this host alone or files that others share. If there is none, nothing is missing, which
     /// counts as this host's own. Hosts without systemd have no mount units, only this file.
+    ///
+    /// The caller has found nothing mounted there. If shared files belong there, the daemon must
+    /// not start: locks in the empty directory would exclude no other host.
     fn judge_fstab(&self, mount_point: &Path, binds_left: u8) -> io::Result<ShownFiles> {
         let text = match read_plan(self.fstab)? {
             PlanFile::Text(text) => text,
@@ -163,8 +169,10 @@ impl Plans<'_> {
         Ok(ShownFiles::Own)
     }
 
-    /// Returns whose files a planned mount would show, given its source, its type and its
-    /// comma-separated options. Whatever is not known to be local or a disk counts as shared.
+    /// Returns whose files a mount would show that a unit or /etc/fstab declares, but that is not
+    /// mounted. If they are shared, the daemon must not start: locks in the empty mount point would
+    /// exclude no other host. So whatever is not known to be local or a disk counts as shared.
+    /// `options` is comma-separated.
     fn judge_plan(&self, source: &str, kind: &str, options: &str, binds_left: u8) -> ShownFiles {
         let has_option = |wanted: &str| options.split(',').any(|option| option == wanted);
         if has_option("bind") || has_option("rbind") {
@@ -182,8 +190,9 @@ impl Plans<'_> {
         ShownFiles::Shared
     }
 
-    /// Returns whose files a bind mount of the directory `source` would show. A source that cannot
-    /// be traced counts as shared.
+    /// Returns whose files a missing bind mount of the directory `source` would have shown. If they
+    /// are shared, the daemon must not start: locks in the empty mount point would exclude no other
+    /// host. So a source that cannot be traced within `binds_left` bind mounts counts as shared.
     fn judge_bind_source(&self, source: &Path, binds_left: u8) -> ShownFiles {
         let Ok(source) = fs::canonicalize(source) else { return ShownFiles::Shared };
         let Some(binds_left) = binds_left.checked_sub(1) else { return ShownFiles::Shared };
@@ -197,8 +206,9 @@ impl Plans<'_> {
     }
 }
 
-/// Builds the warning that nothing is mounted at `mount_point`, and that `plan_file` may plan a
-/// shared file system there.
+/// Builds the warning that nothing is mounted at `mount_point`, although `plan_file`, a mount unit
+/// or /etc/fstab, may declare a shared file system there. Locks in the empty directory would then
+/// exclude no other host. That is not certain, so the daemon still starts.
 fn doubt_about(mount_point: &Path, plan_file: &Path) -> Doubt {
     Doubt {
         found: format!(
@@ -210,8 +220,9 @@ fn doubt_about(mount_point: &Path, plan_file: &Path) -> Doubt {
     }
 }
 
-/// Reads a unit or /etc/fstab. Only a shortage of resources is an error, because it says nothing
-/// about the file.
+/// Reads a mount unit or /etc/fstab, to learn whether a shared file system should be mounted and is
+/// not. An absent file declares no mount, but an unreadable one might, so the two are kept apart.
+/// Only a shortage of resources is an error, because it says nothing about the file.
 fn read_plan(file: &Path) -> io::Result<PlanFile> {
     match fs::read(file) {
         Ok(bytes) => Ok(PlanFile::Text(String::from_utf8_lossy(&bytes).into_owned())),
@@ -224,7 +235,8 @@ fn read_plan(file: &Path) -> io::Result<PlanFile> {
     }
 }
 
-/// Returns whether something is mounted at `mount_point`.
+/// Returns whether something is mounted at `mount_point`. If not, the caller checks whether a
+/// shared file system is missing there, in which case locks would exclude no other host.
 ///
 /// systemd also mounts a directory on itself, so that a service can write there (ReadWritePaths=,
 /// systemd.exec(5)). That does not count, since it shows the same files as before.
@@ -245,7 +257,8 @@ fn is_mounted_on_itself(entry: &MountEntry, enclosing: &MountEntry) -> bool {
 }
 
 /// Returns the name of the systemd unit that mounts a path (systemd.unit(5), "String escaping for
-/// inclusion in unit names").
+/// inclusion in unit names"). The caller looks for that unit to learn whether a shared file system
+/// should be mounted there.
 fn unit_of(mount_point: &Path) -> String {
     // libsystemd takes only UTF-8, so NUL, which no path has, stands in for bytes beyond ASCII.
     let path = mount_point.as_os_str().as_bytes();

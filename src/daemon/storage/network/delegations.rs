@@ -66,7 +66,9 @@ pub(crate) fn granted(directory: &Path, nfs: &Nfs4) -> io::Result<bool> {
     })
 }
 
-/// Returns true if any trial sends fewer LOCK calls than it takes locks, which shows a delegation.
+/// Returns true if any trial sends fewer LOCK calls than it takes locks. That shows an NFS
+/// delegation, under which this host grants locks without asking the server. The daemon then has to
+/// treat all locks as lost when that server restarts.
 ///
 /// `trial` locks a new file the given number of times, and returns the LOCK calls of the mount in
 /// that time. These include the calls of other threads and programs.
@@ -106,6 +108,10 @@ pub(super) fn recheck_after_restart(restarts: &Arc<Restarts>) {
 
 /// Starts a thread that finds out whether the server grants delegations, and records the result in
 /// `restarts`. If no thread can be started, the server is assumed to grant them.
+///
+/// Under an NFS delegation a host grants locks without asking the server, so two hosts can get the
+/// same lock after the server restarts. The result therefore decides whether such a restart loses
+/// all locks.
 pub(in crate::daemon::storage) fn start_check(restarts: &Arc<Restarts>) {
     // This is set before the thread starts, so that a restart in between is not taken as harmless.
     restarts.begin_delegation_check();
@@ -121,6 +127,10 @@ pub(in crate::daemon::storage) fn start_check(restarts: &Arc<Restarts>) {
 
 /// Repeats `check` until it says whether the server grants delegations, with a pause after each
 /// failure, and records the result. From the first failure until then, we assume that it does.
+///
+/// Under an NFS delegation a host grants locks without asking the server, so two hosts can get the
+/// same lock after the server restarts. Assuming delegations is the safe side: such a restart then
+/// counts as a loss of all locks.
 fn check_until_answered(restarts: &Restarts, pause: Duration, mut check: impl FnMut() -> io::Result<bool>) {
     let mut answer = check();
     // Only the first failure is logged.
@@ -156,7 +166,8 @@ fn assume_granted(restarts: &Restarts, error: &io::Error) {
 }
 
 /// Creates a file at `path` and locks it `locks` times. Returns how many LOCK calls the mount has
-/// sent to the server in that time.
+/// sent to the server in that time. Fewer calls than locks show that the server grants delegations,
+/// under which this host takes locks without asking it.
 fn count_calls_while_locking(locks: u64, path: &Path, mount_point: &Path) -> io::Result<u64> {
     // Unlike lock files, this one is opened without the flag that declines a delegation.
     let file = File::options().read(true).write(true).create_new(true).open(path)?;

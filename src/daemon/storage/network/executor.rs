@@ -73,7 +73,9 @@ pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
 }
 
 impl<'a> NetworkExecutor<'a> {
-    /// Prepares one operation on a name. `file` is the name's lock file, if it is open already.
+    /// Prepares one operation on a name. `file` is the name's lock file, if it is open already. The
+    /// operation starts without any confirmation of its own from the file server; its calls record
+    /// those, and a deletion relies on them.
     pub(in crate::daemon::storage) fn new(
         files: &'a Files,
         network: &'a Network,
@@ -202,7 +204,10 @@ impl<'a> NetworkExecutor<'a> {
         found
     }
 
-    /// Makes one call of the steps. [`Call`] documents what each one asks.
+    /// Makes one call that the engine's state machine for this file operation has asked for. The
+    /// result goes back to that machine, which chooses the next call. It does no I/O itself, so
+    /// that a model checker can run it; this function is its link to the real file server. [`Call`]
+    /// documents what each call asks.
     fn make_call(&mut self, call: Call, search: Option<&Search<'_>>) -> CallResult {
         let network = self.network;
         match call {
@@ -267,7 +272,9 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     /// Makes a call that succeeds only if the server knows our locks. On success it records when
-    /// the call was sent, since the deadline of a deletion counts from that moment.
+    /// the call was sent: this host's lease was alive then. A deletion of the lock file has to
+    /// finish soon after that moment, or the lease could expire first, and it could remove a file
+    /// that another host has locked.
     fn record_as_proof(&mut self, call: impl FnOnce(&mut Self) -> CallResult) -> CallResult {
         let sent_at = clock::now();
         let result = call(self);
@@ -289,8 +296,9 @@ impl<'a> NetworkExecutor<'a> {
         let _ = refresh(CWD, self.files.directory());
     }
 
-    /// Opens the name's file for reading and writing without creating it. Returns `Gone` if there
-    /// is none.
+    /// Opens the name's file in order to lock and delete it, and so does not create it. Returns
+    /// `Gone` if there is none, which leaves nothing to delete. The directory is refreshed first,
+    /// so that a cached lookup cannot hide a file that another host has created.
     fn open_existing(&mut self) -> CallResult {
         self.refresh_directory();
         match self.open(OFlag::O_RDWR) {
@@ -480,7 +488,8 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This
-    /// takes no lock.
+    /// takes no lock. It answers a peek, and tells the engine after a refused lock whether a holder
+    /// is in the way, or only a passing deletion.
     fn query_holder(&mut self, mode: Mode) -> CallResult {
         match self.file().conflicting_lock(mode, HELD) {
             Ok(None) => CallResult::No,
@@ -490,7 +499,9 @@ impl<'a> NetworkExecutor<'a> {
     }
 
     /// Unlocks everything, even the byte that keeps others from deleting the open file, and closes
-    /// the file if it is open.
+    /// the file if it is open. The engine asks for this when it is done with the file, when its
+    /// locks are lost, and before it deletes it: NFS would turn the deletion of an open file into a
+    /// rename.
     fn close(&mut self) -> CallResult {
         self.deletion_watch.record_unlock();
         if let Some(file) = self.file.take() {
@@ -503,7 +514,8 @@ impl<'a> NetworkExecutor<'a> {
 }
 
 /// Turns a failure into `Gone` if its errno means that the server has forgotten the file or this
-/// descriptor's locks. Every other result passes unchanged.
+/// descriptor's locks. Every other result passes unchanged. The engine can then treat the lock as
+/// lost, or reopen the file, instead of reporting a fault of the storage.
 fn lost_as_gone(network: &Network, result: CallResult) -> CallResult {
     if let CallResult::Failed(fault) = &result
         && let Some(errno) = fault.errno()

@@ -52,8 +52,10 @@ impl From<HandedLease> for (u64, u64) {
 }
 
 impl Lease {
-    /// Starts a lease whose server has just answered. `silence`, the tolerated silence, has to
-    /// be less than the server's lease time, by a margin that docs/internals/mechanisms.md gives.
+    /// Starts to track this host's lease on a file server that has just answered. Once the server
+    /// has been silent for `silence`, no lock is trusted. That has to be less than the server's
+    /// lease time, so that holders stop before their locks can be given away;
+    /// docs/internals/mechanisms.md gives the margin.
     #[must_use]
     pub(crate) fn new(now: Moment, silence: Millis) -> Self {
         Self {
@@ -147,7 +149,9 @@ impl Lease {
     }
 
     /// Returns for how much longer the server certainly keeps the locks that it has confirmed since
-    /// the lease could last have expired, even if it never answers again.
+    /// the lease could last have expired, even if it never answers again. Clients are told this as
+    /// the validity of their locks, and at zero no lock is trusted. It is zero during a period of
+    /// doubt, as after a restart of the server.
     #[must_use]
     pub(crate) fn valid_for(&self, now: Moment) -> Millis {
         if self.doubted_for(now) > Millis::ZERO {
@@ -157,7 +161,8 @@ impl Lease {
     }
 
     /// Returns whether a lock that the server confirmed in `epoch` is certainly still held at
-    /// `now`. The epoch is a counter that rises whenever this host's lease may have expired.
+    /// `now`. The epoch is a counter that rises whenever this host's lease may have expired. After
+    /// false, the caller must not rely on the lock until the server has confirmed it again.
     #[must_use]
     pub(crate) fn is_unbroken_since(&self, epoch: u64, now: Moment) -> bool {
         if self.valid_for(now) == Millis::ZERO {

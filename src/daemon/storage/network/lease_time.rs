@@ -76,8 +76,10 @@ impl LeaseTime {
         }
     }
 
-    /// Records that the previous process has told its sessions that they may take `stop` to stop.
-    /// If that is longer than our stop time, this adapts the silence that `lease` tolerates.
+    /// Records that the daemon's previous process has told the sessions which it handed over that
+    /// their jobs may take `stop` to stop. They cannot be told again. So if that is longer than our
+    /// own stop time, `lease` has to give up on a silent server sooner, for the jobs to end before
+    /// the server can give their locks away.
     pub(super) fn promise(&self, stop: Duration, lease: &Lease) {
         let mut state = locked(&self.state);
         if millis(stop) > millis(state.stop) {
